@@ -1,12 +1,14 @@
 //! One client cannot take a node down: a real process with 1,024 descriptors and a stderr that is
-//! never read, behind a trusted proxy.
+//! never read, behind a trusted proxy. A node with spare capacity slows no client down.
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use client::{Client, Config, Recipient, login, register};
+use futures::future::join_all;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
@@ -153,4 +155,36 @@ fn constrained_node_serves_others_while_one_client_attacks() {
     node.terminate();
     eventually("the full pipe does not keep it from exiting", || node.has_exited());
     assert_eq!(node.exit_code(), Some(0));
+}
+
+/// Registers `name`, sends `count` messages to the user `reader`, one every `interval` without
+/// waiting for earlier ones, and waits until all are stored.
+async fn send_at_rate(config: &Config, name: String, interval: Duration, count: u32) {
+    register(config, &user(&name), PASSWORD).await.expect("registered");
+    let credentials = login(config, &user(&name), PASSWORD, "test").await.expect("signed in");
+    let (client, mut inbox) = Client::connect(config.clone(), credentials).expect("usable");
+    tokio::spawn(async move { while inbox.next().await.is_some() {} });
+    let sends = (0..count).map(async |number| {
+        tokio::time::sleep(interval * number).await;
+        client.send(Recipient::User(user("reader")), "x".to_owned()).await.expect("stored");
+    });
+    join_all(sends).await;
+}
+
+#[test]
+fn bot_beside_slow_users_is_not_throttled_on_the_shipped_defaults() {
+    let home = TestHome::new();
+    let cluster = TestCluster::bootstrap(&home, TestNode::with_defaults(&home, 1, ""), 1);
+    let node = &cluster.nodes[0];
+    let config = Config::new(vec![node.client], std::fs::read(&cluster.ca).expect("the CA"));
+    let config = Config { send_timeout: TEST_TIMEOUT, ..config };
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        register(&config, &user("reader"), PASSWORD).await.expect("registered");
+        let bot = send_at_rate(&config, "bot".to_owned(), Duration::from_millis(4), 1000);
+        let person = |n| send_at_rate(&config, format!("person-{n}"), Duration::from_secs(1), 5);
+        tokio::join!(Box::pin(bot), join_all((0..8).map(person)));
+    });
+    let page = http_request(node.operations, "GET", "/metrics");
+    assert!(page.contains("synod_sends_total{outcome=\"overloaded\"} 0\n"), "{page}");
+    assert!(!page.contains("synod_throttled_total{"), "{page}");
 }

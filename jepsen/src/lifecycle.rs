@@ -72,8 +72,8 @@ pub struct LifecycleArgs {
     /// Attacks to run with `--only attacks`. Defaults to all at once.
     #[arg(long = "attack", value_delimiter = ',')]
     pub attacks: Vec<Attack>,
-    /// Use new accounts for each attack, so that the per-user fair share starts unspent. The source
-    /// address and its share stay the same.
+    /// Use new accounts for each attack, so that their rate limits start unspent. The source
+    /// address and its limits stay the same.
     #[arg(long)]
     pub new_attackers: bool,
     /// Send rate in messages per second. Defaults to half the measured capacity.

@@ -107,7 +107,7 @@ pub(crate) struct ApiState {
     pub(crate) meta: Arc<dyn MetaGroup>,
     pub(crate) tokens: TokenService,
     pub(crate) passwords: PasswordService,
-    /// Rate limits and fair shares.
+    /// Rate limits and admission control.
     pub(crate) limits: Arc<RateLimits>,
     /// The sessions connected to this node, which tests add to.
     #[cfg(test)]

@@ -29,7 +29,7 @@ use proto::{Destination, Problem, ProblemCode};
 pub(crate) use self::hook::HookClient;
 pub(crate) use self::outcome::{
     ProposalError, acknowledged_status, catch_up_for_duplicate, commit_or_problem, record_stored,
-    send_counter,
+    refuse_overloaded, send_counter,
 };
 pub(crate) use self::policy::Policies;
 pub(crate) use self::proposal::{Proposal, SubmittedMessage};

@@ -14,6 +14,7 @@
 //! * A conversation's *floors* are the seqs up to which all other members have received and read
 //!   it. They determine the delivery status of the user's own messages.
 
+mod admission;
 mod approval_queue;
 mod codec;
 mod confirmations;

@@ -1,22 +1,14 @@
-//! Tests of rate limiting: the `RateLimit` headers, refusals, fair shares, and the throttling of
-//! wrong passwords.
+//! Tests of rate limiting: the `RateLimit` headers, refusals, and the throttling of wrong
+//! passwords.
 
 use std::time::Duration;
 
-use chat::UserId;
-use client::{Client, ClientEvent, Config, OutgoingMessage, Recipient, login, register};
-use futures::stream::{StreamExt as _, repeat_with};
 use serde_json::{Value, json};
 use tests::{Cluster, ClusterOptions, ExternalClient, PASSWORD, expect_problem, http};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// Wrong passwords allowed before throttling starts.
 const FREE_ATTEMPTS: usize = 30;
-/// A gap between acknowledgements that counts as throttling. Longer than a client tolerates
-/// unannounced silence, and shorter than the test's throttling period.
-const THROTTLE_GAP_MIN: Duration = Duration::from_millis(700);
-/// Time for several consecutive throttling periods on one connection, on a busy machine.
-const THROTTLED_TIMEOUT: Duration = Duration::from_secs(90);
 
 async fn start_with_limits(limits: &str) -> Cluster {
     let options = ClusterOptions { nodes: 1, shards: 1, ..ClusterOptions::default() };
@@ -110,56 +102,6 @@ async fn wrong_passwords_are_throttled_per_address_and_account() {
     ExternalClient::register(node, "not-guessed-at").await;
     let body = json!({ "userId": "not-guessed-at", "password": PASSWORD });
     assert_eq!(http::json(node, "POST", "/v1/sessions", None, Some(&body)).await.0, 201);
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn throttled_client_keeps_its_connection_and_makes_progress() {
-    // Each throttling period lasts a second. Alice stays under her fair share.
-    let cluster =
-        start_with_limits("[limits]\nfair_share = { per_second = 20, burst = 20 }\n").await;
-    let mut alice_chat =
-        ExternalClient::register(cluster.plain_address(1), "alice").await.open_chat().await;
-    let config = Config::new(cluster.client_addresses(), cluster.ca_pem());
-    let [alice, bob] = ["alice", "bob"].map(|name| UserId::parse(name).expect("a legal name"));
-    register(&config, &bob, PASSWORD).await.expect("an account");
-    ExternalClient::register(cluster.plain_address(1), "carol").await;
-    let bob_session = login(&config, &bob, PASSWORD, "bot").await.expect("a session");
-    let config = Config { send_timeout: THROTTLED_TIMEOUT, ..config };
-    let (client, mut inbox) = Client::connect(config, bob_session).expect("a client");
-    let chatting = async {
-        for number in 0.. {
-            alice_chat.send_text_ok("carol", &format!("m{number}"), "are you there?").await;
-            sleep(Duration::from_millis(75)).await;
-        }
-    };
-    let flooding = async {
-        let submit = || {
-            client
-                .submit(OutgoingMessage::text(Recipient::User(alice.clone()), "x"))
-                .expect("enough space")
-        };
-        let mut responses = repeat_with(submit).buffered(16);
-        let (mut periods, mut last_ack) = (0, Instant::now());
-        while periods < 3 {
-            tokio::select! {
-                Some(response) = responses.next() => {
-                    response.expect("the message is delayed but stored");
-                    periods += u32::from(last_ack.elapsed() > THROTTLE_GAP_MIN);
-                    last_ack = Instant::now();
-                }
-                // A busy machine may cause an occasional reconnect, but not one in every period.
-                Some(incoming) = inbox.next() => if matches!(incoming, ClientEvent::Connected { .. }) {
-                    periods = 0;
-                },
-            }
-        }
-    };
-    tokio::select! {
-        result = timeout(THROTTLED_TIMEOUT, flooding) => result.expect("the connection lasts three throttling periods"),
-        () = chatting => unreachable!("alice never stops sending"),
-    }
-    client.stop().await;
     cluster.stop().await;
 }
 

@@ -25,8 +25,7 @@ const RESTART_ROUNDS: u32 = 3;
 /// Number of attacks. It is odd so that the median is a sample, and five proved too noisy for the
 /// limit.
 const ATTACK_ROUNDS: u32 = 15;
-/// The time in which the attacker connects and starts to spend its fair share. Until then a node
-/// cannot tell it from other clients.
+/// The time in which the attacker connects and starts to spend the bursts of its rate limits.
 const ATTACK_ONSET: Duration = Duration::from_secs(2);
 /// Time for the previous attacker's connections to close before the baseline starts.
 const ATTACK_COOLDOWN: Duration = Duration::from_secs(1);

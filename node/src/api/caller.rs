@@ -63,7 +63,7 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
         let identity = verified.identity().clone();
         mark_connection_authenticated(&request.extensions, identity.user.as_str());
         if let Some(throttle) = request.extensions.get::<RequestThrottle>() {
-            throttle.charge_caller(state, &identity).await?;
+            throttle.charge_caller(state, &identity)?;
         }
         Ok(Self(identity))
     }

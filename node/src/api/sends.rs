@@ -6,7 +6,7 @@ use std::sync::Arc;
 use api_types::scalars;
 use api_types::sends::{MarkReadRequest, OutgoingMessage, PartialMessageRequest, SentMessage};
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use chat::limits::TEXT_BYTES_MAX;
 use chat::{
@@ -17,17 +17,17 @@ use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use super::ApiState;
-use super::caller::Caller;
+use super::caller::{Caller, bearer_token};
 use super::extract::{self, ApiJson, JsonObject, PathParam, invalid_field};
 use super::messages::json_response;
 use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
-use crate::auth::rate_limits::ShareOwner;
+use crate::auth::rate_limits::Sender;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::PartialMessage;
 use crate::send::{
     Proposal, ProposalError, SubmittedMessage, acknowledged_status, catch_up_for_duplicate,
-    commit_or_problem, record_stored, send_counter,
+    commit_or_problem, record_stored, refuse_overloaded, send_counter,
 };
 use crate::shard::router::CommandOrder;
 
@@ -68,6 +68,7 @@ use crate::shard::router::CommandOrder;
 pub(super) async fn send(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
+    headers: HeaderMap,
     body: JsonObject,
 ) -> Result<(StatusCode, Response), ApiError> {
     let received_at = Instant::now();
@@ -77,7 +78,17 @@ pub(super) async fn send(
     let proposal = SubmittedMessage::from_item(0, item).into_proposal(&caller)?;
     state.charge_send(&caller)?;
     let conversation = proposal.conversation;
-    let result = state.propose_message(proposal).await;
+    let api_key = bearer_token(&headers).and_then(|token| state.api_keys.local_name(token));
+    let sender = api_key.map_or_else(|| Sender::User(caller.user.clone()), Sender::ApiKey);
+    let mut permits = state.limits.send_permits(sender);
+    let result = if permits.try_acquire(received_at) {
+        let result = state.propose_message(proposal).await;
+        let now = Instant::now();
+        permits.release(now, result.is_ok().then(|| now - received_at));
+        result
+    } else {
+        Err(refuse_overloaded())
+    };
     send_counter(&result).increment(1);
     let is_duplicate = matches!(result, Ok(Outcome::Duplicate(_)));
     let commit = commit_or_problem(result)?;
@@ -203,9 +214,7 @@ impl ApiState {
     /// Charges a message to its user's send rate limit. An API key has a limit of its own.
     fn charge_send(&self, caller: &Identity) -> Result<(), Problem> {
         if !caller.is_backend() {
-            let now = Instant::now();
-            self.limits.send_bucket(&caller.user).take(now)?;
-            self.limits.record_message(now, &ShareOwner::User(caller.user.clone()));
+            self.limits.send_bucket(&caller.user).take(Instant::now())?;
         }
         Ok(())
     }

@@ -16,8 +16,8 @@ use crate::auth::tokens::Identity;
 
 mod cluster_settings;
 mod conversation_lists;
-mod fair_shares;
 mod names;
+mod overload;
 mod policies;
 mod removed_member;
 

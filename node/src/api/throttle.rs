@@ -1,9 +1,8 @@
-//! Middleware that applies rate limits and fair shares to HTTP requests.
+//! Middleware that applies rate limits to HTTP requests.
 //!
 //! It charges each request to its address, user and device, or else to its API key alone, and
 //! reports the remaining quota in `RateLimit` headers (draft-ietf-httpapi-ratelimit-headers-10). It
-//! delays the requests of a user who is over their fair share, and the error responses to an address
-//! that keeps sending rejected requests.
+//! delays the error responses to an address that keeps sending rejected requests.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,20 +15,21 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
 use proto::Problem;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::ApiState;
 use super::caller::{ClientIp, bearer_token};
 use super::problems::ApiError;
-use crate::auth::rate_limits::{Cost, RateLimitDecision, RateLimitError, RequestClass, ShareOwner};
+use crate::auth::rate_limits::{RateLimitDecision, RequestClass};
 use crate::auth::tokens::Identity;
 use crate::runtime::config::RateLimit;
-use crate::runtime::stats::EndpointMetrics;
+use crate::runtime::stats::{self, EndpointMetrics};
 
 const POLICY_HEADER: &str = "ratelimit-policy";
 const RATE_LIMIT_HEADER: &str = "ratelimit";
-/// Longest fair-share delay. Together with the processing time it stays below clients' timeouts.
-const DELAY_MAX: Duration = Duration::from_secs(2);
+/// How long an error response is delayed beyond `limits.rejected`. A refusal costs the node as much
+/// as the rejection that it would replace, so only a delay slows a flood down.
+const REJECTION_DELAY: Duration = Duration::from_secs(1);
 
 /// The limits that one request was charged to. Stored as a request extension, so that the `Caller`
 /// extractor can add the user's limits after authentication.
@@ -39,17 +39,16 @@ pub(crate) struct RequestThrottle(Arc<RequestCharges>);
 struct RequestCharges {
     class: RequestClass,
     decisions: Mutex<Vec<RateLimitDecision>>,
-    /// The request was charged to a user's fair share or to an API key.
+    /// The request was charged to a user or to an API key.
     charged_to_caller: AtomicBool,
 }
 
 impl RequestThrottle {
-    /// Charges the request to its user and device, and waits if the user is throttled.
+    /// Charges the request to its user and device.
     ///
     /// # Errors
-    /// `rate_limited` if either limit is exceeded, or if the delay would be longer than
-    /// [`DELAY_MAX`].
-    pub(crate) async fn charge_caller(
+    /// `rate_limited` if either limit is exceeded.
+    pub(crate) fn charge_caller(
         &self,
         state: &ApiState,
         identity: &Identity,
@@ -60,32 +59,21 @@ impl RequestThrottle {
             self.0.decisions.lock().push(decision);
             decision.remaining?;
         }
-        wait_for_share(state, &ShareOwner::User(identity.user.clone())).await?;
         self.0.charged_to_caller.store(true, Ordering::Relaxed);
         Ok(())
     }
 }
 
-/// Charges one request to the fair share of `owner` and waits out the resulting delay.
-async fn wait_for_share(state: &ApiState, owner: &ShareOwner) -> Result<(), RateLimitError> {
-    let now = Instant::now();
-    if let Some(throttle) =
-        state.limits.throttle(now, owner).filter(|throttle| throttle.until > now + DELAY_MAX)
-    {
-        return Err(RateLimitError { retry_after: throttle.until - now });
+/// Charges an error response to `address`. If that exceeds its limit, waits and returns the
+/// decision, which the response reports.
+async fn delay_rejection(state: &ApiState, address: Option<IpAddr>) -> Option<RateLimitDecision> {
+    let decision = state.limits.charge_rejection(Instant::now(), address);
+    if decision.remaining.is_ok() {
+        return None;
     }
-    if let Some(throttle) = state.limits.charge_share(now, owner, Cost::REQUEST) {
-        sleep_until(throttle.until).await;
-    }
-    Ok(())
-}
-
-/// Delays an error response if the address is throttled, to slow down a client that retries
-/// immediately.
-async fn delay_rejection(state: &ApiState, address: Option<IpAddr>) {
-    if wait_for_share(state, &ShareOwner::RejectedRequests(address)).await.is_err() {
-        sleep_until(Instant::now() + DELAY_MAX).await;
-    }
+    stats::REJECTIONS_THROTTLED.increment(1);
+    sleep(REJECTION_DELAY).await;
+    Some(decision)
 }
 
 /// Middleware for every endpoint: applies the limit of the address or API key, records metrics and adds the
@@ -118,7 +106,8 @@ pub(crate) async fn limit_request(
     };
     metrics.record(response.status().as_u16(), started.elapsed().as_secs_f64());
     if response.status().is_client_error() && !charges.charged_to_caller.load(Ordering::Relaxed) {
-        delay_rejection(&state, address).await;
+        let exceeded = delay_rejection(&state, address).await;
+        charges.decisions.lock().extend(exceeded);
     }
     write_headers(response.headers_mut(), &charges.decisions.lock());
     response
@@ -131,8 +120,10 @@ pub(crate) async fn limit_unmatched(
     request: Request,
     next: Next,
 ) -> Response {
-    delay_rejection(&state, address).await;
-    next.run(request).await
+    let exceeded = delay_rejection(&state, address).await;
+    let mut response = next.run(request).await;
+    write_headers(response.headers_mut(), exceeded.as_slice());
+    response
 }
 
 /// Writes the headers that list all applied policies and the limit that is closest to exhaustion.

@@ -1,30 +1,27 @@
 //! Rate limits for messages (per user), HTTP requests (per address, user and device, or per API
-//! key) and password attempts.
+//! key) and password attempts, and admission control for messages.
 //!
-//! The limits are deliberately generous: they stop a runaway client, not a busy one. Backpressure
-//! comes from session credit and shard permits, and fair shares keep a busy client from disturbing
-//! others. All limits use monotonic time, so wall clock jumps have no effect. Each node counts
-//! independently, and a restart resets the counts.
+//! The limits are deliberately generous: they stop a runaway client, not a busy one. A client within
+//! them is refused only by [`admission`], while the node is short of capacity. All limits use
+//! monotonic time, so wall clock jumps have no effect. Each node counts independently, and a restart
+//! resets the counts.
 
+mod admission;
 mod bucket;
-mod fair_shares;
 mod password_attempts;
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use chat::UserId;
-use metrics::{Counter, counter};
-use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::time::Instant;
 
+use self::admission::Admission;
+pub(crate) use self::admission::{OVERLOAD_RETRY_AFTER, SendPermits, Sender};
 use self::bucket::KeyedLimiter;
 pub(crate) use self::bucket::{RemainingQuota, TokenBucket};
-use self::fair_shares::FairShares;
-pub(crate) use self::fair_shares::{Cost, ShareOwner, Throttle};
 use self::password_attempts::PasswordAttempts;
 pub(crate) use self::password_attempts::{AttemptOrigin, address_digest};
 use super::tokens::Identity;
@@ -81,7 +78,7 @@ impl ClassLimiters {
     }
 }
 
-/// All rate limiters and fair shares of a node.
+/// All rate limiters and the admission control of a node.
 pub(crate) struct RateLimits {
     sends: KeyedLimiter<UserId>,
     sign_in: ClassLimiters,
@@ -93,7 +90,8 @@ pub(crate) struct RateLimits {
     api_keys: KeyedLimiter<String>,
     password_attempts: PasswordAttempts,
     failed_sign_ins: KeyedLimiter<Option<IpAddr>>,
-    fair_shares: Mutex<FairShares>,
+    rejected: KeyedLimiter<Option<IpAddr>>,
+    admission: Admission,
 }
 
 impl RateLimits {
@@ -119,7 +117,8 @@ impl RateLimits {
                 "wrong-passwords",
                 failed_sign_in_rate(limits.sign_in),
             ),
-            fair_shares: Mutex::new(FairShares::new(limits.fair_share)),
+            rejected: KeyedLimiter::new("rejected-address", limits.rejected),
+            admission: Admission::new(limits.queue_delay()),
         }
     }
 
@@ -128,7 +127,8 @@ impl RateLimits {
     pub(crate) fn set_rates(&self, rates: &config::LimitsConfig) {
         self.sends.set_rate(rates.sends);
         self.api_keys.set_rate(rates.api_key);
-        self.fair_shares.lock().set_rate(rates.fair_share);
+        self.rejected.set_rate(rates.rejected);
+        self.admission.set_target_delay(rates.queue_delay());
         self.sign_in.address.set_rate(rates.sign_in);
         self.failed_sign_ins.set_rate(failed_sign_in_rate(rates.sign_in));
         self.register.address.set_rate(rates.register);
@@ -187,29 +187,19 @@ impl RateLimits {
         [user, device.map(|limiter| limiter.take(now, identity.clone()))]
     }
 
-    /// Returns when `owner` may proceed, which may be now, or `None` if it is not throttled.
-    /// Throttling applies only to an owner that exceeded its fair share or the peak rate, and only
-    /// while other users are chatting on this node.
-    pub(crate) fn throttle(&self, now: Instant, owner: &ShareOwner) -> Option<Throttle> {
-        self.fair_shares.lock().throttle(now, owner)
-    }
-
-    /// Charges `cost` to the fair share of `owner`, and returns when that work may start if the
-    /// owner is throttled.
-    pub(crate) fn charge_share(
+    /// Charges `address` for a rejected request that no user or API key was charged for.
+    pub(crate) fn charge_rejection(
         &self,
         now: Instant,
-        owner: &ShareOwner,
-        cost: Cost,
-    ) -> Option<Throttle> {
-        let throttle = self.fair_shares.lock().charge(now, owner, cost);
-        throttle.inspect(|_| throttled_counter(owner).increment(1))
+        address: Option<IpAddr>,
+    ) -> RateLimitDecision {
+        self.rejected.take(now, address)
     }
 
-    /// Records that `owner` sent a message. Messages of users under their fair share activate the
-    /// throttling of others.
-    pub(crate) fn record_message(&self, now: Instant, owner: &ShareOwner) {
-        self.fair_shares.lock().record_message(now, owner);
+    /// Returns the handle with which one connection or request of `sender` gets its messages
+    /// admitted.
+    pub(crate) fn send_permits(&self, sender: Sender) -> SendPermits {
+        self.admission.permits(sender)
     }
 
     /// Checks whether `address` may attempt a password at all, whatever the account.
@@ -221,12 +211,7 @@ impl RateLimits {
         now: Instant,
         address: Option<IpAddr>,
     ) -> Result<(), RateLimitError> {
-        self.failed_sign_ins.bucket(address).check(now)?;
-        let throttle = self
-            .throttle(now, &ShareOwner::FailedPasswords(address))
-            .filter(|throttle| throttle.until > now);
-        throttle
-            .map_or(Ok(()), |throttle| Err(RateLimitError { retry_after: throttle.until - now }))
+        self.failed_sign_ins.bucket(address).check(now)
     }
 
     /// Begins a password attempt for `user`. Repeated failures from one address back off
@@ -243,12 +228,6 @@ impl RateLimits {
         origin: AttemptOrigin,
     ) -> Result<(), RateLimitError> {
         self.check_password_rate(now, address)?;
-        let owner = ShareOwner::FailedPasswords(address);
-        if self.throttle(now, &owner).is_some() {
-            // Block further attempts from this throttled address until the result of this one is
-            // known.
-            self.charge_share(now, &owner, Cost::REQUEST);
-        }
         self.password_attempts.begin(now, user, address, origin)
     }
 
@@ -266,7 +245,6 @@ impl RateLimits {
             Some(true) => self.password_attempts.record_success(now, user, address, origin),
             Some(false) => {
                 self.failed_sign_ins.take(now, address);
-                self.charge_share(now, &ShareOwner::FailedPasswords(address), Cost::PASSWORD);
             }
             None => self.password_attempts.cancel(now, user, address, origin),
         }
@@ -293,21 +271,6 @@ pub(crate) struct RateLimitDecision {
     pub(crate) rate: RateLimit,
     /// The remaining quota, or how long to wait if the request was rejected.
     pub(crate) remaining: Result<RemainingQuota, RateLimitError>,
-}
-
-static THROTTLED: LazyLock<[Counter; 3]> = LazyLock::new(|| {
-    ["user", "rejected_requests", "failed_passwords"]
-        .map(|owner| counter!("synod_throttled_total", "subject" => owner))
-});
-
-/// Returns the counter of fair-share delays for this kind of owner.
-fn throttled_counter(owner: &ShareOwner) -> &'static Counter {
-    let index = match owner {
-        ShareOwner::User(_) => 0,
-        ShareOwner::RejectedRequests(_) => 1,
-        ShareOwner::FailedPasswords(_) => 2,
-    };
-    &THROTTLED[index]
 }
 
 #[cfg(test)]

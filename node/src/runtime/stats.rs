@@ -21,6 +21,12 @@ pub(crate) static MESSAGES_DELIVERED: LazyLock<Counter> =
 /// Hints dropped because a mailbox was full.
 pub(crate) static HINTS_DROPPED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_hints_dropped_total"));
+/// Messages that admission control refused.
+pub(crate) static SENDS_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "overloaded"));
+/// Error responses delayed because their address exceeded `limits.rejected`.
+pub(crate) static REJECTIONS_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "rejected_requests"));
 /// Assets stored on this node's disk, whether uploaded here or replicated.
 pub(crate) static ASSETS_STORED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_assets_stored_total"));

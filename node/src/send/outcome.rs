@@ -9,6 +9,7 @@ use proto::spec_json::DeliveryStatus;
 use proto::{Problem, ProblemCode};
 use tokio::time::timeout;
 
+use crate::auth::rate_limits::OVERLOAD_RETRY_AFTER;
 use crate::runtime::stats;
 use crate::shard::history::{DeliveryStatuses, MessageRange, Replica};
 use crate::shard::problems;
@@ -38,6 +39,12 @@ impl ProposalError {
             Self::NotProposed(_) => Certainty::Definite,
         }
     }
+}
+
+/// Counts a message that admission control refused, and returns its error.
+pub(crate) fn refuse_overloaded() -> ProposalError {
+    stats::SENDS_THROTTLED.increment(1);
+    ProposalError::Route(RouteError::Overloaded { retry_after: OVERLOAD_RETRY_AFTER })
 }
 
 /// Converts a proposal's result into its commit information, or into the problem to send to the

@@ -38,7 +38,7 @@ pub(crate) struct SessionContext {
     pub(crate) authenticator: Arc<Authenticator>,
     /// Signs and verifies resume tokens.
     pub(crate) tokens: TokenService,
-    /// Rate limits and fair shares.
+    /// Rate limits and admission control.
     pub(crate) limits: Arc<RateLimits>,
     /// The sessions connected to this node; shared with the fan-out.
     pub(crate) session_registry: SessionRegistry,

@@ -295,14 +295,6 @@ impl Session {
         }
     }
 
-    /// Tells the client that no frames will be read for `duration`. It would otherwise take the
-    /// silence for a dead node.
-    pub(crate) fn handle_throttled(&mut self, duration: Duration) {
-        if matches!(self.phase, Phase::Open { .. }) {
-            self.emit(SessionOutput::Throttled(duration));
-        }
-    }
-
     /// Tells the client that the other nodes' addresses have changed.
     pub(crate) fn handle_nodes_changed(&mut self) {
         if matches!(self.phase, Phase::Open { .. }) {

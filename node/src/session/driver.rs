@@ -12,7 +12,6 @@ mod pending;
 mod proposals;
 mod signals;
 
-use inbound::ThrottleState;
 use pending::PendingProposal;
 
 use std::collections::BTreeSet;
@@ -33,6 +32,7 @@ use transport::{
     TransportError,
 };
 
+use super::admission::SendAdmission;
 use super::approval_queue::{ApprovalQueues, QueuedProposal};
 use super::codec::{Codec, FrameBuffer};
 use super::core::{Credentials, Session, TokenExpiry};
@@ -40,7 +40,6 @@ use super::drain_timer::{DrainStep, DrainTimer, DrainWindow};
 use super::protocol::{Action, ClientRequest, Ticket};
 use super::setup::{self, LoadedPositions, SessionSetup};
 use super::{AddressProvider, NodeAddresses};
-use crate::auth::rate_limits::Throttle;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
 use crate::delivery::presence::{PresenceUpdate, WatchHandle};
@@ -84,16 +83,12 @@ enum Completion {
     NodesChanged(NodeAddresses),
     /// The device's session was ended, or the user suspended.
     SessionEnded(proto::ProblemCode),
-    /// A throttling delay has elapsed. The user's turn may still be ahead.
-    ThrottleElapsed(Throttle),
     Nothing,
 }
 
 /// What wakes the driver's loop.
 enum DriverEvent {
     Frame(Result<Option<Bytes>, TransportError>),
-    /// Decoded requests are left over from the previous iteration.
-    QueuedRequests,
     Hints,
     Outcome(Ticket, Result<Outcome, RouteError>),
     Completed(Completion),
@@ -157,7 +152,8 @@ struct Driver {
     approval_queues: ApprovalQueues,
     /// Keeps this connection's proposals in order across leader changes.
     proposal_order: CommandOrder,
-    throttle: ThrottleState,
+    /// Set once the client sends a message. Boxed, because most connections are idle.
+    admission: Option<Box<SendAdmission>>,
     out: FrameBuffer,
     requests: Vec<ClientRequest>,
     hints: Vec<Hint>,
@@ -279,7 +275,7 @@ impl Driver {
             background,
             approval_queues: ApprovalQueues::default(),
             proposal_order: CommandOrder::default(),
-            throttle: ThrottleState::Unthrottled,
+            admission: None,
             out: FrameBuffer::default(),
             requests: Vec::new(),
             hints: Vec::new(),
@@ -317,9 +313,8 @@ impl Driver {
             let event = self.next_event(reader, more).await;
             let end = match event {
                 DriverEvent::Frame(Ok(None)) => Some(Disconnect::ByClient),
-                DriverEvent::Frame(Ok(frame)) => self.handle_frames(frame, reader),
+                DriverEvent::Frame(Ok(Some(frame))) => self.handle_frames(frame, reader),
                 DriverEvent::Frame(Err(error)) => self.handle_read_error(error),
-                DriverEvent::QueuedRequests => self.handle_frames(None, reader),
                 DriverEvent::Completed(Completion::Stop) => {
                     let resume = self.resume_token();
                     self.session.handle_stop((signals.address_provider)(), resume);
@@ -365,10 +360,7 @@ impl Driver {
     }
 
     async fn next_event(&mut self, reader: &mut FrameReader, more: bool) -> DriverEvent {
-        let can_read = self.throttle != ThrottleState::Waiting && self.session.wants_frames();
-        if can_read && !self.requests.is_empty() {
-            return DriverEvent::QueuedRequests;
-        }
+        let can_read = self.session.wants_frames();
         let timeouts = [
             self.session.poll_timeout(),
             self.codec.poll_timeout(),
@@ -416,7 +408,7 @@ impl Driver {
                 self.session.handle_timeout(Instant::now());
                 self.send_resume_token_if_due();
             }
-            DriverEvent::MoreOutput | DriverEvent::Frame(_) | DriverEvent::QueuedRequests => {}
+            DriverEvent::MoreOutput | DriverEvent::Frame(_) => {}
         }
     }
 
@@ -464,7 +456,6 @@ impl Driver {
                 }
                 self.identity = Some(client.identity.clone());
                 self.session.handle_authenticated(Ok(client));
-                self.join_throttle_queue();
             }
             Completion::Authenticated(Err(problem)) => {
                 self.session.handle_authenticated(Err(problem))
@@ -485,7 +476,6 @@ impl Driver {
                 self.background.push(signals::nodes_changed(node_addresses));
             }
             Completion::SessionEnded(reason) => self.session.handle_session_ended(reason),
-            Completion::ThrottleElapsed(next_turn) => self.wait_for_turn(next_turn),
             Completion::Stop | Completion::Nothing => {}
         }
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use chat::{
     Change, ChangeNumber, ConversationId, ConversationKind, Message, MessageId, Order, Overlay,
@@ -125,8 +124,6 @@ pub(crate) enum SessionOutput {
     Failed(Problem),
     /// The response to a ping.
     Pong { tag: u64 },
-    /// The user is throttled, and no frames are read for this long.
-    Throttled(Duration),
     /// This node is stopping or draining. The client should reconnect to one of `addresses`.
     GoAway { addresses: Vec<String>, resume: Option<String> },
     /// The other nodes' addresses changed. Sent only to clients that asked for them.

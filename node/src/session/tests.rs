@@ -26,8 +26,8 @@ use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::router::{OutcomeFuture, RouteError, RouterBackend};
 
 mod assets;
-mod fair_share;
 mod membership;
+mod overload;
 mod resume;
 
 /// Virtual time advances at once when all tasks are idle, so this timeout causes no real delay.
@@ -130,7 +130,7 @@ impl TestClient {
                     assert_eq!(sent.tag, tag);
                     return sent.result.expect("a result");
                 }
-                ServerFrame::Status(_) | ServerFrame::Throttled(_) => {}
+                ServerFrame::Status(_) => {}
                 other => panic!("expected a send result, got {other:?}"),
             }
         }

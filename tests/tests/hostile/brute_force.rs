@@ -47,7 +47,6 @@ pub(crate) async fn guess_ids(node: &NodeProcess) {
 /// Guesses passwords and refresh tokens concurrently. Every guess must be refused with a known
 /// error code.
 pub(crate) async fn guess_passwords(node: &NodeProcess) {
-    // Register first, because the guesses get this address throttled for a few seconds.
     let mallory = ExternalClient::register(node.plain_address(), "mallory").await;
     let guesses = (0..60).map(async |n| {
         let login =

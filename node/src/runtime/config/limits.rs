@@ -1,7 +1,8 @@
-//! The `[limits]` section: rate limits for clients.
+//! The `[limits]` section: rate limits for clients, and the queueing delay that counts as overload.
 //!
-//! The defaults are deliberately generous: they stop a runaway client, not a busy one. Only the
-//! fair share is sized for a human user, and it delays requests instead of rejecting them.
+//! The defaults are deliberately generous: they stop a runaway client, not a busy one.
+
+use std::time::Duration;
 
 use schemars::{JsonSchema, Schema};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -57,13 +58,14 @@ pub struct LimitsConfig {
     /// File upload requests.
     pub upload: RequestRateLimits,
     /// Requests of any kind per API key. For a request with a key, this replaces the limits per
-    /// address, user and device, and the fair share.
+    /// address, user and device.
     pub api_key: RateLimit,
-    /// One user's fair share of this node, in requests, enforced only while other users are
-    /// chatting on it. A batch of eight messages counts as two requests. The burst can be spent at
-    /// up to twice the rate. A user who exceeds the share is delayed, not rejected: they are
-    /// throttled to a quarter of the rate until they have stayed within that for a minute.
-    pub fair_share: RateLimit,
+    /// Rejected HTTP requests without valid credentials, per IP address. Beyond this, each rejection
+    /// is delayed by a second. The address's other requests are not affected.
+    pub rejected: RateLimit,
+    /// The node counts as overloaded while every message takes this many milliseconds longer than
+    /// its fastest one (at least 1). It then refuses messages of the senders with the most in flight.
+    pub queue_delay_ms: u32,
 }
 
 impl Default for LimitsConfig {
@@ -90,8 +92,9 @@ impl Default for LimitsConfig {
             },
             // More than one node serves.
             api_key: RateLimit::new(50_000, 100_000),
-            // The rate is about 4% of a core. The burst covers the initial sync of a new device.
-            fair_share: RateLimit::new(40, 500),
+            rejected: RateLimit::new(200, 5_000),
+            // Well below the second after which clients try another node.
+            queue_delay_ms: 250,
         }
     }
 }
@@ -112,7 +115,8 @@ struct PartialLimits {
     write: PartialRequestLimits,
     upload: PartialRequestLimits,
     api_key: PartialRateLimit,
-    fair_share: PartialRateLimit,
+    rejected: PartialRateLimit,
+    queue_delay_ms: Option<u32>,
 }
 
 #[derive(Default, Deserialize)]
@@ -160,21 +164,37 @@ impl<'de> Deserialize<'de> for LimitsConfig {
             write: partial.write.with_defaults(defaults.write),
             upload: partial.upload.with_defaults(defaults.upload),
             api_key: partial.api_key.with_defaults(defaults.api_key),
-            fair_share: partial.fair_share.with_defaults(defaults.fair_share),
+            rejected: partial.rejected.with_defaults(defaults.rejected),
+            queue_delay_ms: partial.queue_delay_ms.unwrap_or(defaults.queue_delay_ms),
         })
     }
 }
 
 impl LimitsConfig {
+    pub(crate) fn queue_delay(&self) -> Duration {
+        Duration::from_millis(self.queue_delay_ms.into())
+    }
+
     pub(super) fn validate(&self) -> Result<(), String> {
-        let Self { sends, sign_in, register, read, write, upload, api_key, fair_share } = self;
+        let Self {
+            sends,
+            sign_in,
+            register,
+            read,
+            write,
+            upload,
+            api_key,
+            rejected,
+            queue_delay_ms,
+        } = self;
+        require(*queue_delay_ms > 0, format_args!("limits.queue_delay_ms must be at least 1"))?;
         let quotas = [("read", read), ("write", write), ("upload", upload)];
         let single = [
             ("sends", sends),
             ("sign_in", sign_in),
             ("register", register),
             ("api_key", api_key),
-            ("fair_share", fair_share),
+            ("rejected", rejected),
         ];
         let per_request = quotas.iter().flat_map(|(name, quota)| {
             [(*name, &quota.address), (*name, &quota.user), (*name, &quota.device)]

@@ -163,9 +163,6 @@ impl BinaryCodec {
             }
             SessionOutput::Failed(problem) => ServerFrame::Problem(problem.into()),
             SessionOutput::Pong { tag } => ServerFrame::Pong(frames::Pong { tag }),
-            SessionOutput::Throttled(duration) => {
-                ServerFrame::Throttled(frames::Throttled { for_ms: duration.as_millis() as u64 })
-            }
             SessionOutput::GoAway { addresses, resume } => {
                 let resume = resume.unwrap_or_default();
                 ServerFrame::GoAway(frames::GoAway { addresses, after_ms: 0, resume })

@@ -227,7 +227,6 @@ impl JsonCodec {
             | SessionOutput::Left(_)
             | SessionOutput::HistoryPage { .. }
             | SessionOutput::Pong { .. }
-            | SessionOutput::Throttled(_)
             | SessionOutput::WatchRejected { .. }
             | SessionOutput::NodesChanged => {}
             SessionOutput::Live(_) | SessionOutput::Status(_) => unreachable!("handled above"),

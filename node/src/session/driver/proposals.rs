@@ -3,22 +3,41 @@
 
 use std::sync::Arc;
 
-use chat::{CanonicalId, Outcome};
+use chat::{CanonicalId, Command, Outcome};
 use proto::Problem;
+use tokio::time::Instant;
 
 use super::{Completion, Driver, PendingProposal};
-use crate::send::{Proposal, ProposalError, record_stored, send_counter};
+use crate::auth::rate_limits::Sender;
+use crate::send::{Proposal, ProposalError, record_stored, refuse_overloaded, send_counter};
+use crate::session::admission::SendAdmission;
 use crate::session::approval_queue::QueuedProposal;
 use crate::session::protocol::Ticket;
 
 impl Driver {
     pub(super) async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
+        if !self.admit(&proposal) {
+            let result = Err(refuse_overloaded());
+            send_counter(&result).increment(1);
+            self.session.handle_outcome(ticket, result);
+            return;
+        }
         if let Err(problem) = self.context.pipeline.check(&mut proposal).await {
             return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
         }
         if let Some(ready) = self.approval_queues.admit(QueuedProposal { ticket, proposal }) {
             self.approve_or_submit(ready);
         }
+    }
+
+    /// Returns whether the node has capacity for `proposal`. Only messages are ever refused.
+    fn admit(&mut self, proposal: &Proposal) -> bool {
+        let Command::Send(message) = &proposal.command else { return true };
+        let admission = self.admission.get_or_insert_with(|| {
+            let permits = self.context.limits.send_permits(Sender::User(message.sender.clone()));
+            Box::new(SendAdmission::new(permits))
+        });
+        admission.admit(Instant::now(), proposal.conversation, &message.message_id)
     }
 
     /// Submits a proposal that no earlier one holds back, or starts its approval. Returns whether
@@ -62,6 +81,7 @@ impl Driver {
         self.outcomes.push(PendingProposal { ticket, slot, routed, router });
     }
 
+    /// Handles the result of an admitted proposal.
     pub(super) fn handle_outcome(
         &mut self,
         ticket: Ticket,
@@ -71,14 +91,18 @@ impl Driver {
             Ok(Outcome::Accepted(commit)) => Some(commit.seq),
             _ => None,
         };
-        let sends = send_counter(&result);
+        let (sends, is_applied) = (send_counter(&result), result.is_ok());
         let Some((since, conversation)) = self.session.handle_outcome(ticket, result) else {
             return;
         };
         sends.increment(1);
+        let now = Instant::now();
+        if let Some(admission) = &mut self.admission {
+            admission.release(now, is_applied.then(|| now - since));
+        }
         if let Some(seq) = stored {
             let (id, now_us) = (CanonicalId { conversation, seq }, self.context.clock.now_us());
-            record_stored(&self.context.trace, id, since.elapsed(), now_us);
+            record_stored(&self.context.trace, id, now - since, now_us);
             // If another node is the leader, the outcome arrives before this node has applied the
             // message.
             if self.session.try_skip_hint(conversation, seq)

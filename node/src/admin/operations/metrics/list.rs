@@ -103,11 +103,11 @@ const CONNECTIONS: &[Metric] = &[
     ),
     counter(
         "synod_throttled_total",
-        "Operations throttled because the sender exceeded its fair share.",
+        "Messages refused because this node is short of capacity, and error responses delayed because of `limits.rejected`.",
     )
     .with_labels(&[(
-        "subject",
-        "`user`; for an IP address `rejected_requests` or `failed_passwords`",
+        "reason",
+        "`overloaded`, `rejected_requests`",
     )]),
     histogram("synod_request_seconds", "Time from the request headers to the response headers."),
     counter("synod_request_errors_total", "Requests answered with an error (RFC 9457 problem).")

@@ -1,0 +1,140 @@
+//! Tests of admission control: sessions in front of a cluster with a fixed capacity, in virtual time.
+
+use std::sync::atomic::AtomicUsize;
+
+use futures::future::join_all;
+use tokio::time::{sleep, sleep_until, timeout_at};
+
+use super::*;
+
+/// The cluster completes one message per millisecond.
+const SERVICE_TIME: Duration = Duration::from_millis(1);
+/// Unanswered messages per client, enough for a queue of two seconds with eight clients.
+const WINDOW: usize = 250;
+
+/// A route that completes commands in order, at a fixed rate.
+struct FixedCapacityRoute {
+    fake: Arc<FakeCluster>,
+    /// Added to every command, whatever the load.
+    latency: Duration,
+    /// When the last queued command has been served.
+    busy_until: Mutex<Instant>,
+    /// The most commands that were queued at once.
+    longest_queue: AtomicUsize,
+}
+
+impl RouterBackend for FixedCapacityRoute {
+    fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
+        let (now, mut busy_until) = (Instant::now(), self.busy_until.lock());
+        *busy_until = now.max(*busy_until) + SERVICE_TIME;
+        let queued = (*busy_until - now).div_duration_f64(SERVICE_TIME);
+        self.longest_queue.fetch_max(queued as usize, Ordering::Relaxed);
+        let (done_at, outcome) = (*busy_until + self.latency, self.fake.submit(slot, command));
+        sleep_until(done_at).then(|()| outcome).boxed()
+    }
+
+    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        self.fake.linearize(slot)
+    }
+
+    fn fresh_at(&self, slot: u16) -> Option<Instant> {
+        self.fake.fresh_at(slot)
+    }
+}
+
+/// Offers a message every `interval`, and returns the number of refusals once all `count` are
+/// stored in order. The messages have no order numbers. After a refusal, the client waits for the
+/// suggested time and continues from the refused message.
+async fn offer(mut conn: TestClient, interval: Duration, count: u32) -> usize {
+    let (start, mut paused_until) = (Instant::now(), Instant::now());
+    // The message number of each attempt; its index is its tag, and tags start at 1.
+    let mut attempts: Vec<u32> = vec![0];
+    let (mut next, mut stored, mut unanswered, mut refusals) = (1, 0, 0, 0);
+    // The first attempt since the client last went back.
+    let mut first_current = 0;
+    while stored < count {
+        let frame = if next <= count && unanswered < WINDOW {
+            let due = paused_until.max(start + interval * next);
+            timeout_at(due, conn.next_frame()).await.ok()
+        } else {
+            Some(conn.next_frame().await)
+        };
+        let sent = match frame {
+            Some(ServerFrame::Sent(sent)) => sent,
+            Some(_) => continue,
+            None => {
+                conn.send(attempts.len() as u64, "reader", &format!("m{next}")).await;
+                attempts.push(next);
+                (next, unanswered) = (next + 1, unanswered + 1);
+                continue;
+            }
+        };
+        unanswered -= 1;
+        let number = attempts[sent.tag as usize];
+        match sent.result.expect("a result") {
+            frames::sent::Result::Stored(result) => {
+                assert_eq!((result.seq, result.duplicate), (u64::from(number), false));
+                stored += 1;
+            }
+            frames::sent::Result::Problem(problem) => {
+                assert_eq!(problem.code, "overloaded");
+                assert!(problem.retryable && problem.retry_after_ms > 0, "{problem:?}");
+                refusals += 1;
+                if sent.tag as usize >= first_current {
+                    (next, first_current) = (number, attempts.len());
+                    paused_until = Instant::now() + Duration::from_millis(problem.retry_after_ms);
+                }
+            }
+        }
+    }
+    refusals
+}
+
+/// Runs one client per `(milliseconds between messages, messages)`. Returns the refusals of each,
+/// and the route.
+async fn run_clients(
+    latency: Duration,
+    loads: &[(u64, u32)],
+) -> (Vec<usize>, Arc<FixedCapacityRoute>) {
+    let (fake, ..) = setup();
+    fake.create_user("reader", 3);
+    let route = Arc::new(FixedCapacityRoute {
+        fake: Arc::clone(&fake),
+        latency,
+        busy_until: Mutex::new(Instant::now()),
+        longest_queue: AtomicUsize::new(0),
+    });
+    let context = Arc::new(session_context(&fake, Default::default(), route.clone()));
+    let mut clients = Vec::new();
+    for (device, (interval_ms, count)) in (10..).zip(loads) {
+        let identity = fake.create_user(&format!("sender-{device}"), device);
+        let conn = connect(&context, &identity).await;
+        clients.push(offer(conn, Duration::from_millis(*interval_ms), *count));
+    }
+    // Lets the writes of the connection setup complete.
+    sleep(Duration::from_secs(5)).await;
+    (join_all(clients).await, route)
+}
+
+#[tokio::test(start_paused = true)]
+async fn twice_the_capacity_is_served_at_capacity_and_only_heavy_senders_are_refused() {
+    let (heavy, medium, light) = ((4, 600), (20, 200), (1000, 4));
+    let loads = [[heavy; 8].as_slice(), &[medium, light, light]].concat();
+    let started = Instant::now();
+    let (refusals, route) = run_clients(Duration::ZERO, &loads).await;
+    assert!(refusals[..8].iter().all(|count| *count > 0), "{refusals:?}");
+    assert_eq!(refusals[8..], [0; 3]);
+    let longest_queue = route.longest_queue.load(Ordering::Relaxed);
+    assert!(longest_queue < 1000, "{longest_queue} of the 2,000 that the windows allow");
+    let served: u32 = loads.iter().map(|(_, count)| count).sum();
+    let elapsed = started.elapsed() - Duration::from_secs(5);
+    let capacity = elapsed.div_duration_f64(SERVICE_TIME);
+    assert!(f64::from(served) > 0.85 * capacity, "{served} of {capacity}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn distant_cluster_with_spare_capacity_refuses_nothing() {
+    // 750 messages per second, of which 600 are in flight.
+    let (refusals, _) = run_clients(Duration::from_millis(800), &[(4, 600); 3]).await;
+    assert_eq!(refusals, [0; 3]);
+}
