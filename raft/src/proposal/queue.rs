@@ -120,6 +120,7 @@ struct QueueState {
 struct QueuedCommand {
     command: Bytes,
     reply: OutcomeSender,
+    queued_at: Instant,
 }
 
 /// An entry that was passed to openraft and has not completed.
@@ -212,7 +213,7 @@ impl ProposalQueue {
         let (reply, outcome) = oneshot::channel();
         state.usage.0 += 1;
         state.usage.1 += command.len();
-        state.queued.push_back(QueuedCommand { command, reply });
+        state.queued.push_back(QueuedCommand { command, reply, queued_at: Instant::now() });
         // Only the first command and the one that fills an entry schedule a dispatch. For the
         // others one is already due: scheduled by the first, or triggered by a completed entry, the
         // applied blank entry or the linger timer.
@@ -444,7 +445,8 @@ impl ProposalQueue {
     }
 
     /// Enforces the commit timeout. Overdue entries fail with `Unknown`, and while the queue is
-    /// stalled, queued commands fail with `Unavailable`.
+    /// stalled, queued commands fail with `Unavailable`. A backlog that would outlast its
+    /// submitters' timeouts fails with `Overloaded`.
     pub(crate) fn tick(&self, now: Instant) {
         let mut state = self.state.lock();
         let is_overdue = |flight: &InFlightEntry| {
@@ -475,6 +477,10 @@ impl ProposalQueue {
         state.stalled = entry_overdue || blank_entry_overdue;
         if state.stalled {
             abandoned.extend(state.reject_queued(ProposeError::Unavailable));
+        } else if state.backlog_age() > self.limits.commit_timeout / 2 {
+            // The younger commands fail too, so that none of them overtakes a rejected one.
+            let error = ProposeError::Overloaded { retry_after: OVERLOAD_RETRY_DELAY };
+            abandoned.extend(state.reject_queued(error));
         }
         drop(state);
         abandoned.into_iter().for_each(|rejected| send_errors(Some(rejected)));
@@ -484,6 +490,15 @@ impl ProposalQueue {
 impl QueueState {
     fn is_established_leader(&self) -> bool {
         matches!(self.role, ReplicaRole::Leader { term } if self.established_term == Some(term))
+    }
+
+    /// Returns how long the oldest queued command had waited when the entry in flight was proposed
+    /// without it. This is zero while every entry empties the queue, however slowly it commits.
+    fn backlog_age(&self) -> Duration {
+        let (Some(flight), Some(oldest)) = (&self.in_flight, self.queued.front()) else {
+            return Duration::ZERO;
+        };
+        flight.proposed_at.saturating_duration_since(oldest.queued_at)
     }
 
     /// Releases the queue capacity of the commands whose `replies` were just taken.

@@ -147,6 +147,9 @@ impl Settings {
             fault_phase: rng.between(5, 14) * SECOND,
             faults: Vec::new(),
         };
+        if SeededRng::new(plan.seed, "one command per entry").chance(150) {
+            settings.entry_commands = 1;
+        }
         let mut faults = faults::draw_schedule(&settings, &mut SeededRng::new(plan.seed, "faults"));
         faults
             .extend(faults::draw_shard_splits(&settings, &mut SeededRng::new(plan.seed, "halves")));

@@ -221,6 +221,23 @@ fn overdue_entry_is_abandoned_but_not_overtaken() {
     assert_eq!(complete_entry(&proposed), ["again"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn old_backlog_is_rejected_but_commands_behind_a_slow_entry_are_not() {
+    let (queue, proposed) = leader_queue(|config| config.entry_commands_max = 1);
+    let [_first, second, old] = ["first", "second", "old"].map(|text| submit(&queue, text));
+    tokio::time::advance(Duration::from_millis(1500)).await;
+    let young = submit(&queue, "young");
+    queue.tick(Instant::now());
+    assert_eq!(complete_entry(&proposed), ["first"]);
+    queue.tick(Instant::now());
+    for rejected in [old, young] {
+        assert!(matches!(now_or_never(rejected), Some(Err(ProposeError::Overloaded { .. }))));
+    }
+    assert_eq!(complete_entry(&proposed), ["second"]);
+    assert_eq!(now_or_never(second), Some(Ok("second".into())));
+    assert!(proposed.lock().is_empty());
+}
+
 #[test]
 fn quorum_loss_rejects_new_and_queued_commands() {
     let (queue, proposed) = leader_queue(|_| ());

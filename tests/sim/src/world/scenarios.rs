@@ -268,19 +268,22 @@ fn a_follower_catches_up_after_the_response_to_its_snapshot_is_lost() {
     });
 }
 
-/// An overloaded shard works through commands whose senders have timed out and retried.
+/// An overloaded shard worked through commands whose senders had timed out and retried.
 #[test]
-fn commands_that_outlive_their_timeout_are_stored_once_and_the_shard_recovers() {
+fn an_overloaded_shard_refuses_commands_before_their_senders_time_out() {
     let busy =
         Settings { entry_commands: 1, users: 4, devices: 4, think_time: 20 * MS, ..settings() };
     assert_passes(busy, |world| {
         for node in 0..3 {
-            world.inject(Fault::SlowDisk(node, 600), TIMEOUT);
+            world.inject(Fault::SlowDisk(node, 40), 2 * TIMEOUT);
         }
-        let timed_out = |device: &Device| device.last_problem() == "unknown_outcome";
-        world.wait_for("a send times out", |world| world.devices.iter().any(timed_out))?;
+        let was_told =
+            |world: &World, code: &str| world.devices.iter().any(|it| it.last_problem() == code);
+        world.wait_for("a send is refused", |world| was_told(world, "overloaded"))?;
+        let timed_out = |world: &World| was_told(world, "unknown_outcome");
+        ensure("no send times out", !world.run_until(world.now + 10 * SECOND, timed_out))?;
         world.heal();
-        world.wait_for("it is stored all the same", |world| world.run_log.duplicates > 0)
+        Ok(())
     });
 }
 
