@@ -74,26 +74,18 @@ impl CleanupSchedule {
     }
 }
 
-/// Wraps an event listener and updates the [`CleanupSchedule`].
-pub(crate) struct CleanupListener<L> {
-    pub(crate) listener: L,
-    pub(crate) schedule: CleanupSchedule,
-}
-
-impl<L: ShardListener> ShardListener for CleanupListener<L> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
-        for event in &events {
+impl ShardListener for CleanupSchedule {
+    fn on_events(&self, events: &[ShardEvent]) {
+        for event in events {
             if let ShardEvent::User { user, event: UserEvent::CleanupPending } = event {
-                self.schedule.insert(user.clone(), Instant::now());
-                self.schedule.0.changed.notify_one();
+                self.insert(user.clone(), Instant::now());
+                self.0.changed.notify_one();
             }
         }
-        self.listener.on_events(events);
     }
 
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        self.schedule.0.needs_scan.store(true, Ordering::Relaxed);
-        self.listener.on_state_replaced(slots);
+    fn on_state_replaced(&self, _slots: Range<u16>) {
+        self.0.needs_scan.store(true, Ordering::Relaxed);
     }
 }
 

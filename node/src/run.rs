@@ -30,7 +30,6 @@ use crate::admin::monitor::Monitor;
 use crate::admin::operations::{self, MetricsHandle, OperationsState};
 use crate::assets::{DeletedAssetListener, LocalBlobs, WeakAssetService};
 use crate::backup::{self, BackupService};
-use crate::cleanup::CleanupListener;
 use crate::control::boot;
 use crate::control::compaction::{CompactIndex, Compactor};
 use crate::control::digest;
@@ -39,12 +38,7 @@ use crate::control::membership::{AssetInventory, MembershipController};
 use crate::control::shard_supervisor::ShardSupervisor;
 use crate::delivery::fanout::Fanout;
 use crate::delivery::feed::FeedListener;
-use crate::delivery::presence::RemovalListener;
-use crate::delivery::push::{
-    ApnsClient, FcmClient, PushHintListener, PushHttpClient, PushServices,
-};
-use crate::delivery::resume::RecentChangesListener;
-use crate::delivery::retention::RetentionListener;
+use crate::delivery::push::{ApnsClient, FcmClient, PushHttpClient, PushServices};
 use crate::node_handle::NodeHandle;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntropy};
@@ -54,7 +48,7 @@ use crate::runtime::disk;
 use crate::runtime::reload::ConfigReloader;
 use crate::runtime::tasks::TaskSet;
 use crate::runtime::upgrade;
-use crate::search::{Search, SearchListener};
+use crate::search::Search;
 use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
@@ -478,21 +472,24 @@ impl RunningNode {
         Ok(operations_state)
     }
 
-    /// Builds the chain of listeners that receives the events of all shards.
+    /// Builds the listeners that receive the events of all shards.
     fn build_event_listeners(&self) -> Arc<dyn ShardListener> {
-        let fanout = Fanout::new(self.node.session_registry.clone());
-        let fanout = DeletedAssetListener::new(fanout, self.assets.clone());
-        let schedule = self.node.cleanup_schedule.clone();
-        let fanout = CleanupListener { listener: fanout, schedule };
-        let fanout = RetentionListener::new(fanout, self.node.retention_schedule.clone());
-        let fanout = RemovalListener::new(fanout, self.node.watches.clone());
-        let fanout = PushHintListener::new(fanout, self.node.push_hints.clone());
-        let with_recent_changes =
-            RecentChangesListener::new(fanout, self.node.recent_changes.clone());
-        let with_search = SearchListener::new(with_recent_changes, self.search.clone());
-        // Outside the listeners that do not pass `on_applied` on.
-        let with_feed = FeedListener { listener: with_search, applied: self.node.applied.clone() };
-        Arc::new(TracingListener::new(with_feed, self.node.trace.clone(), Arc::clone(&self.clock)))
+        let node = &self.node;
+        let mut listeners: Vec<Box<dyn ShardListener>> = vec![
+            // These two precede the fan-out, so that a session that it wakes finds them up to date.
+            Box::new(node.recent_changes.clone()),
+            Box::new(node.watches.clone()),
+            Box::new(Fanout::new(node.session_registry.clone())),
+            Box::new(node.push_hints.clone()),
+            Box::new(node.retention_schedule.clone()),
+            Box::new(node.cleanup_schedule.clone()),
+            Box::new(DeletedAssetListener::new(self.assets.clone())),
+            Box::new(FeedListener(node.applied.clone())),
+        ];
+        if let Some(search) = &self.search {
+            listeners.push(Box::new(search.clone()));
+        }
+        Arc::new(TracingListener::new(listeners, node.trace.clone(), Arc::clone(&self.clock)))
     }
 
     async fn stop_tasks(&mut self) {

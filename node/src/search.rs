@@ -37,7 +37,6 @@ use crate::runtime::pool::{FairPool, PoolPermit};
 use crate::runtime::stats;
 use crate::shard::history::Replica;
 
-pub(crate) use backlog::SearchListener;
 pub(crate) use index::{IndexError, SearchHit, SearchScope};
 pub(crate) use tokenizer::SearchQuery;
 pub(crate) use worker::searchable_text;

@@ -49,7 +49,7 @@ use crate::delivery::fanout::{Fanout, SessionRegistry, TypingEvent};
 use crate::delivery::partial::PartialBroadcaster;
 use crate::delivery::presence::{Presence, RemotePresence, WatchRegistry};
 use crate::delivery::push::VapidKeySource;
-use crate::delivery::resume::{RecentChanges, RecentChangesListener};
+use crate::delivery::resume::RecentChanges;
 use crate::delivery::typing::TypingNotifier;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{Clock as _, ManualClock, SeededEntropy};
@@ -188,11 +188,7 @@ fn fake_cluster(session_registry: SessionRegistry) -> Arc<FakeCluster> {
         recent: RecentChanges::default(),
         applied_index: AtomicU64::new(0),
     });
-    RecentChangesListener::new(fake.fanout.clone(), fake.recent.clone()).on_started(
-        raft::GroupId(1),
-        0..chat::SLOTS,
-        0,
-    );
+    fake.recent.on_started(raft::GroupId(1), 0..chat::SLOTS, 0);
     fake
 }
 
@@ -514,9 +510,8 @@ impl FakeCluster {
 
     /// Simulates installing a snapshot in place of log entries that this node missed.
     pub(crate) fn install_snapshot(&self) {
-        let publisher = RecentChangesListener::new(self.fanout.clone(), self.recent.clone());
-        publisher.on_state_replaced(0..chat::SLOTS);
-        publisher.on_started(
+        self.fanout.on_state_replaced(0..chat::SLOTS);
+        self.recent.on_started(
             raft::GroupId(1),
             0..chat::SLOTS,
             self.applied_index.load(Ordering::Relaxed),
@@ -526,13 +521,13 @@ impl FakeCluster {
     /// Records activity in conversation `id` at the next log index.
     fn record_activity(&self, id: ConversationId) {
         let index = self.applied_index.fetch_add(1, Ordering::Relaxed) + 1;
-        let publisher = RecentChangesListener::new(self.fanout.clone(), self.recent.clone());
-        publisher.on_applied(raft::GroupId(1), index, &[id].into());
+        self.recent.on_applied(raft::GroupId(1), index, &[id].into());
     }
 
     fn publish(&self, events: Vec<ShardEvent>) {
         if !self.drop_events.load(Ordering::Relaxed) {
-            RecentChangesListener::new(self.fanout.clone(), self.recent.clone()).on_events(events);
+            self.recent.on_events(&events);
+            self.fanout.on_events(&events);
         }
     }
 

@@ -3,7 +3,6 @@
 //! Deleting the record ends all access, and leaves repair nothing to restore. Each node removes its
 //! copy when it applies that entry. The sweep finds the copies of a node that missed the entry.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{AssetCommand, AssetId, Outcome, Refusal, UserId};
@@ -45,16 +44,15 @@ impl AssetService {
     }
 }
 
-/// Wraps an event listener and removes this node's copies of deleted assets.
-pub(crate) struct DeletedAssetListener<P> {
-    listener: P,
+/// Removes this node's copies of deleted assets.
+pub(crate) struct DeletedAssetListener {
     local: LocalBlobs,
     pending: Arc<Semaphore>,
 }
 
-impl<P: ShardListener> DeletedAssetListener<P> {
-    pub(crate) fn new(listener: P, local: LocalBlobs) -> Self {
-        Self { listener, local, pending: Arc::new(Semaphore::new(PENDING_REMOVALS_MAX)) }
+impl DeletedAssetListener {
+    pub(crate) fn new(local: LocalBlobs) -> Self {
+        Self { local, pending: Arc::new(Semaphore::new(PENDING_REMOVALS_MAX)) }
     }
 
     fn start_removal(&self, id: AssetId) {
@@ -71,17 +69,12 @@ impl<P: ShardListener> DeletedAssetListener<P> {
     }
 }
 
-impl<P: ShardListener> ShardListener for DeletedAssetListener<P> {
-    fn on_events(&self, mut events: Vec<ShardEvent>) {
-        events.retain(|event| {
-            let ShardEvent::AssetDeleted(id) = event else { return true };
-            self.start_removal(*id);
-            false
-        });
-        self.listener.on_events(events);
-    }
-
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        self.listener.on_state_replaced(slots);
+impl ShardListener for DeletedAssetListener {
+    fn on_events(&self, events: &[ShardEvent]) {
+        for event in events {
+            if let ShardEvent::AssetDeleted(id) = event {
+                self.start_removal(*id);
+            }
+        }
     }
 }

@@ -94,15 +94,17 @@ impl Fanout {
         Self { registry }
     }
 
-    fn publish_event(&self, event: ShardEvent) {
+    fn publish_event(&self, event: &ShardEvent) {
         match event {
             ShardEvent::Message { message, audience } => {
-                let hint =
-                    Hint::Message(Arc::new(SharedMessage::new(message, Arc::clone(&audience))));
+                let hint = Hint::Message(Arc::new(SharedMessage::new(
+                    Arc::clone(message),
+                    Arc::clone(audience),
+                )));
                 self.registry.post_all(&audience.members, &hint);
             }
             ShardEvent::Change { change, audience } => {
-                self.registry.post_all(&audience.members, &Hint::Change(change));
+                self.registry.post_all(&audience.members, &Hint::Change(Arc::clone(change)));
             }
             ShardEvent::Cursors {
                 conversation,
@@ -114,33 +116,33 @@ impl Fanout {
                 floors,
             } => {
                 let members = audience.members.len();
-                let has_left = !audience.members.contains_key(&user);
-                let delivered = audience.clamp_to_join(&user, delivered);
-                let read = audience.clamp_to_join(&user, read);
+                let has_left = !audience.members.contains_key(user);
+                let delivered = audience.clamp_to_join(user, *delivered);
+                let read = audience.clamp_to_join(user, *read);
                 let update = CursorUpdate {
-                    conversation,
-                    user,
+                    conversation: *conversation,
+                    user: user.clone(),
                     delivered,
                     read,
-                    read_on,
+                    read_on: *read_on,
                     members,
                     has_left,
-                    floors,
+                    floors: Arc::clone(floors),
                 };
-                self.publish_cursor_update(&Arc::new(update), &audience);
+                self.publish_cursor_update(&Arc::new(update), audience);
             }
             ShardEvent::Members { conversation, added, removed } => {
-                for user in &added {
-                    self.registry.post(user, &Hint::MembershipChanged(conversation));
+                for user in added {
+                    self.registry.post(user, &Hint::MembershipChanged(*conversation));
                 }
                 for user in
                     removed.iter().filter(|_| !planted::bug(planted::Bug::FanoutToRemovedMember))
                 {
-                    self.registry.post(user, &Hint::Removed(conversation));
+                    self.registry.post(user, &Hint::Removed(*conversation));
                 }
             }
             ShardEvent::GroupDeleted(_) | ShardEvent::AssetDeleted(_) => {}
-            ShardEvent::User { user, event } => self.publish_user_event(&user, &event),
+            ShardEvent::User { user, event } => self.publish_user_event(user, event),
         }
     }
 
@@ -190,13 +192,15 @@ impl ShardListener for Fanout {
         self.registry.mark_all_lagging();
     }
 
-    fn on_events(&self, events: Vec<ShardEvent>) {
+    fn on_events(&self, events: &[ShardEvent]) {
         if self.registry.is_empty() {
             return;
         }
         for event in events {
-            fanout_counter(&event).increment(1);
-            self.publish_event(event);
+            if let Some(counter) = fanout_counter(event) {
+                counter.increment(1);
+                self.publish_event(event);
+            }
         }
     }
 }
@@ -206,16 +210,17 @@ static FANOUT_EVENTS: LazyLock<[Counter; 5]> = LazyLock::new(|| {
     labels.map(|kind| counter!("synod_fanout_events_total", "kind" => kind))
 });
 
-/// Returns the fan-out counter for this kind of event.
-fn fanout_counter(event: &ShardEvent) -> &'static Counter {
+/// Returns the fan-out counter for this kind of event, unless sessions ignore it.
+fn fanout_counter(event: &ShardEvent) -> Option<&'static Counter> {
     let index = match event {
         ShardEvent::Message { .. } => 0,
         ShardEvent::Change { .. } => 1,
         ShardEvent::Cursors { .. } => 2,
         ShardEvent::Members { .. } | ShardEvent::GroupDeleted(_) => 3,
-        ShardEvent::User { .. } | ShardEvent::AssetDeleted(_) => 4,
+        ShardEvent::User { .. } => 4,
+        ShardEvent::AssetDeleted(_) => return None,
     };
-    &FANOUT_EVENTS[index]
+    Some(&FANOUT_EVENTS[index])
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub(crate) use webhooks::{WebhookSender, format_secret, signed_request};
 use crate::shard::meta::MetaGroup;
 use crate::shard::problems;
 use crate::shard::router::Router;
-use crate::shard::state::{ShardEvent, ShardFeed, ShardListener, ShardReader};
+use crate::shard::state::{ShardFeed, ShardListener, ShardReader};
 
 /// How long a page that the other shards can fill waits for a shard that is slow to confirm.
 const SLOW_SHARD_TIMEOUT: Duration = Duration::from_millis(250);
@@ -217,32 +217,15 @@ fn unavailable() -> Problem {
     Problem::new(ProblemCode::Unavailable, detail).with_retry_after(RETRY_DELAY)
 }
 
-/// Wraps a shard listener and wakes the readers that wait for events.
-pub(crate) struct FeedListener<P> {
-    pub(crate) listener: P,
-    pub(crate) applied: watch::Sender<()>,
-}
+/// Wakes the readers that wait for events.
+pub(crate) struct FeedListener(pub(crate) watch::Sender<()>);
 
-impl<P: ShardListener> ShardListener for FeedListener<P> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
-        self.listener.on_events(events);
+impl ShardListener for FeedListener {
+    fn on_applied(&self, _group: GroupId, _index: u64, _conversations: &BTreeSet<ConversationId>) {
+        self.0.send_replace(());
     }
 
-    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
-        self.listener.on_applied(group, index, conversations);
-        self.applied.send_replace(());
-    }
-
-    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
-        self.listener.on_started(group, slots, index);
-        self.applied.send_replace(());
-    }
-
-    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
-        self.listener.on_slots_reduced(group, slots);
-    }
-
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        self.listener.on_state_replaced(slots);
+    fn on_started(&self, _group: GroupId, _slots: Range<u16>, _index: u64) {
+        self.0.send_replace(());
     }
 }

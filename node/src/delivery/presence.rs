@@ -28,9 +28,7 @@ use crate::runtime::clock::Clock;
 use crate::shard::history::Replica;
 use crate::shard::router::Router;
 
-pub(crate) use watch::{
-    PresencePoller, PresenceUpdate, RemovalListener, WATCHED_MAX, WatchHandle, WatchRegistry,
-};
+pub(crate) use watch::{PresencePoller, PresenceUpdate, WATCHED_MAX, WatchHandle, WatchRegistry};
 
 /// Timeout for catching up with the leader before the last-seen time is read.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);

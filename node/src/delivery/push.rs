@@ -30,7 +30,7 @@ mod webhook;
 use std::sync::Arc;
 
 pub(crate) use dead_letters::{DeadLetterId, find_recipient, list_dead_letters};
-pub(crate) use hints::{PushHintListener, PushHints};
+pub(crate) use hints::PushHints;
 pub use http_client::{NoPushHttpClient, PushHttpClient};
 pub(crate) use pusher::{Pusher, PusherDeps};
 pub(crate) use services::{ApnsClient, FcmClient, PushServices};

@@ -19,5 +19,5 @@ mod cursor_history;
 mod recent;
 mod token;
 
-pub(crate) use recent::{RecentChanges, RecentChangesListener};
+pub(crate) use recent::RecentChanges;
 pub(crate) use token::{AppliedIndexes, ResumeToken};

@@ -15,5 +15,5 @@
 mod schedule;
 mod worker;
 
-pub(crate) use schedule::{RetentionListener, RetentionSchedule};
+pub(crate) use schedule::RetentionSchedule;
 pub(crate) use worker::RetentionWorker;

@@ -14,7 +14,7 @@ use raft::GroupId;
 use tokio::sync::{Notify, watch};
 
 use super::Search;
-use crate::shard::state::{ShardEvent, ShardListener};
+use crate::shard::state::ShardListener;
 
 /// Capacity of the dirty set, at about 50 bytes per conversation. On overflow it is replaced by a
 /// full scan.
@@ -191,44 +191,14 @@ impl IndexBacklog {
     }
 }
 
-/// Wraps a shard event listener and marks changed conversations as dirty for the search index.
-pub(crate) struct SearchListener<P> {
-    listener: P,
-    search: Option<Search>,
-}
-
-impl<P: ShardListener> SearchListener<P> {
-    /// Forwards everything to `listener`, and feeds `search` if it is enabled.
-    pub(crate) fn new(listener: P, search: Option<Search>) -> Self {
-        Self { listener, search }
-    }
-}
-
-impl<P: ShardListener> ShardListener for SearchListener<P> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
-        self.listener.on_events(events);
+/// Marks changed conversations as dirty for the search index.
+impl ShardListener for Search {
+    fn on_applied(&self, _group: GroupId, _index: u64, conversations: &BTreeSet<ConversationId>) {
+        self.notes().mark_dirty(conversations);
     }
 
-    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
-        self.listener.on_applied(group, index, conversations);
-        if let Some(search) = &self.search {
-            search.notes().mark_dirty(conversations);
-        }
-    }
-
-    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
-        self.listener.on_started(group, slots, index);
-    }
-
-    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
-        self.listener.on_slots_reduced(group, slots);
-    }
-
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        self.listener.on_state_replaced(slots);
-        if let Some(search) = &self.search {
-            search.notes().mark_all_dirty();
-        }
+    fn on_state_replaced(&self, _slots: Range<u16>) {
+        self.notes().mark_all_dirty();
     }
 }
 

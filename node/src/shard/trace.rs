@@ -178,13 +178,13 @@ impl<P: ShardListener> TracingListener<P> {
 }
 
 impl<P: ShardListener> ShardListener for TracingListener<P> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
+    fn on_events(&self, events: &[ShardEvent]) {
         let messages = |event: &ShardEvent| match event {
             ShardEvent::Message { message, .. } => Some((message.canonical_id(), message.at.0)),
             _ => None,
         };
-        let messages: Vec<_> = events.iter().filter_map(messages).collect();
-        if messages.is_empty() {
+        let mut messages = events.iter().filter_map(messages).peekable();
+        if messages.peek().is_none() {
             return self.listener.on_events(events);
         }
         let applied = self.clock.now_us();

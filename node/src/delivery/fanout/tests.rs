@@ -64,9 +64,9 @@ fn full_mailbox_records_lag_for_dropped_hints() {
     let fanout = Fanout::new(session_registry.clone());
     let mailbox = session_registry.register_with_capacity(&identity("alice", 1), 2);
     let event = || removal("alice");
-    fanout.on_events(vec![event(), event()]);
+    fanout.on_events(&[event(), event()]);
     assert_eq!(mailbox.take_lag(), None);
-    fanout.on_events(vec![event()]);
+    fanout.on_events(&[event()]);
     assert_eq!(mailbox.take_lag(), Some(MailboxLag::Conversations([group().0].into())));
     assert_eq!(mailbox.take_lag(), None, "lag is reported once");
     assert!(matches!(try_receive(&mailbox).as_deref(), Some([Hint::Removed(_), Hint::Removed(_)])));
@@ -78,7 +78,7 @@ fn lag_wakes_session_even_after_all_hints_are_drained() {
     let session_registry = SessionRegistry::default();
     let fanout = Fanout::new(session_registry.clone());
     let mailbox = session_registry.register_with_capacity(&identity("alice", 1), 1);
-    fanout.on_events(vec![removal("alice"), removal("alice")]);
+    fanout.on_events(&[removal("alice"), removal("alice")]);
     let mut hints = Vec::new();
     mailbox.take_all(&mut hints);
     assert_eq!(hints.len(), 1);
@@ -93,7 +93,7 @@ fn missed_hint_records_lag_and_next_hint_is_queued() {
         SessionRegistry::new(MailboxConfig { hints_max: 8, drop_every: Some(2) });
     let fanout = Fanout::new(session_registry.clone());
     let mailbox = session_registry.register(&identity("alice", 1));
-    fanout.on_events(vec![removal("alice"), removal("alice"), removal("alice")]);
+    fanout.on_events(&[removal("alice"), removal("alice"), removal("alice")]);
     assert_eq!(mailbox.take_lag(), Some(MailboxLag::Conversations([group().0].into())));
     assert!(matches!(try_receive(&mailbox).as_deref(), Some([Hint::Removed(_), Hint::Removed(_)])));
 }
@@ -104,8 +104,7 @@ async fn waiting_receiver_wakes_and_gets_at_most_its_limit() {
     let fanout = Fanout::new(session_registry.clone());
     let mailbox = session_registry.register(&identity("alice", 1));
     let mut hints = Vec::new();
-    let post =
-        async { fanout.on_events(vec![removal("alice"), removal("alice"), removal("alice")]) };
+    let post = async { fanout.on_events(&[removal("alice"), removal("alice"), removal("alice")]) };
     // The receiver is polled first, so it is already waiting when the hints are published.
     let both = async { futures::join!(mailbox.receive(&mut hints, 2), post) };
     let started = Instant::now();
@@ -151,7 +150,7 @@ fn session_end_notifies_only_the_affected_device() {
     let one = session_registry.register(&identity("alice", 1));
     let other = session_registry.register(&identity("alice", 2));
     let event = UserEvent::SessionEnded { device: DeviceId(1) };
-    fanout.on_events(vec![ShardEvent::User { user: user("alice"), event }]);
+    fanout.on_events(&[ShardEvent::User { user: user("alice"), event }]);
     assert!(try_receive(&one).is_some(), "the session is woken");
     assert_eq!(one.end_reason(), Some(proto::ProblemCode::SessionEnded));
     assert!(try_receive(&one).is_none(), "once");
@@ -199,7 +198,7 @@ fn removed_member_receives_removal_hint() {
     let session_registry = SessionRegistry::default();
     let fanout = Fanout::new(session_registry.clone());
     let mailbox = session_registry.register(&identity("alice", 1));
-    fanout.on_events(vec![removal("alice")]);
+    fanout.on_events(&[removal("alice")]);
     assert!(
         matches!(try_receive(&mailbox).as_deref(), Some([Hint::Removed(id)]) if *id == group().0)
     );

@@ -220,23 +220,12 @@ impl Drop for WatchHandle {
     }
 }
 
-/// Wraps an event listener and reports changes of contacts to the [`WatchRegistry`].
-pub(crate) struct RemovalListener<P> {
-    listener: P,
-    registry: WatchRegistry,
-}
-
-impl<P: ShardListener> RemovalListener<P> {
-    pub(crate) fn new(listener: P, registry: WatchRegistry) -> Self {
-        Self { listener, registry }
-    }
-}
-
-impl<P: ShardListener> ShardListener for RemovalListener<P> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
-        let Inner { lost, gained, .. } = &*self.registry.0;
-        let check = |pending, users| self.registry.schedule_check(pending, users, false);
-        for event in &events {
+/// Schedules checks of the watches whose contacts may have changed.
+impl ShardListener for WatchRegistry {
+    fn on_events(&self, events: &[ShardEvent]) {
+        let Inner { lost, gained, .. } = &*self.0;
+        let check = |pending, users| self.schedule_check(pending, users, false);
+        for event in events {
             match event {
                 ShardEvent::Members { added, removed, .. } => {
                     check(lost, removed.as_slice());
@@ -255,14 +244,12 @@ impl<P: ShardListener> ShardListener for RemovalListener<P> {
                 _ => {}
             }
         }
-        self.listener.on_events(events);
     }
 
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        for pending in [&self.registry.0.lost, &self.registry.0.gained] {
-            self.registry.schedule_check(pending, &[], true);
+    fn on_state_replaced(&self, _slots: Range<u16>) {
+        for pending in [&self.0.lost, &self.0.gained] {
+            self.schedule_check(pending, &[], true);
         }
-        self.listener.on_state_replaced(slots);
     }
 }
 

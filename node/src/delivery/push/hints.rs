@@ -106,26 +106,12 @@ impl PushHints {
     }
 }
 
-/// Wraps an event listener and feeds [`PushHints`] from its events.
-pub(crate) struct PushHintListener<P> {
-    listener: P,
-    hints: PushHints,
-}
-
-impl<P: ShardListener> PushHintListener<P> {
-    pub(crate) fn new(listener: P, hints: PushHints) -> Self {
-        Self { listener, hints }
-    }
-}
-
-impl<P: ShardListener> ShardListener for PushHintListener<P> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
-        events.iter().for_each(|event| self.hints.handle_event(event));
-        self.listener.on_events(events);
+impl ShardListener for PushHints {
+    fn on_events(&self, events: &[ShardEvent]) {
+        events.iter().for_each(|event| self.handle_event(event));
     }
 
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        self.hints.0.state_replaced.store(true, Ordering::Relaxed);
-        self.listener.on_state_replaced(slots);
+    fn on_state_replaced(&self, _slots: Range<u16>) {
+        self.0.state_replaced.store(true, Ordering::Relaxed);
     }
 }

@@ -249,38 +249,21 @@ impl RecentChanges {
     }
 }
 
-/// Wraps an event listener and records its events in [`RecentChanges`].
-pub(crate) struct RecentChangesListener<P> {
-    listener: P,
-    recent: RecentChanges,
-}
-
-impl<P: ShardListener> RecentChangesListener<P> {
-    pub(crate) fn new(listener: P, recent: RecentChanges) -> Self {
-        Self { listener, recent }
-    }
-}
-
-impl<P: ShardListener> ShardListener for RecentChangesListener<P> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
-        self.recent.buffer_advances(&events);
-        self.listener.on_events(events);
+impl ShardListener for RecentChanges {
+    fn on_events(&self, events: &[ShardEvent]) {
+        self.buffer_advances(events);
     }
 
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
-        self.recent.record_batch(group, index, conversations);
+        self.record_batch(group, index, conversations);
     }
 
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
-        self.recent.reset_shard(group, slots, index);
+        self.reset_shard(group, slots, index);
     }
 
     fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
-        self.recent.set_slots(group, slots);
-    }
-
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        self.listener.on_state_replaced(slots);
+        self.set_slots(group, slots);
     }
 }
 

@@ -107,34 +107,20 @@ impl RetentionSchedule {
     }
 }
 
-/// Wraps an event listener and updates the [`RetentionSchedule`] when a retention period changes.
-pub(crate) struct RetentionListener<P> {
-    listener: P,
-    schedule: RetentionSchedule,
-}
-
-impl<P: ShardListener> RetentionListener<P> {
-    pub(crate) fn new(listener: P, schedule: RetentionSchedule) -> Self {
-        Self { listener, schedule }
-    }
-}
-
-impl<P: ShardListener> ShardListener for RetentionListener<P> {
-    fn on_events(&self, events: Vec<ShardEvent>) {
-        for event in &events {
+impl ShardListener for RetentionSchedule {
+    fn on_events(&self, events: &[ShardEvent]) {
+        for event in events {
             if let ShardEvent::Change { change, .. } = event
                 && let ChangeKind::RetentionSet { .. } = change.kind
             {
-                self.schedule.schedule_now(change.conversation);
+                self.schedule_now(change.conversation);
             } else if let ShardEvent::GroupDeleted(id) = event {
-                self.schedule.schedule_now(*id);
+                self.schedule_now(*id);
             }
         }
-        self.listener.on_events(events);
     }
 
-    fn on_state_replaced(&self, slots: Range<u16>) {
-        self.schedule.0.state_replaced.store(true, Ordering::Relaxed);
-        self.listener.on_state_replaced(slots);
+    fn on_state_replaced(&self, _slots: Range<u16>) {
+        self.0.state_replaced.store(true, Ordering::Relaxed);
     }
 }

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use chat::{ChangeMessage, Command, MessageId, MessageOp};
 
 use super::*;
-use crate::delivery::fanout::{Fanout, SessionRegistry};
-use crate::delivery::resume::{RecentChanges, RecentChangesListener, ResumeToken};
+use crate::delivery::fanout::SessionRegistry;
+use crate::delivery::resume::{RecentChanges, ResumeToken};
 use crate::runtime::clock::SeededEntropy;
 use crate::shard::history::Replica as _;
 use crate::shard::state::ShardListener as _;
@@ -194,13 +194,7 @@ async fn unusable_resume_token_resets_without_losing_messages() {
     let mut later = Arc::new(session_context(&fake, SessionRegistry::default(), fake.clone()));
     let recent = RecentChanges::default();
     Arc::get_mut(&mut later).expect("not shared").recent_activity = recent.clone();
-    let listener =
-        crate::delivery::fanout::Fanout::new(crate::delivery::fanout::SessionRegistry::default());
-    RecentChangesListener::new(listener, recent).on_started(
-        raft::GroupId(1),
-        0..chat::SLOTS,
-        1_000_000,
-    );
+    recent.on_started(raft::GroupId(1), 0..chat::SLOTS, 1_000_000);
     for (context, presented) in
         [(&context, other_users_token.as_str()), (&context, "x"), (&later, &first.token)]
     {
@@ -229,8 +223,7 @@ impl RouterBackend for SplittingRoute {
     fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         let mut linearized = self.linearized.lock();
         if linearized.len() == 1 {
-            let listener = Fanout::new(SessionRegistry::default());
-            let recorder = RecentChangesListener::new(listener, self.fake.recent.clone());
+            let recorder = &self.fake.recent;
             recorder.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
             recorder.on_slots_reduced(raft::GroupId(1), 0..HALF);
         }

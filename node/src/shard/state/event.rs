@@ -120,7 +120,9 @@ impl Audience {
 /// Receives a shard's events and progress. Called on the Raft group's thread, so it must not block.
 pub(crate) trait ShardListener: Send + Sync {
     /// Receives the events of one batch, in log order.
-    fn on_events(&self, events: Vec<ShardEvent>);
+    fn on_events(&self, events: &[ShardEvent]) {
+        let _ = events;
+    }
 
     /// Called once all events up to log `index` have been published. `conversations` are those that
     /// the last batch changed, added to a user's list or removed from one.
@@ -144,5 +146,29 @@ pub(crate) trait ShardListener: Send + Sync {
     /// without an event, so subscribers must read their conversations again.
     fn on_state_replaced(&self, slots: Range<u16>) {
         let _ = slots;
+    }
+}
+
+/// Independent listeners, each of which receives every call, in list order. All of them have the
+/// events of a batch before any learns that it is applied.
+impl ShardListener for Vec<Box<dyn ShardListener>> {
+    fn on_events(&self, events: &[ShardEvent]) {
+        self.iter().for_each(|listener| listener.on_events(events));
+    }
+
+    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
+        self.iter().for_each(|listener| listener.on_applied(group, index, conversations));
+    }
+
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        self.iter().for_each(|listener| listener.on_started(group, slots.clone(), index));
+    }
+
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        self.iter().for_each(|listener| listener.on_slots_reduced(group, slots.clone()));
+    }
+
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        self.iter().for_each(|listener| listener.on_state_replaced(slots.clone()));
     }
 }

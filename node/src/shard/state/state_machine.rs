@@ -12,7 +12,7 @@ use raft::{
 use store::tables::Tables;
 
 use super::applied::{self, AppliedRow};
-use super::event::{ShardEvent, ShardListener};
+use super::event::ShardListener;
 use super::executor::CommandExecutor;
 use super::install::SnapshotInstaller;
 use super::outbox::OutboxHandle;
@@ -132,7 +132,7 @@ impl ShardStateMachine {
         self.executor.users.trim(pending.users.iter());
         self.notify_outbox();
         if !pending.events.is_empty() {
-            self.listener.on_events(pending.events);
+            self.listener.on_events(&pending.events);
         }
         // After the events, so that a listener that has consumed all events posted so far is up to
         // date with this index.
@@ -285,9 +285,7 @@ impl StateMachine for ShardStateMachine {
 /// Discards all events.
 struct NoopListener;
 
-impl ShardListener for NoopListener {
-    fn on_events(&self, _events: Vec<ShardEvent>) {}
-}
+impl ShardListener for NoopListener {}
 
 fn read_applied(tables: &dyn Tables, group: GroupId) -> Result<AppliedRow, FatalError> {
     match tables.get(&keys::applied(group))? {

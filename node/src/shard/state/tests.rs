@@ -51,7 +51,7 @@ struct TestShard {
 struct RecordingListener(Mutex<Vec<String>>, Mutex<std::collections::BTreeSet<ConversationId>>);
 
 impl ShardListener for RecordingListener {
-    fn on_events(&self, events: Vec<ShardEvent>) {
+    fn on_events(&self, events: &[ShardEvent]) {
         self.0.lock().extend(events.iter().map(|event| format!("{event:?}")));
     }
 

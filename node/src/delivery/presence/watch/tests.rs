@@ -183,8 +183,7 @@ async fn watch_is_refused_after_the_contact_is_removed() {
     fixture.fake.apply(id, &remove);
     let removed = vec![user("carol")];
     let event = ShardEvent::Members { conversation: id, added: Vec::new(), removed };
-    let listener = crate::delivery::fanout::Fanout::new(SessionRegistry::default());
-    RemovalListener::new(listener, fixture.poller.watches.clone()).on_events(vec![event]);
+    fixture.poller.watches.on_events(&[event]);
     assert_eq!(fixture.run_round().await, []);
     assert_eq!(fixture.run_round().await, [refused("carol")]);
     fixture.set_online_on_peer(&["bob", "carol"]);

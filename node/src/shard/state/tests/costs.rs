@@ -289,12 +289,12 @@ fn device_that_only_catches_up_publishes_no_event() {
 fn published_messages_are_already_readable() {
     struct ReadBackListener(ShardReader, AtomicUsize);
     impl ShardListener for ReadBackListener {
-        fn on_events(&self, events: Vec<ShardEvent>) {
+        fn on_events(&self, events: &[ShardEvent]) {
             for event in events {
                 if let ShardEvent::Message { message, audience } = event {
                     let id = message.conversation;
                     let read = self.0.messages(id, Seq(message.seq.0 - 1), None, 1, false);
-                    assert_eq!(read.expect("no error"), [chat::Message::clone(&message)]);
+                    assert_eq!(read.expect("no error"), [chat::Message::clone(message)]);
                     let members = self
                         .0
                         .conversation(id)
