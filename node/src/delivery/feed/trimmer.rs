@@ -15,8 +15,6 @@ use crate::shard::problems;
 
 /// Delay between passes that found nothing more to trim.
 const IDLE_DELAY: Duration = Duration::from_secs(5);
-/// Delay between two commands, so that a message queues behind at most one of them.
-const COMMAND_DELAY: Duration = Duration::from_millis(10);
 
 pub(crate) struct FeedTrimmer {
     pub(crate) feed: EventFeed,
@@ -35,7 +33,8 @@ impl FeedTrimmer {
         }
     }
 
-    /// Trims the shards in turn until none has an event that was too old when the pass began.
+    /// Trims the shards in turn until none has an event that was too old when the pass began. One
+    /// bounded command is in flight at a time, so a message queues behind at most one.
     async fn trim(&self) -> Result<(), Problem> {
         let retention = self.feed.meta.config().settings.event_retention;
         let before = Timestamp(self.clock.now().0.saturating_sub(retention.as_secs() * 1000));
@@ -50,7 +49,6 @@ impl FeedTrimmer {
                 if oldest.map_err(store_error)?.iter().any(|(_, row)| row.at < before) {
                     let command = Command::TrimFeed { before }.encode();
                     has_trimmed |= self.feed.router.submit(feed.slots.start, command).await.is_ok();
-                    sleep(COMMAND_DELAY).await;
                 }
             }
         }
