@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::admin::monitor::RoundTrips;
 use crate::admin::operations::{AdminBackend, ServingState};
 use crate::backup::BackupService;
-use crate::cleanup::CleanupSchedule;
+use crate::cleanup::CleanupHints;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::control::membership;
@@ -24,7 +24,7 @@ use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
 use crate::delivery::presence::{RemotePresence, WatchRegistry};
 use crate::delivery::push::PushHints;
 use crate::delivery::resume::RecentChanges;
-use crate::delivery::retention::RetentionSchedule;
+use crate::delivery::retention::RetentionHints;
 use crate::peer_server::{encode_partial, encode_typing};
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::config::Config;
@@ -71,9 +71,9 @@ pub(crate) struct NodeHandle {
     /// The presence watch lists of this node's connections.
     pub(crate) watches: WatchRegistry,
     /// Users who may have pending cleanup.
-    pub(crate) cleanup_schedule: CleanupSchedule,
-    /// Conversations that have a retention period.
-    pub(crate) retention_schedule: RetentionSchedule,
+    pub(crate) cleanup_hints: CleanupHints,
+    /// Conversations whose next expiry may have changed.
+    pub(crate) retention_hints: RetentionHints,
     /// The backup service. Set once the node has joined.
     pub(crate) backups: Arc<OnceLock<BackupService>>,
     /// Reloads the config file, if the node was started with one.
@@ -108,8 +108,8 @@ impl NodeHandle {
             has_acme_names: !config.acme.names.is_empty(),
             serving_state: Arc::default(),
             push_hints: PushHints::default(),
-            cleanup_schedule: CleanupSchedule::default(),
-            retention_schedule: RetentionSchedule::default(),
+            cleanup_hints: CleanupHints::default(),
+            retention_hints: RetentionHints::default(),
             applied: watch::Sender::new(()),
             watches: WatchRegistry::default(),
             recent_changes: RecentChanges::default(),

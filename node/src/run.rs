@@ -481,8 +481,8 @@ impl RunningNode {
             Box::new(node.watches.clone()),
             Box::new(Fanout::new(node.session_registry.clone())),
             Box::new(node.push_hints.clone()),
-            Box::new(node.retention_schedule.clone()),
-            Box::new(node.cleanup_schedule.clone()),
+            Box::new(node.retention_hints.clone()),
+            Box::new(node.cleanup_hints.clone()),
             Box::new(DeletedAssetListener::new(self.assets.clone())),
             Box::new(FeedListener(node.applied.clone())),
         ];

@@ -15,3 +15,4 @@ pub(crate) mod proposals;
 pub(crate) mod router;
 pub(crate) mod state;
 pub(crate) mod trace;
+pub(crate) mod work_queue;

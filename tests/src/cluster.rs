@@ -43,7 +43,7 @@ impl Default for ClusterOptions {
 /// Push settings that allow the test's local servers as targets, with short delays and few
 /// attempts.
 const PUSH_CONFIG: &str = "[push]\nallow_plain = true\nallow_private = true\nca_file = \"../ca.pem\"\n\
-                    grace_ms = 200\nsweep_ms = 1000\nretry_min_ms = 50\nretry_max_ms = 200\nattempts_max = 4\n";
+                    grace_ms = 200\nretry_min_ms = 50\nretry_max_ms = 200\nattempts_max = 4\n";
 
 struct NodeAddresses {
     client: SocketAddr,

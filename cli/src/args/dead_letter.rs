@@ -9,7 +9,7 @@ pub(crate) enum DeadLetterCommand {
     /// List the cluster's failed push notifications and why they failed (exit 7 if the list may be
     /// incomplete)
     Ls(AdminArgs),
-    /// Send failed push notifications again, within 30 seconds
+    /// Send failed push notifications again
     Retry(DeadLetterSelector),
     /// Discard failed push notifications
     Discard(DeadLetterSelector),

@@ -98,6 +98,8 @@ pub(crate) struct FakeCluster {
     pub(crate) command_count: Mutex<usize>,
     /// Number of times a user's conversation list was read.
     pub(crate) lists_read: AtomicU64,
+    /// Number of times the head of a conversation was read.
+    pub(crate) heads_read: AtomicU64,
     /// Number of times a whole conversation was read, with its members and cursors.
     pub(crate) conversations_read: AtomicU64,
     /// Number of times one membership was looked up.
@@ -177,6 +179,7 @@ fn fake_cluster(session_registry: SessionRegistry) -> Arc<FakeCluster> {
         drop_events: AtomicBool::new(false),
         command_count: Mutex::new(0),
         lists_read: AtomicU64::new(0),
+        heads_read: AtomicU64::new(0),
         conversations_read: AtomicU64::new(0),
         members_read: AtomicU64::new(0),
         clock: Arc::new(ManualClock::at(1_700_000_000_000)),

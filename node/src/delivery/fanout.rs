@@ -141,7 +141,10 @@ impl Fanout {
                     self.registry.post(user, &Hint::Removed(*conversation));
                 }
             }
-            ShardEvent::GroupDeleted(_) | ShardEvent::AssetDeleted(_) => {}
+            ShardEvent::GroupDeleted(_)
+            | ShardEvent::AssetDeleted(_)
+            | ShardEvent::FirstUnexpiredMessage(_)
+            | ShardEvent::PushStateChanged(_) => {}
             ShardEvent::User { user, event } => self.publish_user_event(user, event),
         }
     }
@@ -218,7 +221,9 @@ fn fanout_counter(event: &ShardEvent) -> Option<&'static Counter> {
         ShardEvent::Cursors { .. } => 2,
         ShardEvent::Members { .. } | ShardEvent::GroupDeleted(_) => 3,
         ShardEvent::User { .. } => 4,
-        ShardEvent::AssetDeleted(_) => return None,
+        ShardEvent::AssetDeleted(_)
+        | ShardEvent::FirstUnexpiredMessage(_)
+        | ShardEvent::PushStateChanged(_) => return None,
     };
     Some(&FANOUT_EVENTS[index])
 }

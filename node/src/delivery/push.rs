@@ -8,9 +8,9 @@
 //! same number, so delivery is at least once and a number always refers to the same notification.
 //! There is no write per message.
 //!
-//! Fan-out events are only hints that reduce latency. A rate-limited sweep over all users with
-//! registrations guarantees progress. Notifications carry no message content, and pushing never
-//! delays a message.
+//! A user is checked when an event concerns them or a timer of theirs is due, and never
+//! periodically. See [`work_queue`](crate::shard::work_queue) for restarts, leader changes and the
+//! bound on memory. Notifications carry no message content, and pushing never delays a message.
 
 mod bearer;
 mod dead_letters;

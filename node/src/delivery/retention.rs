@@ -1,19 +1,18 @@
 //! Message retention: the leader of a shard erases expired messages through the Raft log.
 //!
 //! State machines do not read the clock. The leader checks the time and proposes an `Expire`
-//! command, which is validated when it is applied. Every replica tracks the conversations that have
-//! a retention period, from events and a table scan, so a new leader can continue at once. A
-//! conversation is checked when its oldest message is due.
-//!
-//! The cluster's own period applies to all conversations, which are too many to track. The leader
-//! visits each of its slots once an hour, or twice per period if that is shorter, and tracks only the
-//! conversations that are due soon. If the schedule is full, the visit itself erases what is overdue.
+//! command, which is validated when it is applied. A conversation is checked when its oldest message
+//! is due, or when an event says that this time may have changed, and never periodically. The
+//! cluster's own period works the same way for all conversations. See
+//! [`work_queue`](crate::shard::work_queue) for restarts, leader changes and the bound on memory.
 //!
 //! Reads are not filtered by this module, so an expired message may still be served for a few
 //! seconds until it is erased.
 
-mod schedule;
+mod check;
+mod hints;
 mod worker;
 
-pub(crate) use schedule::RetentionSchedule;
+pub(crate) use check::RetentionChecker;
+pub(crate) use hints::RetentionHints;
 pub(crate) use worker::RetentionWorker;

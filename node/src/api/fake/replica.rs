@@ -32,6 +32,7 @@ impl Replica for FakeCluster {
     }
 
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
+        self.heads_read.fetch_add(1, Ordering::Relaxed);
         Ok(self.state.lock().conversations.get(&id).map(|stored| stored.head.clone()))
     }
 

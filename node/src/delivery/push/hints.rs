@@ -1,117 +1,102 @@
-//! Hints for the pusher, derived from shard events: which users have push registrations, and which
-//! of them just received a message.
+//! What the shards tell the pusher: which conversations have new messages, and which users' push
+//! state changed.
 //!
-//! The listener runs on the Raft threads and never waits. A new-message hint may be lost; the sweep
-//! then finds the message. Every replica tracks the registered users, so a new leader already knows
-//! them. They are loaded by a table scan at startup, periodically, and after a shard's state is
-//! replaced.
+//! The listener runs on the Raft threads. It does no work per member and wakes no task: the pusher
+//! collects the hints periodically and finds the recipients itself.
 
-use std::collections::BTreeSet;
-use std::ops::{Bound, Range};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use chat::{UserEvent, UserId};
-use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use chat::{ConversationId, Message, SLOTS, UserId};
+use parking_lot::Mutex;
 
-use crate::shard::state::{ShardEvent, ShardListener};
+use crate::shard::state::{Audience, ShardEvent, ShardListener};
+use crate::shard::work_queue::DirtySet;
 
-/// Maximum number of hinted users that the pusher has not taken yet. The sweep finds any others.
-const HINTED_USERS_MAX: usize = 16_384;
-/// Maximum number of tracked users with registrations, at about 100 bytes each. A node is not
-/// designed for more.
-const REGISTERED_USERS_MAX: usize = 1 << 20;
+/// Maximum number of conversations with new messages between two collections.
+const CONVERSATIONS_MAX: usize = 1 << 16;
 
-#[derive(Default)]
-struct Inner {
-    registered: RwLock<BTreeSet<UserId>>,
-    hinted: Mutex<BTreeSet<UserId>>,
-    wake: Notify,
-    state_replaced: AtomicBool,
+/// The users to whom the new messages of one conversation were sent.
+pub(super) struct Recipients {
+    audience: Arc<Audience>,
+    /// The user who sent all of the messages, if there is one.
+    only_sender: Option<UserId>,
 }
 
-/// The users on this node that have push registrations or may need a notification. Cheap to clone.
+impl Recipients {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &UserId> {
+        self.audience.members.keys().filter(|user| self.only_sender.as_ref() != Some(*user))
+    }
+}
+
+/// The conversations with new messages.
+#[derive(Default)]
+pub(super) struct NewMessages {
+    pub(super) conversations: BTreeMap<ConversationId, Recipients>,
+    /// How many messages did not fit. Any user may be among their recipients.
+    pub(super) overflows: u64,
+}
+
+impl NewMessages {
+    fn insert(&mut self, message: &Message, audience: &Arc<Audience>) {
+        let is_full = self.conversations.len() >= CONVERSATIONS_MAX;
+        match self.conversations.entry(message.conversation) {
+            Entry::Occupied(entry) => {
+                let recipients = entry.into_mut();
+                recipients.audience = Arc::clone(audience);
+                recipients.only_sender.take_if(|sender| *sender != message.sender);
+            }
+            Entry::Vacant(_) if is_full => self.overflows += 1,
+            Entry::Vacant(entry) => {
+                let only_sender = Some(message.sender.clone());
+                entry.insert(Recipients { audience: Arc::clone(audience), only_sender });
+            }
+        }
+    }
+}
+
+/// The changes that the pusher has not collected yet. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct PushHints(Arc<Inner>);
+pub(crate) struct PushHints {
+    /// Users with registrations whose push state changed.
+    pub(super) users: DirtySet<UserId>,
+    messages: Arc<Mutex<NewMessages>>,
+    wants_messages: Arc<AtomicBool>,
+}
 
 impl PushHints {
-    fn handle_event(&self, event: &ShardEvent) {
-        match event {
-            ShardEvent::Message { message, audience } => {
-                let registered = self.0.registered.read();
-                let is_recipient = |user: &&UserId| **user != message.sender;
-                // Iterate over the smaller set.
-                if registered.len() < audience.members.len() {
-                    let members =
-                        registered.iter().filter(|user| audience.members.contains_key(user));
-                    members.filter(is_recipient).for_each(|user| self.add_hint(user));
-                } else {
-                    let registered =
-                        audience.members.keys().filter(|user| registered.contains(*user));
-                    registered.filter(is_recipient).for_each(|user| self.add_hint(user));
-                }
-            }
-            ShardEvent::User { user, event: UserEvent::PushAdded { .. } } => {
-                self.add_registered(user)
-            }
-            _ => {}
-        }
+    /// Starts recording new messages. The pusher calls it before it first checks a user with a
+    /// registration, so that the check finds every message that was not recorded.
+    pub(super) fn record_messages(&self) {
+        self.wants_messages.store(true, Ordering::SeqCst);
     }
 
-    /// Records that `user` has registrations. Users stay in the set until the process exits,
-    /// because checking one without registrations is cheap.
-    pub(super) fn add_registered(&self, user: &UserId) {
-        let mut registered = self.0.registered.write();
-        if registered.len() < REGISTERED_USERS_MAX {
-            registered.insert(user.clone());
-        }
-    }
-
-    /// Records that `user` may need a notification, and wakes the pusher.
-    pub(super) fn add_hint(&self, user: &UserId) {
-        let mut hinted = self.0.hinted.lock();
-        if hinted.len() < HINTED_USERS_MAX && hinted.insert(user.clone()) {
-            self.0.wake.notify_one();
-        }
-    }
-
-    /// Waits for hints and takes all that are pending. Cancel-safe.
-    pub(super) async fn next_hints(&self) -> BTreeSet<UserId> {
-        loop {
-            let hinted = std::mem::take(&mut *self.0.hinted.lock());
-            if !hinted.is_empty() {
-                return hinted;
-            }
-            self.0.wake.notified().await;
-        }
-    }
-
-    pub(super) fn registered_count(&self) -> usize {
-        self.0.registered.read().len()
-    }
-
-    /// Returns up to `limit` registered users after `last`, in id order. The Raft threads read this
-    /// set for every message, so callers page through it to hold the lock briefly.
-    pub(super) fn registered_after(&self, last: Option<&UserId>, limit: usize) -> Vec<UserId> {
-        let from = last.map_or(Bound::Unbounded, Bound::Excluded);
-        let registered = self.0.registered.read();
-        registered.range::<UserId, _>((from, Bound::Unbounded)).take(limit).cloned().collect()
-    }
-
-    /// Returns whether a shard's state was replaced since the last call, which may have changed the
-    /// registered users.
-    pub(super) fn take_state_replaced(&self) -> bool {
-        self.0.state_replaced.swap(false, Ordering::Relaxed)
+    pub(super) fn take_messages(&self) -> NewMessages {
+        std::mem::take(&mut *self.messages.lock())
     }
 }
 
 impl ShardListener for PushHints {
     fn on_events(&self, events: &[ShardEvent]) {
-        events.iter().for_each(|event| self.handle_event(event));
+        let wants_messages = self.wants_messages.load(Ordering::SeqCst);
+        // Locked at most once per batch.
+        let mut messages = None;
+        for event in events {
+            match event {
+                ShardEvent::Message { message, audience } if wants_messages => {
+                    messages.get_or_insert_with(|| self.messages.lock()).insert(message, audience);
+                }
+                ShardEvent::PushStateChanged(user) => self.users.insert(user.clone()),
+                _ => {}
+            }
+        }
     }
 
     fn on_state_replaced(&self, _slots: Range<u16>) {
-        self.0.state_replaced.store(true, Ordering::Relaxed);
+        // The members of the replaced conversations may be in any slot.
+        self.users.insert_slots(0..SLOTS);
     }
 }

@@ -37,9 +37,8 @@ pub(super) struct JobResult {
     pub(super) user: UserId,
     pub(super) retries: UserRetries,
     /// The follow-up jobs to schedule: at most one per registration, and one for the grace period.
+    /// Unless an event follows, nothing else checks the user again.
     pub(super) next: Vec<NextRun>,
-    /// Rows read to find the pending messages.
-    pub(super) rows: usize,
 }
 
 /// One round of push work for one user.
@@ -57,37 +56,40 @@ impl PushJob {
     /// Runs the job. Failed deliveries are rescheduled. A storage error is only logged, because it
     /// stops the node elsewhere.
     pub(super) async fn run(self) -> JobResult {
-        let mut scan = PendingScan::new(&*self.context.replica, &self.user);
-        let (result, rows) = (self.process(&mut scan).await, scan.rows);
-        match result {
-            Ok((retries, next)) => JobResult { user: self.user, retries, next, rows },
+        match self.process().await {
+            Ok((retries, next)) => JobResult { user: self.user, retries, next },
             Err(error) => {
                 tracing::error!(%error, "cannot read push registrations from the local replica");
-                JobResult { user: self.user, retries: self.retries, next: Vec::new(), rows }
+                JobResult { user: self.user, retries: self.retries, next: Vec::new() }
             }
         }
     }
 
-    async fn process(
-        &self,
-        scan: &mut PendingScan<'_>,
-    ) -> Result<(UserRetries, Vec<NextRun>), StoreError> {
-        // Once a suspension is lifted, the sweep finds what is pending.
+    async fn process(&self) -> Result<(UserRetries, Vec<NextRun>), StoreError> {
+        let (replica, mut next) = (&*self.context.replica, Vec::new());
+        let mut pushes = replica.push_registrations(&self.user)?;
+        // Lifting a suspension causes another job.
         let is_suspended = |account: Account| account.state == AccountState::Suspended;
-        if !self.is_leader() || self.context.replica.user(&self.user)?.is_some_and(is_suspended) {
-            return Ok((UserRetries::new(), Vec::new()));
+        if pushes.is_empty() || replica.user(&self.user)?.is_some_and(is_suspended) {
+            return Ok((UserRetries::new(), next));
         }
-        let mut next = Vec::new();
-        let mut pushes = self.context.replica.push_registrations(&self.user)?;
-        let batches = find_pending_batches(scan, &pushes).await?;
+        if !self.is_leader() {
+            // By then the pusher knows it too, and leaves the user to a scan.
+            next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
+            return Ok((UserRetries::new(), next));
+        }
+        let mut scan = PendingScan::new(replica, &self.user);
+        let batches = find_pending_batches(&mut scan, &pushes).await?;
         if !batches.is_empty() {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
             } else if self.context.presence.is_online(&self.user).await {
                 next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
             } else {
-                self.commit_notifications(batches, &pushes).await?;
-                pushes = self.context.replica.push_registrations(&self.user)?;
+                if !self.commit_notifications(batches, &pushes).await? {
+                    next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
+                }
+                pushes = replica.push_registrations(&self.user)?;
             }
         }
         let outstanding = pushes.iter().filter(|(_, push)| push.outstanding() > 0);
@@ -103,12 +105,12 @@ impl PushJob {
     }
 
     /// Commits notifications for the pending messages, or removes a registration whose session has
-    /// lapsed. A command that fails is left to the next job.
+    /// lapsed. Returns whether all commands were applied.
     async fn commit_notifications(
         &self,
         batches: Vec<PendingBatch>,
         pushes: &BTreeMap<PushId, PushRegistration>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<bool, StoreError> {
         let mut commands = Vec::new();
         for PendingBatch { push, after, items } in batches {
             let command = match self.has_lapsed(&pushes[&push])? {
@@ -117,8 +119,7 @@ impl PushJob {
             };
             commands.push(self.propose(push, command));
         }
-        join_all(commands).await;
-        Ok(())
+        Ok(join_all(commands).await.into_iter().all(|applied| applied))
     }
 
     /// Returns whether the registration's device has been offline for so long that it must log in
@@ -174,8 +175,8 @@ impl PushJob {
                 PushResult::Accepted => progress.accepted = *number,
                 PushResult::Gone => {
                     tracing::info!(push = %id, "push target no longer exists; removing its registration");
-                    self.propose(id, PushCommand::Remove).await;
-                    return Ok((id, None, None));
+                    let removed = self.propose(id, PushCommand::Remove).await;
+                    return Ok((id, None, self.next_or_retry(removed, None)));
                 }
                 PushResult::Failed(reason, retry_after) => {
                     let attempts = earlier.map_or(0, |earlier| earlier.attempts) + 1;

@@ -20,8 +20,8 @@ pub(super) type PendingItems = Vec<(ConversationId, Seq)>;
 pub(super) struct PendingScan<'a> {
     replica: &'a dyn Replica,
     user: &'a UserId,
-    /// Rows read so far.
-    pub(super) rows: usize,
+    /// Rows read so far, to yield at regular intervals.
+    rows: usize,
 }
 
 impl<'a> PendingScan<'a> {

@@ -1,12 +1,12 @@
-//! The push task. It schedules jobs from hints and from the sweep, and runs a bounded number of
-//! them concurrently, at most one per user.
+//! The push task. It schedules jobs from hints and from scans, and runs a bounded number of them
+//! concurrently, at most one per user.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{SLOTS, UserId};
-use tokio::task::JoinSet;
+use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
@@ -15,43 +15,35 @@ use super::hints::PushHints;
 use super::host_limit::HostLimiter;
 use super::http_client::PushHttpClient;
 use super::job::{JobResult, PushJob};
-use super::schedule::{JobSchedule, NextRun};
+use super::schedule::{NextRun, Timer, UserRetries};
 use super::sender::PushSender;
 use super::services::PushServices;
 use super::vapid::VapidKeySource;
 use crate::delivery::presence::Presence;
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::PushConfig;
+use crate::runtime::pool::yield_periodically;
 use crate::shard::history::Replica;
 use crate::shard::router::Router;
+use crate::shard::work_queue::{DueQueue, LedSlots, LedSlotsSource};
 
-/// Maximum number of concurrent jobs. A job mostly waits for external servers.
+/// Maximum number of concurrent jobs for due timers. A job mostly waits for external servers.
 pub(super) const JOBS_MAX: usize = 512;
-/// Interval between sweep steps. Each step covers enough users to finish the pass in the configured
-/// time.
-const SWEEP_STEP_INTERVAL: Duration = Duration::from_millis(250);
-/// Maximum number of jobs that one sweep step schedules. At 0.3 ms for a user with fifty
-/// conversations, this uses a sixth of a core. If the node leads more than 15,360 registered users,
-/// a pass takes longer than the default 30 s.
-const SWEEP_STEP_JOBS_MAX: usize = 128;
-/// Slots per step of the registration scan. A step takes a few milliseconds, and a full scan eight
-/// seconds.
-const SCAN_SLOTS_PER_STEP: u16 = 512;
-/// Interval between registration scans. Events keep the set current, so this is only a safety net.
-const RESCAN_INTERVAL: Duration = Duration::from_secs(600);
-/// The sweep skips a user for this long per row that their last job read, but for at most one pass.
-/// Reading a row takes a few microseconds, so sweeping one account costs at most about 1% of a
-/// core.
-const COOLDOWN_PER_ROW: Duration = Duration::from_micros(500);
+/// Maximum number of concurrent jobs for users that a scan found. With separate limits, neither kind
+/// starves the other. One slow host can occupy only half of them.
+const SCAN_JOBS_MAX: usize = JOBS_MAX / 2;
+/// How often the pusher collects its hints. The messages of a conversation that arrive between two
+/// ticks cost one pass over its members.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of timers, at about 200 bytes each.
+const TIMERS_MAX: usize = 100_000;
+/// Maximum number of users with retry state. Users beyond it are retried earlier than their backoff
+/// allows.
+const RETRY_USERS_MAX: usize = 100_000;
 
 /// Returns how long a device may be offline before its session lapses, according to the current
 /// cluster settings.
 pub(crate) type SessionIdleTimeoutFn = Arc<dyn Fn() -> Duration + Send + Sync>;
-
-const _: () = assert!(
-    SLOTS.is_multiple_of(SCAN_SLOTS_PER_STEP),
-    "the slots must divide evenly into scan steps"
-);
 
 /// The dependencies of a [`Pusher`].
 pub(crate) struct PusherDeps {
@@ -59,6 +51,8 @@ pub(crate) struct PusherDeps {
     pub(crate) hints: PushHints,
     /// Whether this node leads a slot's shard.
     pub(crate) is_leader: IsSlotLeader,
+    /// The same for all slots at once.
+    pub(crate) led_slots: LedSlotsSource,
     /// Applied state on this node.
     pub(crate) replica: Arc<dyn Replica>,
     /// Routes commands to the shard leaders.
@@ -99,24 +93,21 @@ pub(super) struct JobContext {
 pub(crate) struct Pusher {
     hints: PushHints,
     context: Arc<JobContext>,
-    schedule: JobSchedule,
+    led_slots: LedSlotsSource,
+    /// The slots that this node led at the last tick.
+    led: LedSlots,
+    timers: DueQueue<Timer, Instant>,
+    retries: BTreeMap<UserId, UserRetries>,
+    /// The slots in which a user with a registration was seen. Any other slot has none, or awaits a
+    /// scan.
+    registered_slots: BTreeSet<u16>,
+    /// The unchecked users of the slot that is being scanned.
+    scanned: Vec<UserId>,
     jobs: JoinSet<JobResult>,
+    scan_jobs: JoinSet<JobResult>,
     /// The users with a running job. The value is `Some(grace_elapsed)` if another job became due
     /// meanwhile; it runs right afterwards.
     running: HashMap<UserId, Option<bool>>,
-    sweep: SweepState,
-}
-
-/// The progress of the sweep over all registered users, and of the table scan that finds them.
-struct SweepState {
-    /// The last user covered by the current pass.
-    last: Option<UserId>,
-    /// The next slot to scan.
-    scan_slot: u16,
-    /// When the next scan starts.
-    next_scan_at: Instant,
-    /// Users whose last job was expensive, and until when the sweep skips them. Hints still apply.
-    cooldowns: HashMap<UserId, Instant>,
 }
 
 impl Pusher {
@@ -148,15 +139,15 @@ impl Pusher {
         Self {
             hints,
             context: Arc::new(context),
-            schedule: JobSchedule::default(),
+            led_slots: deps.led_slots,
+            led: LedSlots::default(),
+            timers: DueQueue::new("push", TIMERS_MAX, Instant::now()),
+            retries: BTreeMap::new(),
+            registered_slots: BTreeSet::new(),
+            scanned: Vec::new(),
             jobs: JoinSet::new(),
+            scan_jobs: JoinSet::new(),
             running: HashMap::new(),
-            sweep: SweepState {
-                last: None,
-                scan_slot: 0,
-                next_scan_at: Instant::now(),
-                cooldowns: HashMap::new(),
-            },
         }
     }
 
@@ -164,119 +155,145 @@ impl Pusher {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         stop.run_until_cancelled(self.event_loop()).await;
         self.jobs.shutdown().await;
+        self.scan_jobs.shutdown().await;
     }
 
     async fn event_loop(&mut self) {
-        let mut ticks = interval(SWEEP_STEP_INTERVAL);
+        let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let hints = self.hints.clone();
         loop {
-            let due = self.schedule.next_at().filter(|_| self.jobs.len() < JOBS_MAX);
+            self.start_due_jobs();
+            self.scan_step();
+            let due = self.timers.next_at().filter(|_| self.jobs.len() < JOBS_MAX);
+            let can_scan = self.scan_jobs.len() < SCAN_JOBS_MAX
+                && (!self.scanned.is_empty() || self.timers.is_scanning());
             tokio::select! {
-                users = hints.next_hints() => self.handle_hints(users),
-                Some(result) = self.jobs.join_next() => match result {
-                    Ok(result) => self.handle_job_result(result),
-                    Err(error) => std::panic::resume_unwind(error.into_panic()),
-                },
-                () = sleep_until_due(due) => self.start_due_jobs(),
-                _ = ticks.tick() => self.sweep_step(),
+                biased;
+                _ = ticks.tick() => {
+                    self.tick().await;
+                    // Leaves time for the other branches after a long tick.
+                    ticks.reset();
+                }
+                Some(result) = self.jobs.join_next() => self.handle_job_result(result),
+                Some(result) = self.scan_jobs.join_next() => self.handle_job_result(result),
+                () = sleep_until_due(due) => {}
+                () = yield_now(), if can_scan => {}
             }
         }
     }
 
-    fn handle_hints(&mut self, users: std::collections::BTreeSet<UserId>) {
-        let at = Instant::now() + self.context.settings.grace_period();
-        for user in users.into_iter().filter(|user| (self.context.is_leader)(user.slot())) {
-            self.schedule.insert(user, NextRun { at, grace_elapsed: true });
+    /// Reads the leadership, and starts the grace period of every hinted user. Reads no rows.
+    async fn tick(&mut self) {
+        self.led = (self.led_slots)();
+        self.start_due_jobs();
+        metrics::gauge!("synod_push_backlog").set(self.backlog() as f64);
+        let now = Instant::now();
+        let grace = NextRun { at: now + self.context.settings.grace_period(), grace_elapsed: true };
+        for user in self.timers.take_dirty(&self.hints.users, now) {
+            self.mark_registered(user.slot());
+            self.handle_hint(&user, grace);
+        }
+        let messages = self.hints.take_messages();
+        if messages.overflows > 0 {
+            self.timers.count_overflows(messages.overflows);
+            self.timers.request_scan(0..SLOTS, now);
+        }
+        let mut count = 0;
+        for recipients in messages.conversations.into_values() {
+            for user in recipients.iter() {
+                self.handle_hint(user, grace);
+                yield_periodically(count).await;
+                count += 1;
+            }
+        }
+        self.timers.start_pass(now, &self.led);
+    }
+
+    /// Returns how many checks are known to be due and have not started.
+    fn backlog(&self) -> usize {
+        self.timers.due_count(Instant::now()) + self.scanned.len()
+    }
+
+    fn mark_registered(&mut self, slot: u16) {
+        self.registered_slots.insert(slot);
+        self.hints.record_messages();
+    }
+
+    fn handle_hint(&mut self, user: &UserId, grace: NextRun) {
+        let slot = user.slot();
+        match (self.registered_slots.contains(&slot), self.led.contains(slot)) {
+            (false, _) => {}
+            (true, true) => self.set_timer(user.clone(), grace),
+            (true, false) => self.timers.request_scan([slot], Instant::now()),
         }
     }
 
-    fn handle_job_result(&mut self, result: JobResult) {
-        let JobResult { user, retries, next, rows } = result;
-        let cooldown = COOLDOWN_PER_ROW.saturating_mul(u32::try_from(rows).unwrap_or(u32::MAX));
-        if cooldown > SWEEP_STEP_INTERVAL {
-            let until = Instant::now() + cooldown.min(self.context.settings.sweep_interval());
-            self.sweep.cooldowns.insert(user.clone(), until);
-        }
+    /// Schedules a job, unless the same timer is already set to an earlier time.
+    fn set_timer(&mut self, user: UserId, NextRun { at, grace_elapsed }: NextRun) {
+        self.timers.insert(Timer { user, grace_elapsed }, at);
+    }
+
+    fn handle_job_result(&mut self, result: Result<JobResult, JoinError>) {
+        let JobResult { user, retries, next } =
+            result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         let deferred = self.running.remove(&user).flatten();
         let deferred = deferred.map(|grace_elapsed| NextRun { at: Instant::now(), grace_elapsed });
-        self.schedule.store_retries(user.clone(), retries);
         for next in next.into_iter().chain(deferred) {
-            self.schedule.insert(user.clone(), next);
+            self.set_timer(user.clone(), next);
         }
+        if retries.is_empty() {
+            return;
+        }
+        if self.retries.len() >= RETRY_USERS_MAX {
+            // Makes room by dropping any entry, such as that of a user whom another node now serves.
+            self.timers.count_overflows(1);
+            self.retries.pop_first();
+        }
+        self.retries.insert(user, retries);
+    }
+
+    /// Returns the job for `timer`, or defers it if the user has one running.
+    fn prepare_job(&mut self, Timer { user, grace_elapsed }: Timer) -> Option<PushJob> {
+        if let Some(deferred) = self.running.get_mut(&user) {
+            *deferred = Some(grace_elapsed || *deferred == Some(true));
+            return None;
+        }
+        self.running.insert(user.clone(), None);
+        let retries = self.retries.remove(&user).unwrap_or_default();
+        Some(PushJob { context: Arc::clone(&self.context), user, grace_elapsed, retries })
     }
 
     fn start_due_jobs(&mut self) {
         let now = Instant::now();
         while self.jobs.len() < JOBS_MAX
-            && let Some((user, grace_elapsed)) = self.schedule.take_due(now)
+            && let Some(timer) = self.timers.pop_due(now, &self.led)
         {
-            if let Some(deferred) = self.running.get_mut(&user) {
-                *deferred = Some(grace_elapsed || *deferred == Some(true));
-                continue;
+            if let Some(job) = self.prepare_job(timer) {
+                self.jobs.spawn(job.run());
             }
-            self.running.insert(user.clone(), None);
-            let (context, retries) = (Arc::clone(&self.context), self.schedule.take_retries(&user));
-            self.jobs.spawn(PushJob { context, user, grace_elapsed, retries }.run());
         }
     }
 
-    /// Runs one sweep step: schedules jobs for the next registered users whose shards this node
-    /// leads.
-    fn sweep_step(&mut self) {
-        self.scan_step();
-        let step = self.users_per_step();
-        let mut users = self.hints.registered_after(self.sweep.last.as_ref(), step);
-        if users.is_empty() {
-            users = self.hints.registered_after(None, step);
-        }
-        let (at, mut scheduled) = (Instant::now(), 0);
-        self.sweep.cooldowns.retain(|_, until| *until > at);
-        for user in users {
-            if (self.context.is_leader)(user.slot()) && !self.sweep.cooldowns.contains_key(&user) {
-                if scheduled == SWEEP_STEP_JOBS_MAX {
-                    // The next step resumes here.
-                    return;
-                }
-                scheduled += 1;
-                self.schedule.insert(user.clone(), NextRun { at, grace_elapsed: false });
-            }
-            self.sweep.last = Some(user);
-        }
-    }
-
-    /// Returns how many users a sweep step covers. It is recomputed for each step because the
-    /// number of users can grow greatly during a pass.
-    fn users_per_step(&self) -> usize {
-        let steps = (self.context.settings.sweep_interval().as_millis()
-            / SWEEP_STEP_INTERVAL.as_millis())
-        .max(1);
-        self.hints.registered_count().div_ceil(usize::try_from(steps).unwrap_or(usize::MAX))
-    }
-
-    /// Runs one step of the table scan that finds the users with registrations.
+    /// Starts a job for the next user that the scan has found, reading at most one slot for it.
     fn scan_step(&mut self) {
-        let now = Instant::now();
-        if self.hints.take_state_replaced() {
-            (self.sweep.scan_slot, self.sweep.next_scan_at) = (0, now);
-        }
-        if now < self.sweep.next_scan_at {
-            return;
-        }
-        let end = (self.sweep.scan_slot + SCAN_SLOTS_PER_STEP).min(SLOTS);
-        for slot in self.context.replica.occupied_slots(self.sweep.scan_slot..end) {
-            match self.context.replica.push_users(slot) {
-                Ok(users) => users.iter().for_each(|user| self.hints.add_registered(user)),
+        if self.scanned.is_empty()
+            && let Some(slot) = self.timers.next_slot(&*self.context.replica)
+        {
+            self.scanned = self.context.replica.push_users(slot).unwrap_or_else(|error| {
                 // Logging is enough: the shard's state machine uses the same tables and stops the
                 // process at its next write.
-                Err(error) => {
-                    tracing::error!(%error, "cannot scan the local replica for push registrations")
-                }
+                tracing::error!(%error, slot, "cannot scan the local replica for push registrations");
+                Vec::new()
+            });
+            if !self.scanned.is_empty() {
+                self.mark_registered(slot);
             }
         }
-        self.sweep.scan_slot = end % SLOTS;
-        if end == SLOTS {
-            self.sweep.next_scan_at = now + RESCAN_INTERVAL;
+        if self.scan_jobs.len() < SCAN_JOBS_MAX
+            && let Some(user) = self.scanned.pop()
+            && let Some(job) = self.prepare_job(Timer { user, grace_elapsed: false })
+        {
+            self.scan_jobs.spawn(job.run());
         }
     }
 }

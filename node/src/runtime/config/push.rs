@@ -15,10 +15,6 @@ pub struct PushConfig {
     /// Grace period for a message to be delivered before its recipient is sent a push notification,
     /// in milliseconds.
     pub grace_ms: u64,
-    /// Duration of one sweep over all users with push registrations, in milliseconds. The sweep
-    /// finds notifications that no event triggered. A node checks at most 512 users per second, so
-    /// a sweep can take longer.
-    pub sweep_ms: u64,
     /// Delay before the first retry of a failed notification, in milliseconds. It doubles with each
     /// further failure.
     pub retry_min_ms: u64,
@@ -88,7 +84,6 @@ impl Default for PushConfig {
     fn default() -> Self {
         Self {
             grace_ms: 2000,
-            sweep_ms: 30_000,
             retry_min_ms: 1000,
             retry_max_ms: 2 * 3600 * 1000,
             // About half a day with the delays above.
@@ -115,10 +110,6 @@ impl PushConfig {
         SupportedTargets { apns: apns.is_some(), fcm: fcm.is_some(), allow_plain, allow_private }
     }
 
-    pub(crate) fn sweep_interval(&self) -> Duration {
-        Duration::from_millis(self.sweep_ms)
-    }
-
     /// Returns the section's paths, to be resolved against the config file's directory.
     pub(super) fn paths_mut(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let apns = self.apns.iter_mut().map(|apns| &mut apns.key);
@@ -127,7 +118,6 @@ impl PushConfig {
     }
 
     pub(super) fn validate(&self) -> Result<(), String> {
-        require(self.sweep_ms > 0, "push.sweep_ms: must be at least 1")?;
         require(self.attempts_max > 0, "push.attempts_max: must be at least 1")?;
         require(
             0 < self.retry_min_ms && self.retry_min_ms <= self.retry_max_ms,

@@ -60,6 +60,12 @@ pub(crate) enum ShardEvent {
     },
     /// A group was deleted. Follows the `Members` event that removes its members.
     GroupDeleted(ConversationId),
+    /// The message just stored is the conversation's only unexpired one, or the only one under its
+    /// current retention period. No older message tells when it expires.
+    FirstUnexpiredMessage(ConversationId),
+    /// A user with push registrations may need a notification for a reason other than a new message:
+    /// their registrations, conversation list or account state changed.
+    PushStateChanged(UserId),
     /// An asset's record was deleted, so its bytes can be removed.
     AssetDeleted(chat::AssetId),
     /// A user's state changed.

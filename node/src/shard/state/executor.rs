@@ -288,6 +288,9 @@ impl CommandExecutor {
         pending.record_user(&id, &applied.writes);
         if let Some(user) = &cached.state {
             record_cleanup((&id, user), command, &applied, pending);
+            if affects_pushes(user, &applied) {
+                pending.events.push(ShardEvent::PushStateChanged(id.clone()));
+            }
         }
         pending.events.extend(applied.event.map(|event| ShardEvent::User { user: id, event }));
         Ok(applied.outcome)
@@ -373,6 +376,22 @@ fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
     }
 }
 
+/// Returns whether a command may have left `user` with a notification to commit or send.
+fn affects_pushes(user: &User, applied: &chat::UserApplyResult) -> bool {
+    !user.pushes.is_empty()
+        && (applied.writes.push != chat::PushWriteSet::default()
+            || applied.writes.link.is_some()
+            || matches!(applied.event, Some(chat::UserEvent::StateChanged { .. })))
+}
+
+/// Returns whether the newest message is the first unexpired one of the conversation or of its open
+/// retention span.
+fn is_first_unexpired(head: &chat::ConversationHead) -> bool {
+    let open_span = head.retention_spans.last().filter(|span| span.up_to.is_none());
+    head.expired.next() == head.last_seq
+        || open_span.is_some_and(|span| span.after.next() == head.last_seq)
+}
+
 /// Caches changed blocks, and has presence watches of the blocker checked again.
 fn record_blocks(
     cached: &mut CachedConversation,
@@ -441,7 +460,12 @@ fn push_shard_events(
     let audience = cached.audience();
     let members = |added, removed| ShardEvent::Members { conversation: id, added, removed };
     match event {
-        Event::MessageSent(message) => events.push(ShardEvent::Message { message, audience }),
+        Event::MessageSent(message) => {
+            events.push(ShardEvent::Message { message, audience });
+            if cached.state.as_ref().is_some_and(|state| is_first_unexpired(&state.head)) {
+                events.push(ShardEvent::FirstUnexpiredMessage(id));
+            }
+        }
         Event::Changed(change) => {
             if let ChangeKind::Added { members: added } = &change.kind {
                 events.push(members(added.iter().cloned().collect(), Vec::new()));

@@ -169,7 +169,16 @@ pub(super) fn scan_all(
     tables: &dyn Tables,
     range: std::ops::Range<Bytes>,
 ) -> Result<Vec<Row>, StoreError> {
-    tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, ROWS_MAX)
+    let rows =
+        tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, ROWS_MAX)?;
+    if rows.len() == ROWS_MAX {
+        metrics::counter!("synod_truncated_scans_total").increment(1);
+        tracing::error!(
+            rows = ROWS_MAX,
+            "a table scan reached its row limit and may be incomplete"
+        );
+    }
+    Ok(rows)
 }
 
 /// Reports a row that cannot be decoded as storage corruption.

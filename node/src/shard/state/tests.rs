@@ -15,6 +15,7 @@ mod reads;
 mod replay;
 mod snapshots;
 mod splits;
+mod worker_events;
 
 use std::sync::Arc;
 

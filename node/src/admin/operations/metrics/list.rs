@@ -252,6 +252,22 @@ const BACKGROUND: &[Metric] = &[
         .with_labels(&[("kind", "`put`, `read`")]),
     counter("synod_pushes_total", "Push notification attempts.")
         .with_labels(&[PUSH_KIND_LABEL, ("outcome", "`accepted`, `gone`, `failed`")]),
+    gauge(
+        "synod_push_backlog",
+        "Users with a push check that is due and has not started. Slots that await a scan are not \
+         counted.",
+    ),
+    gauge(
+        "synod_retention_lag_seconds",
+        "How overdue the most overdue expiry is, of those queued or found in the last three \
+         seconds; 0 when there is none.",
+    ),
+    counter(
+        "synod_work_queue_overflows_total",
+        "Items that did not fit into a background worker's memory. A scan of the tables finds them \
+         again.",
+    )
+    .with_labels(&[("worker", "`push`, `retention`, `cleanup`")]),
     counter("synod_feed_events_served_total", "Events served by `GET /v1/admin/events`."),
     counter("synod_webhook_requests_total", "Requests to webhooks of the event feed.")
         .with_labels(&[("outcome", "`accepted`, `failed`")]),
@@ -291,6 +307,10 @@ const BACKGROUND: &[Metric] = &[
     gauge(
         "synod_compaction_timestamp_seconds",
         "Messages deleted or expired before this time are gone from this node's files.",
+    ),
+    counter(
+        "synod_truncated_scans_total",
+        "Reads of one conversation, user or slot that stopped at 2^20 rows. Should always be 0.",
     ),
     counter("synod_scrub_rounds_total", "Completed scrub passes over all rows of this node."),
     counter("synod_scrub_rows_total", "Rows checked by scrubbing."),

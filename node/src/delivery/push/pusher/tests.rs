@@ -1,6 +1,6 @@
-//! Tests of the pusher: grace periods, sweep bounds and isolation of slow hosts.
+//! Tests of the pusher: grace periods, bounds, idle cost and isolation of slow hosts.
 
-use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use chat::{PushCommand, PushId, PushTarget, UserCommand};
@@ -10,16 +10,19 @@ use tokio::time::{sleep, timeout};
 use transport::outgoing::{Error, Request, Response};
 
 use super::super::job::JOB_DURATION_MAX;
-use super::super::schedule::UserRetries;
 use super::*;
 use crate::api::ApiState;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::runtime::clock::SeededEntropy;
+use crate::shard::history::MessageRange;
+use crate::shard::state::{Audience, ShardEvent, ShardListener as _};
 
 /// Response time of the slow host, just below the request timeout.
 const SLOW: Duration = Duration::from_secs(9);
 /// Response time of the other hosts.
 const QUICK: Duration = Duration::from_millis(100);
+/// Long enough for the pusher to do all that is due.
+const SETTLE: Duration = Duration::from_secs(600);
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(90 * 86_400);
 
 /// Fake webhook servers that record the requested URLs. `slow.example` responds slowly and
@@ -43,6 +46,7 @@ fn new_pusher(fake: &Arc<FakeCluster>, state: &ApiState, servers: &Arc<FakeServe
     Pusher::new(PusherDeps {
         hints: PushHints::default(),
         is_leader: Arc::new(|_| true),
+        led_slots: Arc::new(LedSlots::all),
         replica: Arc::clone(fake) as _,
         router: state.router.clone(),
         presence: state.presence.clone(),
@@ -63,6 +67,26 @@ fn add_user_with_webhook(fake: &FakeCluster, name: &str, server: &str) {
     let target = PushTarget::Webhook { url, secret: [7; 32] };
     let command = PushCommand::Add { device: chat::DeviceId(1), target };
     fake.apply_user(&user(name), &UserCommand::Push { push: PushId(1), command });
+}
+
+/// Sends a direct message and publishes its event to `hints`.
+fn send_with_hint(fake: &FakeCluster, hints: &PushHints, from: &str, to: &str, text: &str) {
+    let sender = crate::auth::tokens::Identity { user: user(from), device: chat::DeviceId(1) };
+    let (seq, id) =
+        (fake.send_direct(&sender, to, text), chat::ConversationId::direct(&user(from), &user(to)));
+    let message = Arc::new(fake.messages(id, MessageRange::single(seq)).expect("memory").remove(0));
+    let conversation = fake.conversation(id).expect("memory").expect("it exists");
+    let audience =
+        Arc::new(Audience { kind: conversation.head.kind, members: conversation.members });
+    hints.on_events(&[ShardEvent::Message { message, audience }]);
+}
+
+/// Creates Anna, and `count` users with a webhook whose names it returns.
+fn add_users(fake: &FakeCluster, count: usize) -> Vec<String> {
+    fake.create_user("anna", 1);
+    let names: Vec<String> = (0..count).map(|number| format!("ben{number}")).collect();
+    names.iter().for_each(|name| add_user_with_webhook(fake, name, "quick"));
+    names
 }
 
 /// Runs `new_pusher` until a request goes to a URL that ends in `suffix`; returns the virtual time
@@ -103,26 +127,22 @@ async fn suspended_user_is_notified_only_after_the_suspension() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sweep_does_not_restart_the_grace_period() {
+async fn scan_does_not_restart_the_grace_period() {
     let grace = PushConfig::default().grace_period();
-    // Without a hint, as after a leader change, the sweep alone must find the message.
-    for (users, hinted) in (1..=10).flat_map(|users| [(users, true), (users, false)]) {
+    // Without a hint, as after a leader change, the scan alone must find the message.
+    for (users, hinted) in [1, 10].into_iter().flat_map(|users| [(users, true), (users, false)]) {
         let (fake, state) = fake_node();
         let servers = Arc::new(FakeServers::default());
         let pusher = new_pusher(&fake, &state, &servers);
         for name in (0..users).map(|number| format!("ben{number}")) {
             add_user_with_webhook(&fake, &name, "quick");
-            pusher.hints.add_registered(&user(&name));
         }
         fake.send_direct(&fake.create_user("anna", 1), "ben0", "hello");
         if hinted {
-            pusher.hints.add_hint(&user("ben0"));
+            pusher.hints.users.insert(user("ben0"));
         }
         let elapsed = time_until_push(pusher, &servers, "/ben0").await;
-        assert!(
-            (grace..grace + SWEEP_STEP_INTERVAL).contains(&elapsed),
-            "{users} users: {elapsed:?}"
-        );
+        assert!((grace..grace + TICK_INTERVAL).contains(&elapsed), "{users} users: {elapsed:?}");
     }
 }
 
@@ -143,16 +163,16 @@ async fn retries_do_not_restart_another_registrations_grace_period() {
             .run()
             .await;
     assert_eq!(failed.retries.len(), 1, "the first registration is being retried");
-    pusher.handle_job_result(failed);
+    pusher.handle_job_result(Ok(failed));
 
     let target =
         PushTarget::Webhook { url: "https://quick.example/second".into(), secret: [7; 32] };
     let command = PushCommand::Add { device: chat::DeviceId(1), target };
     fake.apply_user(&user("ben"), &UserCommand::Push { push: PushId(2), command });
     fake.send_direct(&anna, "ben", "second");
-    pusher.hints.add_hint(&user("ben"));
+    pusher.hints.users.insert(user("ben"));
     let elapsed = time_until_push(pusher, &servers, "/second").await;
-    assert!((grace..grace + SWEEP_STEP_INTERVAL).contains(&elapsed), "{elapsed:?}");
+    assert!((grace..grace + TICK_INTERVAL).contains(&elapsed), "{elapsed:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -165,7 +185,7 @@ async fn slow_host_does_not_delay_pushes_to_other_hosts() {
     for (name, server) in slow.chain([("zoe".to_owned(), "quick")]) {
         add_user_with_webhook(&fake, &name, server);
         fake.send_direct(&anna, &name, "hello");
-        pusher.hints.add_hint(&user(&name));
+        pusher.hints.users.insert(user(&name));
     }
     let stop = CancellationToken::new();
     let running = tokio::spawn(pusher.run(stop.clone()));
@@ -190,7 +210,7 @@ async fn fast_host_receives_a_thousand_pushes_within_seconds() {
     for name in (0..USERS).map(|number| format!("ben{number}")) {
         add_user_with_webhook(&fake, &name, "quick");
         fake.send_direct(&anna, &name, "hello");
-        pusher.hints.add_hint(&user(&name));
+        pusher.hints.users.insert(user(&name));
     }
     let stop = CancellationToken::new();
     let running = tokio::spawn(pusher.run(stop.clone()));
@@ -207,43 +227,94 @@ async fn fast_host_receives_a_thousand_pushes_within_seconds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn sweep_steps_are_bounded_and_a_pass_covers_all_users() {
-    const USERS: usize = 40_000;
-    let (fake, state) = fake_node();
-    let mut pusher = new_pusher(&fake, &state, &Arc::default());
-    (0..USERS).for_each(|number| pusher.hints.add_registered(&user(&format!("ben{number}"))));
-    let mut scheduled = HashSet::new();
-    for _ in 0..USERS.div_ceil(SWEEP_STEP_JOBS_MAX) {
-        pusher.sweep_step();
-        let before = scheduled.len();
-        while let Some((user, _)) = pusher.schedule.take_due(Instant::now()) {
-            scheduled.insert(user);
+async fn rows_read_do_not_depend_on_the_number_of_idle_users() {
+    let mut heads_read = Vec::new();
+    for users in [1, 200] {
+        let (fake, state) = fake_node();
+        let servers = Arc::new(FakeServers::default());
+        let pusher = new_pusher(&fake, &state, &servers);
+        let hints = pusher.hints.clone();
+        for name in add_users(&fake, users) {
+            send_with_hint(&fake, &hints, "anna", &name, "first");
         }
-        assert!(
-            scheduled.len() - before <= SWEEP_STEP_JOBS_MAX,
-            "{} after {before}",
-            scheduled.len()
-        );
+        assert!(hints.take_messages().conversations.is_empty(), "no registration is known yet");
+        let running = tokio::spawn(pusher.run(CancellationToken::new()));
+        sleep(SETTLE).await;
+        assert_eq!(servers.0.lock().len(), users);
+        let take_reads =
+            || [&fake.lists_read, &fake.heads_read].map(|count| count.swap(0, Ordering::Relaxed));
+        take_reads();
+        sleep(2 * SETTLE).await;
+        assert_eq!(take_reads(), [0, 0], "an idle pusher reads nothing");
+        send_with_hint(&fake, &hints, "anna", "ben0", "second");
+        sleep(SETTLE).await;
+        assert_eq!(servers.0.lock().len(), users + 1);
+        heads_read.push(take_reads());
+        running.abort();
     }
-    assert_eq!(scheduled.len(), USERS);
+    assert_eq!(heads_read[0], heads_read[1]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn sweep_pass_keeps_its_duration_when_users_are_added() {
-    const USERS: usize = 1000;
+async fn users_beyond_the_timer_bound_are_notified() {
     let (fake, state) = fake_node();
-    let mut pusher = new_pusher(&fake, &state, &Arc::default());
-    pusher.hints.add_registered(&user("anna"));
-    pusher.sweep_step();
-    (1..USERS).for_each(|number| pusher.hints.add_registered(&user(&format!("ben{number}"))));
-    let steps =
-        PushConfig::default().sweep_interval().as_millis() / SWEEP_STEP_INTERVAL.as_millis();
-    (0..steps).for_each(|_| pusher.sweep_step());
-    let mut scheduled = HashSet::new();
-    while let Some((user, _)) = pusher.schedule.take_due(Instant::now()) {
-        scheduled.insert(user);
+    let servers = Arc::new(FakeServers::default());
+    let mut pusher = new_pusher(&fake, &state, &servers);
+    pusher.timers = DueQueue::new("push", 4, Instant::now());
+    let (names, hints) = (add_users(&fake, 40), pusher.hints.clone());
+    let running = tokio::spawn(pusher.run(CancellationToken::new()));
+    sleep(SETTLE).await;
+    names.iter().for_each(|name| send_with_hint(&fake, &hints, "anna", name, "hello"));
+    sleep(SETTLE).await;
+    assert_eq!(servers.0.lock().iter().collect::<BTreeSet<_>>().len(), names.len());
+    running.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn messages_from_before_a_leader_change_or_in_a_snapshot_are_pushed() {
+    let (fake, state) = fake_node();
+    let servers = Arc::new(FakeServers::default());
+    let mut pusher = new_pusher(&fake, &state, &servers);
+    let (is_leader, hints) = (Arc::new(AtomicBool::new(true)), pusher.hints.clone());
+    let flag = Arc::clone(&is_leader);
+    pusher.led_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
+        true => LedSlots::all(),
+        false => LedSlots::default(),
+    });
+    add_users(&fake, 1);
+    let running = tokio::spawn(pusher.run(CancellationToken::new()));
+    let pushes = async || {
+        sleep(SETTLE).await;
+        servers.0.lock().len()
+    };
+    assert_eq!(pushes().await, 0);
+    is_leader.store(false, Ordering::Relaxed);
+    send_with_hint(&fake, &hints, "anna", "ben0", "to-a-follower");
+    assert_eq!(pushes().await, 0);
+    is_leader.store(true, Ordering::Relaxed);
+    assert_eq!(pushes().await, 1);
+    send_with_hint(&fake, &PushHints::default(), "anna", "ben0", "in-a-snapshot");
+    assert_eq!(pushes().await, 1);
+    hints.on_state_replaced(0..1);
+    assert_eq!(pushes().await, 2);
+    running.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn notification_that_could_not_be_committed_is_retried_without_a_hint() {
+    let (fake, state) = fake_node();
+    let servers = Arc::new(FakeServers::default());
+    let pusher = new_pusher(&fake, &state, &servers);
+    add_users(&fake, 1);
+    send_with_hint(&fake, &pusher.hints, "anna", "ben0", "hello");
+    fake.partitioned.store(true, Ordering::Relaxed);
+    let running = tokio::spawn(pusher.run(CancellationToken::new()));
+    for expected in [0, 1] {
+        sleep(SETTLE).await;
+        assert_eq!(servers.0.lock().len(), expected);
+        fake.partitioned.store(false, Ordering::Relaxed);
     }
-    assert_eq!(scheduled.len(), USERS);
+    running.abort();
 }
 
 #[tokio::test(start_paused = true)]
@@ -276,9 +347,9 @@ async fn job_stops_at_its_time_limit_and_the_next_one_continues() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expensive_account_is_scanned_once_per_job_and_swept_less_often() {
+async fn conversations_are_read_once_for_all_registrations() {
     let (fake, state) = fake_node();
-    let mut pusher = new_pusher(&fake, &state, &Arc::default());
+    let context = new_pusher(&fake, &state, &Arc::default()).context;
     let ben = fake.create_user("ben", 1);
     fake.create_user("anna", 2);
     for number in 1..=5 {
@@ -287,20 +358,12 @@ async fn expensive_account_is_scanned_once_per_job_and_swept_less_often() {
         let command = PushCommand::Add { device: ben.device, target };
         fake.apply_user(&ben.user, &UserCommand::Push { push: PushId(number), command });
     }
-    for number in 0..900 {
-        fake.send_direct(&ben, "anna", &number.to_string());
-    }
-    pusher.hints.add_registered(&ben.user);
-    let context = Arc::clone(&pusher.context);
-    let job = PushJob { context, user: ben.user, grace_elapsed: true, retries: UserRetries::new() };
-    let result = job.run().await;
-    assert!((900..1000).contains(&result.rows), "{}", result.rows);
-    pusher.handle_job_result(result);
-    pusher.sweep_step();
-    assert_eq!(pusher.schedule.next_at(), None);
-    sleep(Duration::from_secs(1)).await;
-    pusher.sweep_step();
-    assert!(pusher.schedule.next_at().is_some());
+    fake.send_direct(&ben, "anna", "hello");
+    let before = fake.heads_read.load(Ordering::Relaxed);
+    PushJob { context, user: ben.user, grace_elapsed: true, retries: UserRetries::new() }
+        .run()
+        .await;
+    assert_eq!(fake.heads_read.load(Ordering::Relaxed) - before, 1);
 }
 
 #[tokio::test(start_paused = true)]

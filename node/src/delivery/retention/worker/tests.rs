@@ -3,10 +3,19 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use chat::limits::EXPIRE_MAX;
+use chat::{Command, Outcome, Seq};
 use cluster_config::Setting;
+use tokio::time::sleep;
 
 use super::*;
 use crate::api::fake::{FakeCluster, fake_node, user};
+use crate::shard::history::{Direction, MessageRange, Replica};
+use crate::shard::router::Router;
+use crate::shard::state::{ShardEvent, ShardListener as _};
+
+/// Long enough for the worker to do all that is due.
+const SETTLE: Duration = Duration::from_secs(60);
 
 /// Creates a group with a retention period of one minute, in which Alice sent Bob `count`
 /// messages, one per second.
@@ -32,11 +41,10 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
     let cluster = Arc::clone(&fake);
     set_retention(&fake, id, Some(Retention(60)));
     let worker = RetentionWorker {
-        schedule: RetentionSchedule::default(),
+        hints: RetentionHints::default(),
+        checker: RetentionChecker::new(Arc::clone(&fake) as _, Router::new(Arc::clone(&fake) as _)),
         settings: Arc::new(move || cluster.settings.lock().clone()),
-        is_leader: Arc::new(|_| true),
-        replica: Arc::clone(&fake) as Arc<dyn Replica>,
-        router: Router::new(Arc::clone(&fake) as _),
+        led_slots: Arc::new(LedSlots::all),
         clock: Arc::clone(&fake.clock) as _,
     };
     (fake, worker, id)
@@ -52,16 +60,36 @@ fn expired_seq(fake: &FakeCluster, id: ConversationId) -> u64 {
     fake.head(id).expect("the fake replica cannot fail").expect("the conversation exists").expired.0
 }
 
+/// Creates `count` direct conversations, each with one message that expires after a minute.
+fn add_conversations(fake: &FakeCluster, count: u64) -> Vec<ConversationId> {
+    let add = |number| {
+        let sender = fake.create_user(&format!("u{number}"), 10 + number);
+        fake.send_direct(&sender, "bob", "kept");
+        let id = ConversationId::direct(&sender.user, &user("bob"));
+        set_retention(fake, id, Some(Retention(60)));
+        fake.send_direct(&sender, "bob", "expiring");
+        id
+    };
+    (0..count).map(add).collect()
+}
+
+/// Returns how many of `ids` still have the text of their second message.
+fn unexpired_count(fake: &FakeCluster, ids: &[ConversationId]) -> usize {
+    let second = |id: &ConversationId| fake.messages(*id, MessageRange::single(Seq(2)));
+    ids.iter().filter(|id| second(id).expect("memory")[0].erased.is_none()).count()
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_expired_messages_are_erased_in_bounded_batches() {
     let (fake, worker, id) = setup(400);
     let before = *fake.command_count.lock();
-    let next = worker.check_conversation(id).await.expect("the fake replica cannot fail");
+    let now = fake.clock.now();
+    let (_, result) = worker.check(id, now, None).await;
     // 400 s have passed. The messages of the last minute remain.
     assert_eq!(expired_seq(&fake, id), 341, "a message exactly one minute old has expired");
     assert_eq!(*fake.command_count.lock() - before, 3, "128, 128 and the rest");
-    let NextCheck::After(delay) = next else { panic!("another check must be scheduled") };
-    assert_eq!(delay, Duration::from_secs(1), "the next message expires in one second");
+    assert_eq!(result.next, Some(Timestamp(now.0 + 1000)), "the next message expires in a second");
+    assert_eq!(result.overdue_since, Some(Timestamp(now.0 - 340_000)));
     let all =
         MessageRange { after: Seq(0), before: None, limit: 400, direction: Direction::OldestFirst };
     let texts = fake.messages(id, all).expect("the fake replica cannot fail").into_iter();
@@ -70,32 +98,69 @@ async fn only_expired_messages_are_erased_in_bounded_batches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nothing_is_erased_without_retention_or_leadership() {
-    let (fake, mut worker, id) = setup(100);
-    let is_leader = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&is_leader);
-    worker.is_leader = Arc::new(move |_| flag.load(Ordering::Relaxed));
-    assert!(
-        matches!(worker.check_conversation(id).await, Ok(NextCheck::After(_))),
-        "a follower checks again later"
-    );
-    assert_eq!(expired_seq(&fake, id), 0);
-    is_leader.store(true, Ordering::Relaxed);
+async fn nothing_is_erased_without_a_retention_period() {
+    let (fake, worker, id) = setup(100);
     set_retention(&fake, id, None);
-    assert!(matches!(worker.check_conversation(id).await, Ok(NextCheck::Never)));
+    assert_eq!(worker.check(id, fake.clock.now(), None).await.1, CheckResult::default());
     assert_eq!(expired_seq(&fake, id), 0);
 }
 
 #[tokio::test(start_paused = true)]
-async fn scan_finds_conversations_without_an_event() {
-    let (fake, worker, id) = setup(100);
-    let stop = CancellationToken::new();
-    let running = tokio::spawn(worker.run(stop.clone()));
-    while expired_seq(&fake, id) < 41 {
-        sleep(TICK_INTERVAL).await;
+async fn only_the_leader_erases_and_a_new_leader_needs_no_event() {
+    let (fake, mut worker, id) = setup(100);
+    let is_leader = Arc::new(AtomicBool::new(false));
+    let flag = Arc::clone(&is_leader);
+    worker.led_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
+        true => LedSlots::all(),
+        false => LedSlots::default(),
+    });
+    let running = tokio::spawn(worker.run(CancellationToken::new()));
+    for (leads, expired) in [(false, 0), (true, 42), (false, 42), (true, 44)] {
+        is_leader.store(leads, Ordering::Relaxed);
+        fake.clock.advance(u64::from(expired > 0) * 1000);
+        sleep(SETTLE).await;
+        assert_eq!(expired_seq(&fake, id), expired);
     }
-    stop.cancel();
-    running.await.expect("no panic");
+    running.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn conversations_beyond_the_queue_bound_expire() {
+    let (fake, worker, _) = setup(0);
+    let ids = add_conversations(&fake, 40);
+    let running = tokio::spawn(async move { worker.run_checks(2).await });
+    sleep(SETTLE).await;
+    assert_eq!(unexpired_count(&fake, &ids), ids.len());
+    fake.clock.advance(60_000);
+    sleep(SETTLE).await;
+    assert_eq!(unexpired_count(&fake, &ids), 0);
+    running.abort();
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_worker_reads_nothing_until_a_message_is_due() {
+    let (fake, worker, group) = setup(0);
+    let (ids, hints) = (add_conversations(&fake, 40), worker.hints.clone());
+    fake.settings.lock().change(Setting::MessageRetention(Duration::from_secs(1_000_000)));
+    let running = tokio::spawn(worker.run(CancellationToken::new()));
+    let heads_read_in_two_hours = async |wall_ms| {
+        sleep(SETTLE).await;
+        let before = fake.heads_read.load(Ordering::Relaxed);
+        fake.clock.advance(wall_ms);
+        sleep(Duration::from_secs(7200)).await;
+        fake.heads_read.load(Ordering::Relaxed) - before
+    };
+    assert_eq!(heads_read_in_two_hours(59_000).await, 0, "no message is due");
+    assert!(heads_read_in_two_hours(1000).await >= 40);
+    assert_eq!(unexpired_count(&fake, &ids), 0);
+    assert_eq!(heads_read_in_two_hours(7_200_000).await, 0, "no message has a short period");
+
+    let alice = crate::auth::tokens::Identity { user: user("alice"), device: chat::DeviceId(1) };
+    fake.send_in(group, &alice, None, "first");
+    hints.on_events(&[ShardEvent::FirstUnexpiredMessage(group)]);
+    heads_read_in_two_hours(60_000).await;
+    assert_eq!(expired_seq(&fake, group), 1);
+    running.abort();
 }
 
 #[tokio::test(start_paused = true)]
@@ -125,46 +190,28 @@ async fn cluster_retention_reaches_conversations_without_a_period() {
 
 #[tokio::test(start_paused = true)]
 async fn change_during_a_check_triggers_another_check() {
-    let (schedule, now) = (RetentionSchedule::default(), Instant::now());
-    let (_, _, id) = setup(1);
-    let later = now + RECHECK_DELAY_MAX;
-    let due = |at: Instant| schedule.due((at, None), 9, &|_| true);
-    schedule.schedule_now(id);
-    assert_eq!(due(now), [id]);
-    schedule.start_check(id, later);
-    schedule.schedule_now(id);
-    schedule.finish_check(id, Some(later));
-    assert_eq!(due(now), [id], "the change must not be lost");
-    schedule.start_check(id, later);
-    schedule.finish_check(id, Some(later));
-    assert_eq!(due(now), []);
-    assert_eq!(due(later), [id]);
-    schedule.start_check(id, later);
-    schedule.finish_check(id, None);
-    assert_eq!(due(later), []);
+    let (id, now) = (setup(0).2, Timestamp(1));
+    let mut schedule = Schedule::new(9, now);
+    assert!(schedule.start_check(id) && !schedule.start_check(id));
+    schedule.finish_check(id, &CheckResult::default());
+    assert_eq!(schedule.queue.pop_due(now, &LedSlots::all()), Some(id));
+    assert!(schedule.start_check(id));
+    schedule.finish_check(id, &CheckResult::default());
+    assert_eq!(schedule.queue.next_at(), None);
 }
 
 #[tokio::test(start_paused = true)]
-async fn due_is_round_robin_and_skips_slots_led_elsewhere() {
-    let (schedule, now) = (RetentionSchedule::default(), Instant::now());
-    let with = |number: u32| ConversationId::direct(&user("alice"), &user(&format!("u{number}")));
-    let all: BTreeSet<ConversationId> = (0..5 * 1024).map(with).collect();
-    all.iter().for_each(|id| schedule.schedule_now(*id));
-    let own = all.last().expect("the set is not empty").slot();
-    let due = schedule.due((now, None), 1, &|slot| slot == own);
-    assert_eq!(
-        due.iter().map(|id| id.slot()).collect::<Vec<_>>(),
-        [own],
-        "other nodes lead the remaining slots"
-    );
-    // No check is ever finished, so all conversations stay due.
-    let (mut last, mut checked) = (None, BTreeSet::new());
-    for _ in 0..5 {
-        let due = schedule.due((now, last), 1024, &|_| true);
-        last = due.last().copied();
-        checked.extend(due);
-    }
-    assert_eq!(checked, all);
+async fn lag_covers_waiting_and_failing_checks_and_returns_to_zero() {
+    let (id, now) = (setup(0).2, Timestamp(10_000));
+    let mut schedule = Schedule::new(9, now);
+    schedule.queue.insert(id, Timestamp(9000));
+    assert_eq!(schedule.lag(), Duration::from_secs(1));
+    schedule.queue.pop_due(now, &LedSlots::all());
+    let (next, overdue_since) = (Some(Timestamp(12_000)), Some(Timestamp(3000)));
+    schedule.finish_check(id, &CheckResult { next, overdue_since });
+    assert_eq!(schedule.lag(), Duration::from_secs(7));
+    sleep(LAG_WINDOW).await;
+    assert_eq!(schedule.lag(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
@@ -192,7 +239,7 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
     fake.clock.advance(1000);
     let is_indexed = || fake.conversations_with_retention(id.slot()).expect("memory").contains(&id);
     assert!(is_indexed());
-    assert!(matches!(worker.check_conversation(id).await, Ok(NextCheck::Never)));
+    assert_eq!(worker.check(id, fake.clock.now(), None).await.1.next, None);
     let last = fake.messages(id, MessageRange::single(Seq(EXPIRE_MAX + 1))).expect("memory");
     assert!(last[0].erased.is_some() && !is_indexed());
 }

@@ -43,7 +43,8 @@ fn messages_are_read_as_they_were_published() {
     let shard = shard_with_messages();
     let id = direct("alice", "bob");
     let read = shard.reader().messages(id, Seq(0), None, 100, false).expect("no error");
-    let published = shard.listener.0.lock();
+    let mut published = shard.listener.0.lock();
+    published.retain(|event| event.starts_with("Message"));
     assert_eq!(published.len(), read.len());
     for (published, read) in published.iter().zip(&read) {
         assert!(published.contains(&format!("{read:?}")), "{published} is not about {read:?}");

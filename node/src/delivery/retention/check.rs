@@ -1,0 +1,158 @@
+//! The check of one conversation: erases its expired messages and finds when the next is due.
+
+use std::sync::Arc;
+
+use chat::limits::EXPIRE_MAX;
+use chat::{
+    ChangeMessage, Command, ConversationId, DeviceId, MessageOp, Outcome, Retention, RetentionSpan,
+    Seq, Timestamp,
+};
+use store::StoreError;
+use tokio::sync::Semaphore;
+
+use crate::shard::history::{Direction, MessageRange, Replica};
+use crate::shard::router::Router;
+
+/// Maximum number of commands for one conversation per check, after which others get their turn.
+const COMMANDS_PER_CHECK_MAX: usize = 64;
+/// Maximum number of messages that the commands in flight erase, which is all the work that a chat
+/// message can queue behind. There is no other limit on the rate of expiry.
+const MESSAGES_IN_FLIGHT_MAX: usize = 2 * EXPIRE_MAX as usize;
+/// Delay in milliseconds before rechecking a conversation whose command failed. It is about one
+/// failover.
+const RETRY_DELAY_MS: u64 = 2000;
+/// The device under which the worker's deletions are deduplicated, so that a sender cannot block
+/// one by using its change id first.
+const EXPIRY_DEVICE: DeviceId = DeviceId(u64::MAX);
+
+/// The result of a check.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct CheckResult {
+    /// When to check again. `None` if no message can expire, until an event says otherwise.
+    pub(super) next: Option<Timestamp>,
+    /// When the oldest expired message that the check found had been due.
+    pub(super) overdue_since: Option<Timestamp>,
+}
+
+/// Erases expired messages through the Raft log.
+pub(crate) struct RetentionChecker {
+    pub(super) replica: Arc<dyn Replica>,
+    router: Router,
+    in_flight: Semaphore,
+}
+
+impl RetentionChecker {
+    pub(crate) fn new(replica: Arc<dyn Replica>, router: Router) -> Self {
+        Self { replica, router, in_flight: Semaphore::new(MESSAGES_IN_FLIGHT_MAX) }
+    }
+
+    /// Erases the messages of one conversation that had expired by `now`.
+    pub(super) async fn check(
+        &self,
+        id: ConversationId,
+        now: Timestamp,
+        cluster_retention: Option<Retention>,
+    ) -> Result<CheckResult, StoreError> {
+        let retry_at = Some(Timestamp(now.0.saturating_add(RETRY_DELAY_MS)));
+        let mut overdue_since = None;
+        for _ in 0..COMMANDS_PER_CHECK_MAX {
+            let Some(head) = self.replica.head(id)? else { return Ok(CheckResult::default()) };
+            let mut next = None;
+            if let Some(retention) = head.prefix_retention(cluster_retention) {
+                let oldest = self.message_times(id, head.expired, 1)?.pop();
+                next = oldest.map(|(_, at)| retention.expires_at(at));
+                if next.is_some_and(|due| due <= now) {
+                    overdue_since = overdue_since.or(next);
+                    let mut expired = self.message_times(id, head.expired, EXPIRE_MAX as usize)?;
+                    expired.retain(|(_, at)| retention.has_expired(*at, now));
+                    let Some(&(up_to, _)) = expired.last() else { continue };
+                    let expire = Command::Expire { up_to, cluster_retention };
+                    if !self.propose(id, &expire, expired.len() as u32).await {
+                        return Ok(CheckResult { next: retry_at, overdue_since });
+                    }
+                    continue;
+                }
+            }
+            for span in head.retention_spans {
+                let (due, succeeded) = self.expire_span(id, span, head.last_seq, now).await?;
+                // One batch of deletions per check, so that other conversations get their turn.
+                if due.is_some_and(|due| due <= now) {
+                    let next = if succeeded { Some(now) } else { retry_at };
+                    return Ok(CheckResult { next, overdue_since: overdue_since.or(due) });
+                }
+                next = next.into_iter().chain(due).min();
+            }
+            return Ok(CheckResult { next, overdue_since });
+        }
+        Ok(CheckResult { next: Some(now), overdue_since })
+    }
+
+    /// Deletes the first expired messages of `span` on behalf of their senders. Returns when the
+    /// oldest of its messages was or is due, and whether all commands succeeded. Messages after
+    /// `last_seq` are left alone, because the period may have changed since the head was read.
+    async fn expire_span(
+        &self,
+        id: ConversationId,
+        span: RetentionSpan,
+        last_seq: Seq,
+        now: Timestamp,
+    ) -> Result<(Option<Timestamp>, bool), StoreError> {
+        let range = MessageRange {
+            after: span.after,
+            before: Some(span.up_to.unwrap_or(last_seq).next()),
+            limit: COMMANDS_PER_CHECK_MAX,
+            direction: Direction::OldestFirst,
+        };
+        let mut messages = self.replica.messages(id, range)?;
+        let due = messages.first().map(|message| span.retention.expires_at(message.at));
+        messages.retain(|message| span.retention.has_expired(message.at, now));
+        let Some(up_to) = messages.last().map(|message| message.seq) else {
+            return Ok((due, true));
+        };
+        // Handshakes stay, because a device that was offline needs all of them.
+        messages.retain(chat::Message::has_content);
+        for message in messages {
+            let delete = Command::Change(ChangeMessage {
+                by: message.sender,
+                device: EXPIRY_DEVICE,
+                change_id: message.seq.0.to_string().parse().expect("a number is a valid id"),
+                seq: message.seq,
+                op: MessageOp::Delete,
+            });
+            if !self.propose(id, &delete, 1).await {
+                return Ok((due, false));
+            }
+        }
+        Ok((due, self.propose(id, &Command::MarkExpired { up_to }, 1).await))
+    }
+
+    /// Returns the seq and timestamp of the first `limit` messages after `after`.
+    fn message_times(
+        &self,
+        id: ConversationId,
+        after: Seq,
+        limit: usize,
+    ) -> Result<Vec<(Seq, Timestamp)>, StoreError> {
+        let span = MessageRange { after, before: None, limit, direction: Direction::OldestFirst };
+        let messages = self.replica.messages(id, span)?;
+        Ok(messages.into_iter().map(|message| (message.seq, message.at)).collect())
+    }
+
+    /// Proposes an idempotent command that erases up to `messages` messages, and returns whether it
+    /// has taken effect.
+    async fn propose(&self, id: ConversationId, command: &Command, messages: u32) -> bool {
+        let _permits = self.in_flight.acquire_many(messages).await;
+        let command = proto::encode_conversation_command(id, command);
+        match self.router.submit(id.slot(), command).await {
+            Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => true,
+            Ok(outcome) => {
+                tracing::debug!(%id, ?outcome, "retention command was not accepted");
+                false
+            }
+            Err(error) => {
+                tracing::debug!(%id, %error, "cannot propose expire command; will retry");
+                false
+            }
+        }
+    }
+}

@@ -1,0 +1,280 @@
+//! Bounded queues for the background work that a shard's leader does on single users or
+//! conversations: push, retention and cleanup (decision 0010).
+//!
+//! A listener records the keys that changed in a [`DirtySet`]. The worker moves them into its
+//! [`DueQueue`], which orders them by due time. A key that does not fit, or whose slot another node
+//! leads, is replaced by a request to scan its slot. The scan finds the key again in the tables, so
+//! no work is lost at any number of keys. Every slot starts with such a request, which covers
+//! restarts; the requests that a follower accumulates cover leader changes and splits.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{ConversationId, SLOTS, UserId};
+use parking_lot::Mutex;
+
+use super::history::Replica;
+
+/// Maximum number of keys in a [`DirtySet`]. Workers empty it several times a second.
+const DIRTY_KEYS_MAX: usize = 1 << 15;
+/// Maximum number of slots that a scan probes for rows without yielding.
+const SLOTS_PER_PROBE: usize = 128;
+
+/// The slots of the shards that this node led at some moment. A stale value only delays or repeats
+/// work.
+#[derive(Default)]
+pub(crate) struct LedSlots(pub(crate) Vec<Range<u16>>);
+
+/// Returns the slots that this node leads now.
+pub(crate) type LedSlotsSource = Arc<dyn Fn() -> LedSlots + Send + Sync>;
+
+impl LedSlots {
+    /// Returns all slots.
+    #[cfg(test)]
+    pub(crate) fn all() -> Self {
+        Self(std::iter::once(0..SLOTS).collect())
+    }
+
+    pub(crate) fn contains(&self, slot: u16) -> bool {
+        self.0.iter().any(|slots| slots.contains(&slot))
+    }
+}
+
+/// A key that a scan of its slot can find again.
+pub(crate) trait SlotKey: Ord + Clone {
+    fn slot(&self) -> u16;
+}
+
+impl SlotKey for UserId {
+    fn slot(&self) -> u16 {
+        UserId::slot(self)
+    }
+}
+
+impl SlotKey for ConversationId {
+    fn slot(&self) -> u16 {
+        ConversationId::slot(self)
+    }
+}
+
+/// The keys and slots that changed since a worker last looked. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct DirtySet<K>(Arc<Mutex<Dirty<K>>>);
+
+struct Dirty<K> {
+    keys: BTreeSet<K>,
+    slots: BTreeSet<u16>,
+    /// How many keys did not fit.
+    overflows: u64,
+}
+
+impl<K> Default for Dirty<K> {
+    fn default() -> Self {
+        Self { keys: BTreeSet::new(), slots: BTreeSet::new(), overflows: 0 }
+    }
+}
+
+impl<K> Default for DirtySet<K> {
+    fn default() -> Self {
+        Self(Arc::default())
+    }
+}
+
+impl<K: SlotKey> DirtySet<K> {
+    /// Records that `key` changed or, if the set is full, that its slot did.
+    pub(crate) fn insert(&self, key: K) {
+        let mut dirty = self.0.lock();
+        if dirty.keys.len() < DIRTY_KEYS_MAX {
+            dirty.keys.insert(key);
+        } else {
+            dirty.slots.insert(key.slot());
+            dirty.overflows += 1;
+        }
+    }
+
+    /// Records that anything in `slots` may have changed.
+    pub(crate) fn insert_slots(&self, slots: Range<u16>) {
+        self.0.lock().slots.extend(slots);
+    }
+}
+
+/// The keys that are due soonest, and the slots that must be scanned for all others. `T` is a point
+/// in time.
+pub(crate) struct DueQueue<K, T> {
+    /// The worker's name in metrics.
+    worker: &'static str,
+    capacity: usize,
+    by_time: BTreeSet<(T, K)>,
+    by_key: BTreeMap<K, T>,
+    /// When to scan each slot that may have work which is not in the queue.
+    scans: BTreeMap<u16, T>,
+    /// The slots that the current pass has yet to probe for rows.
+    unprobed: VecDeque<Range<u16>>,
+    /// The slots with rows that the current pass has yet to return.
+    occupied: VecDeque<u16>,
+}
+
+impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
+    /// Creates a queue of up to `capacity` keys, in which every slot is due for a scan.
+    pub(crate) fn new(worker: &'static str, capacity: usize, now: T) -> Self {
+        Self {
+            worker,
+            capacity,
+            by_time: BTreeSet::new(),
+            by_key: BTreeMap::new(),
+            scans: (0..SLOTS).map(|slot| (slot, now)).collect(),
+            unprobed: VecDeque::new(),
+            occupied: VecDeque::new(),
+        }
+    }
+
+    /// Makes `key` due no later than `at`. If the queue is full, the key that is due last is left to
+    /// a scan.
+    pub(crate) fn insert(&mut self, key: K, at: T) {
+        if let Some(before) = self.by_key.get(&key).copied() {
+            if before <= at {
+                return;
+            }
+            self.by_time.remove(&(before, key.clone()));
+        }
+        self.by_time.insert((at, key.clone()));
+        self.by_key.insert(key, at);
+        if self.by_key.len() > self.capacity
+            && let Some((at, last)) = self.by_time.pop_last()
+        {
+            self.by_key.remove(&last);
+            self.request_scan([last.slot()], at);
+            self.count_overflows(1);
+        }
+    }
+
+    /// Makes `slots` due for a scan no later than `at`.
+    pub(crate) fn request_scan(&mut self, slots: impl IntoIterator<Item = u16>, at: T) {
+        for slot in slots {
+            self.scans.entry(slot).and_modify(|due| *due = at.min(*due)).or_insert(at);
+        }
+    }
+
+    /// Empties `dirty`: requests a scan of its slots and returns its keys.
+    pub(crate) fn take_dirty<D>(&mut self, dirty: &DirtySet<D>, now: T) -> BTreeSet<D> {
+        let Dirty { keys, slots, overflows } = std::mem::take(&mut *dirty.0.lock());
+        self.request_scan(slots, now);
+        self.count_overflows(overflows);
+        keys
+    }
+
+    /// Counts items that did not fit into one of the worker's bounded collections.
+    pub(crate) fn count_overflows(&self, count: u64) {
+        if count > 0 {
+            metrics::counter!("synod_work_queue_overflows_total", "worker" => self.worker)
+                .increment(count);
+        }
+    }
+
+    /// Returns when the first key is due.
+    pub(crate) fn next_at(&self) -> Option<T> {
+        self.by_time.first().map(|(at, _)| *at)
+    }
+
+    /// Returns how many keys are due.
+    pub(crate) fn due_count(&self, now: T) -> usize {
+        self.by_time.iter().take_while(|(at, _)| *at <= now).count()
+    }
+
+    /// Removes and returns the first due key of a slot in `led`. Due keys of other slots are left to
+    /// a scan, in case this node becomes their leader.
+    pub(crate) fn pop_due(&mut self, now: T, led: &LedSlots) -> Option<K> {
+        while self.next_at()? <= now {
+            let (at, key) = self.by_time.pop_first()?;
+            self.by_key.remove(&key);
+            if led.contains(key.slot()) {
+                return Some(key);
+            }
+            self.request_scan([key.slot()], at);
+        }
+        None
+    }
+
+    /// Starts a pass over the slots in `led` that are due for a scan, unless one is in progress. A
+    /// slot that is requested again during a pass waits for the next, so none starves.
+    pub(crate) fn start_pass(&mut self, now: T, led: &LedSlots) {
+        if self.is_scanning() {
+            return;
+        }
+        for slots in &led.0 {
+            let due = self.scans.extract_if(slots.clone(), |_, at| *at <= now);
+            let due: Vec<u16> = due.map(|(slot, _)| slot).collect();
+            let adjacent = due.chunk_by(|slot, next| slot + 1 == *next);
+            let runs = adjacent.flat_map(|run| run.chunks(SLOTS_PER_PROBE));
+            self.unprobed.extend(runs.map(|run| run[0]..run[run.len() - 1] + 1));
+        }
+    }
+
+    /// Returns whether the current pass has slots left.
+    pub(crate) fn is_scanning(&self) -> bool {
+        !self.occupied.is_empty() || !self.unprobed.is_empty()
+    }
+
+    /// Returns the next slot of the pass, which the caller must scan. Each call does bounded work,
+    /// so it may return `None` before the pass has ended.
+    pub(crate) fn next_slot(&mut self, replica: &dyn Replica) -> Option<u16> {
+        if self.occupied.is_empty() {
+            self.occupied = replica.occupied_slots(self.unprobed.pop_front()?).into();
+        }
+        self.occupied.pop_front()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::fake::{fake_node, user};
+
+    /// Runs a pass at `now` and returns its slots.
+    fn pass(queue: &mut DueQueue<UserId, u64>, now: u64, led: &LedSlots) -> Vec<u16> {
+        let (fake, _) = fake_node();
+        queue.start_pass(now, led);
+        std::iter::from_fn(|| queue.next_slot(&*fake)).collect()
+    }
+
+    /// Returns a queue that has finished its initial scan.
+    fn scanned_queue(capacity: usize) -> DueQueue<UserId, u64> {
+        let mut queue = DueQueue::new("test", capacity, 0);
+        assert!(pass(&mut queue, 0, &LedSlots::all()).into_iter().eq(0..SLOTS));
+        queue
+    }
+
+    #[tokio::test]
+    async fn full_queue_keeps_the_soonest_keys_and_scans_for_the_others_when_they_are_due() {
+        let (mut queue, led) = (scanned_queue(2), LedSlots::all());
+        for (name, at) in [("late", 30), ("second", 40), ("second", 20), ("first", 10)] {
+            queue.insert(user(name), at);
+        }
+        queue.insert(user("first"), 50);
+        assert_eq!((queue.pop_due(9, &led), queue.due_count(20)), (None, 2));
+        let due: Vec<UserId> = std::iter::from_fn(|| queue.pop_due(99, &led)).collect();
+        assert_eq!(due, [user("first"), user("second")]);
+        assert!(pass(&mut queue, 29, &led).is_empty());
+        assert_eq!(pass(&mut queue, 30, &led), [user("late").slot()]);
+        assert!(pass(&mut queue, 99, &led).is_empty());
+    }
+
+    #[tokio::test]
+    async fn key_of_a_slot_led_elsewhere_is_scanned_for_once_this_node_leads() {
+        let (mut queue, none) = (scanned_queue(2), LedSlots::default());
+        queue.insert(user("anna"), 1);
+        assert_eq!(queue.pop_due(1, &none), None);
+        assert!(pass(&mut queue, 1, &none).is_empty());
+        assert_eq!(pass(&mut queue, 1, &LedSlots::all()), [user("anna").slot()]);
+    }
+
+    #[tokio::test]
+    async fn full_dirty_set_records_the_slot_instead_of_the_key() {
+        let (mut queue, dirty) = (scanned_queue(2), DirtySet::default());
+        (0..DIRTY_KEYS_MAX).for_each(|number| dirty.insert(user(&format!("u{number}"))));
+        dirty.insert(user("extra"));
+        assert_eq!(queue.take_dirty(&dirty, 1).len(), DIRTY_KEYS_MAX);
+        assert_eq!(pass(&mut queue, 1, &LedSlots::all()), [user("extra").slot()]);
+    }
+}
