@@ -56,6 +56,7 @@ mod policies;
 mod recover;
 mod repair;
 mod rest_messages;
+mod search;
 mod sender_order;
 mod shard_explain;
 mod shard_split;

@@ -41,6 +41,7 @@ use crate::delivery::feed::FeedListener;
 use crate::delivery::push::{ApnsClient, FcmClient, PushHttpClient, PushServices};
 use crate::node_handle::NodeHandle;
 use crate::runtime::background::BackgroundRuntime;
+use crate::runtime::blocking::blocking;
 use crate::runtime::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntropy};
 use crate::runtime::config::{Config, PushConfig, StorageConfig};
 use crate::runtime::descriptors::DescriptorBudget;
@@ -114,7 +115,8 @@ async fn run_once(
         Arc::new(peers.clone()),
         Arc::new(clock.clone()),
     )?;
-    let search = open_search(&config, opened.index, &clock)?;
+    let background = BackgroundRuntime::start();
+    let search = open_search(&config, opened.index, &clock, &background).await?;
     raft.add_known_nodes(known_peers.iter().map(|peer| NodeId(peer.node)));
     let stopping = CancellationToken::new();
     let mut running = RunningNode {
@@ -124,7 +126,7 @@ async fn run_once(
         search,
         uploads: Arc::default(),
         descriptors,
-        background: BackgroundRuntime::start(),
+        background,
         tasks: TaskSet::new(&raft, &stopping),
         stop: stopping,
         clock: Arc::new(clock.clone()),
@@ -161,13 +163,17 @@ async fn run_once(
 
 /// Opens the search index, or deletes it if search is disabled: an index that is no longer
 /// maintained would keep the words of deleted messages.
-fn open_search(
+async fn open_search(
     config: &Config,
     index: BlobStore,
     clock: &AgreedClock,
+    background: &BackgroundRuntime,
 ) -> Result<Option<Search>, Error> {
     if config.search.enabled {
-        return Ok(Some(Search::open(index, Arc::new(clock.clone()))?));
+        let clock = Arc::new(clock.clone());
+        // The index starts threads, which inherit the low priority.
+        let search = background.run(blocking(move || Search::open(index, clock))).await?;
+        return Ok(Some(search));
     }
     index.names()?.iter().try_for_each(|name| index.remove(name))?;
     Ok(None)
@@ -367,6 +373,7 @@ impl RunningNode {
         let (stop, tables) = (self.stop.clone(), Arc::clone(&self.tables));
         let clock = Arc::clone(&self.clock);
         let NodeHandle { raft, damages, .. } = self.node.clone();
+        let background = self.background.clone();
         self.tasks.spawn_critical("backups and scrubbing", async move {
             let table_scrub = backup::scrub_rows(tables, clock, damages.clone());
             let journal_scrub = backup::scrub_journal(raft, damages);
@@ -377,7 +384,7 @@ impl RunningNode {
                 table_scrub,
                 journal_scrub,
             );
-            stop.run_until_cancelled(all).await;
+            stop.run_until_cancelled(background.run(Box::pin(all))).await;
         });
     }
 
@@ -446,7 +453,8 @@ impl RunningNode {
     /// Starts the task that detects and repairs diverged replicas.
     fn start_replica_comparison(&mut self) {
         let NodeHandle { id, raft, peers, digests, .. } = self.node.clone();
-        let comparison = digest::run(id, raft, peers, digests, Arc::clone(&self.clock));
+        let comparison =
+            digest::run(id, raft, peers, digests, Arc::clone(&self.clock), self.background.clone());
         let stop = self.stop.clone();
         self.tasks.spawn_critical("digests", async move {
             stop.run_until_cancelled(comparison).await;

@@ -9,12 +9,13 @@
 //!   index to catch up, and the response states up to when the index is complete.
 //! * The index is always encrypted on disk: see [`directory`].
 //!
-//! Indexing never delays a message, and no replicated decision depends on the index.
+//! No message waits for the index, and no replicated decision depends on the index.
 
 mod backlog;
 mod directory;
 mod folding;
 mod index;
+mod indexer;
 mod tokenizer;
 mod worker;
 
@@ -25,7 +26,7 @@ use chat::{Timestamp, UserId};
 use parking_lot::{Mutex, RwLock};
 use proto::{Problem, ProblemCode};
 use store::BlobStore;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use self::backlog::IndexBacklog;
@@ -34,16 +35,18 @@ use self::worker::IndexWorker;
 use crate::runtime::blocking::blocking;
 use crate::runtime::clock::Clock;
 use crate::runtime::pool::{FairPool, PoolPermit};
-use crate::runtime::stats;
 use crate::shard::history::Replica;
 
 pub(crate) use index::{IndexError, SearchHit, SearchScope};
+pub(crate) use indexer::searchable_text;
 pub(crate) use tokenizer::SearchQuery;
-pub(crate) use worker::searchable_text;
 
 /// Time within which an applied message becomes searchable on this node, unless indexing is
 /// overloaded.
 pub(crate) const INDEX_LAG_MAX: Duration = Duration::from_secs(2);
+
+/// A query that needs no consistency still waits for a commit if it would miss older changes.
+const STALENESS_MAX: Duration = Duration::from_secs(1);
 
 /// Maximum number of concurrent index queries. Each occupies a core for milliseconds, and messaging
 /// has priority.
@@ -52,12 +55,14 @@ const CONCURRENT_QUERIES_MAX: usize = 2;
 const ADMITTED_QUERIES_MAX: usize = 64;
 
 struct Inner {
-    notes: IndexBacklog,
+    backlog: IndexBacklog,
     blobs: BlobStore,
-    index: Arc<Mutex<SearchIndex>>,
+    /// Held while the files in `blobs` are replaced. Taken before `index`.
+    persist_lock: Mutex<()>,
+    index: Mutex<SearchIndex>,
     searcher: RwLock<IndexSearcher>,
-    /// When the index was opened.
-    started_at: Timestamp,
+    /// Tells the worker that a merge or a compaction may be due.
+    merge_wakeup: Notify,
     clock: Arc<dyn Clock>,
     admission: FairPool,
     query_permits: Semaphore,
@@ -70,51 +75,50 @@ struct Inner {
 pub(crate) struct Search(Arc<Inner>);
 
 impl Search {
-    /// Opens the index in `blobs`, or creates it. Blocks on disk IO.
+    /// Opens the index in `blobs`, or creates it. Blocks on disk IO. The threads that write and
+    /// merge segments inherit the caller's priority.
     ///
     /// # Errors
     /// If the disk fails.
     pub(crate) fn open(blobs: BlobStore, clock: Arc<dyn Clock>) -> Result<Self, IndexError> {
         let index = SearchIndex::open(&blobs)?;
-        let searcher = RwLock::new(index.searcher());
-        let (notes, started_at) = (IndexBacklog::default(), clock.now());
-        let index = Arc::new(Mutex::new(index));
-        let (admission, query_permits) = (
-            FairPool::new("searches", ADMITTED_QUERIES_MAX),
-            Semaphore::new(CONCURRENT_QUERIES_MAX),
-        );
-        let compaction = Mutex::default();
-        let inner = Inner {
-            notes,
+        Ok(Self(Arc::new(Inner {
+            backlog: IndexBacklog::default(),
             blobs,
-            index,
-            searcher,
-            started_at,
+            persist_lock: Mutex::default(),
+            searcher: RwLock::new(index.searcher()),
+            index: Mutex::new(index),
+            merge_wakeup: Notify::new(),
             clock,
-            admission,
-            query_permits,
-            compaction,
-        };
-        Ok(Self(Arc::new(inner)))
+            admission: FairPool::new("searches", ADMITTED_QUERIES_MAX),
+            query_permits: Semaphore::new(CONCURRENT_QUERIES_MAX),
+            compaction: Mutex::default(),
+        })))
     }
 
     /// Keeps the index up to date with `replica` until `stop` is cancelled.
     pub(crate) async fn run(self, replica: Arc<dyn Replica>, stop: CancellationToken) {
-        let (index, clock) = (Arc::clone(&self.0.index), Arc::clone(&self.0.clock));
-        IndexWorker { search: self, index, replica, clock }.run(stop).await;
+        IndexWorker { search: self, replica }.run(stop).await;
     }
 
     /// Waits until everything applied on this node so far is searchable, for at most
     /// [`INDEX_LAG_MAX`].
     pub(crate) async fn catch_up(&self) {
-        let (count, mut done) = (self.0.notes.version(), self.0.notes.progress());
-        let caught_up =
-            |done: &backlog::IndexProgress| done.indexed_through.is_some() && done.version >= count;
-        if caught_up(&done.borrow()) {
+        let _ = tokio::time::timeout(INDEX_LAG_MAX, self.backlog().wait_for_commit()).await;
+    }
+
+    /// Like [`Search::catch_up`], but returns at once if the last commit is recent. If the indexer
+    /// is behind, it only asks for a commit.
+    pub(crate) async fn refresh(&self) {
+        let age = |at: Timestamp| Duration::from_millis(self.0.clock.now().0.saturating_sub(at.0));
+        if self.indexed_until().is_some_and(|at| age(at) < STALENESS_MAX) {
             return;
         }
-        let _waiter = self.0.notes.add_waiter();
-        let _ = tokio::time::timeout(INDEX_LAG_MAX, done.wait_for(caught_up)).await;
+        if self.backlog().lag() < STALENESS_MAX {
+            self.catch_up().await;
+        } else {
+            self.backlog().request_commit();
+        }
     }
 
     /// Removes from the index files the words of every message that was deleted, edited or expired
@@ -123,20 +127,18 @@ impl Search {
     /// # Errors
     /// When the index cannot be read or written.
     pub(crate) async fn compact(&self) -> Result<(), IndexError> {
-        let (count, mut done) = (self.0.notes.version(), self.0.notes.progress());
-        let _waiter = self.0.notes.add_waiter();
-        // The sender lives as long as `self`.
-        let _ = done.wait_for(|done| done.indexed_through.is_some() && done.version >= count).await;
+        self.backlog().wait_for_commit().await;
         let (reply, replied) = oneshot::channel();
         *self.0.compaction.lock() = Some(reply);
+        self.0.merge_wakeup.notify_one();
         replied.await.map_err(std::io::Error::other)?
     }
 
     /// Returns the time up to which everything applied on this node is searchable, or `None` until
     /// the initial scan has finished.
     pub(crate) fn indexed_until(&self) -> Option<Timestamp> {
-        let done = *self.0.notes.progress().borrow();
-        match done.version >= self.0.notes.version() {
+        let done = self.backlog().watermark();
+        match done.version >= self.backlog().version() {
             true => done.indexed_through.map(|through| through.max(self.0.clock.now())),
             false => done.indexed_through,
         }
@@ -170,26 +172,28 @@ impl Search {
         })
     }
 
-    /// Updates the index lag and document count metrics.
-    fn update_metrics(&self) {
-        let now = self.0.clock.now();
-        let indexed_until = self.indexed_until().unwrap_or(self.0.started_at);
-        stats::SEARCH_LAG_SECONDS
-            .set(Duration::from_millis(now.0.saturating_sub(indexed_until.0)).as_secs_f64());
-        stats::SEARCH_DOCUMENTS.set(self.0.searcher.read().document_count() as f64);
+    fn backlog(&self) -> &IndexBacklog {
+        &self.0.backlog
     }
 
-    fn notes(&self) -> &IndexBacklog {
-        &self.0.notes
+    /// Makes everything that is indexed durable. Blocks, but indexing continues while the files are
+    /// written.
+    fn persist(&self) -> Result<(), IndexError> {
+        let _guard = self.0.persist_lock.lock();
+        let Some(files) = self.0.index.lock().checkpoint()? else { return Ok(()) };
+        files.persist()?;
+        // Frees the copies of those files in memory.
+        self.0.index.lock().reload()
     }
 
-    fn blobs(&self) -> &BlobStore {
-        &self.0.blobs
-    }
-
-    fn restart_indexing(&self, searcher: IndexSearcher) {
-        *self.0.searcher.write() = searcher;
-        self.0.notes.mark_all_dirty();
+    /// Replaces the index with an empty one and schedules a scan. Blocks.
+    fn rebuild(&self) -> Result<(), IndexError> {
+        self.backlog().mark_all_dirty();
+        let _guard = self.0.persist_lock.lock();
+        let mut index = self.0.index.lock();
+        *index = SearchIndex::create_empty(&self.0.blobs)?;
+        *self.0.searcher.write() = index.searcher();
+        Ok(())
     }
 }
 

@@ -67,6 +67,8 @@ pub(super) async fn search_all(
         let reads = slots.map(|slot| state.router.linearize(slot));
         try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
         search.catch_up().await;
+    } else {
+        search.refresh().await;
     }
     let _permit = search.admit(&caller.user)?;
     let links = state.replica.links(&caller.user).map_err(|error| problems::from_store(&error))?;
@@ -107,7 +109,9 @@ pub(super) async fn search_conversation(
     state.history.catch_up_for(&caller.user, id, request.consistency).await?;
     let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
     state.history.visible_history(&caller.user, id)?.ok_or_else(not_found)?;
-    if request.consistency != Consistency::Local {
+    if request.consistency == Consistency::Local {
+        search.refresh().await;
+    } else {
         search.catch_up().await;
     }
     let _permit = search.admit(&caller.user)?;

@@ -2,10 +2,10 @@
 //! restore, to detect corruption before the data is needed. Each slot is read in one consistent
 //! view. Assets are checked by their own sweep, and journal records by the `journal` submodule.
 //!
-//! Rows are spread evenly over slots, so the pause between slots is the remaining time divided by
-//! the remaining slots. Reading is limited to a twentieth of the time. If the tables are too large
-//! for that, a round takes longer and a warning is logged. Progress is stored in the tables, and a
-//! restart resumes from there.
+//! Rows are spread evenly over slots, so each slot gets the remaining time divided by the
+//! remaining slots. If reading a slot takes longer, there is no pause, and the background runtime's priority
+//! keeps it from delaying messages. If a round takes longer than a day, a warning is logged.
+//! Progress is stored in the tables, and a restart resumes from there.
 
 mod journal;
 
@@ -17,7 +17,7 @@ use proto::keys;
 use proto::row::{self, ScrubProgress};
 use store::StoreError;
 use store::tables::{Batch, Tables};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::check::{CheckReport, check_slot};
 use crate::runtime::blocking::blocking;
@@ -35,8 +35,6 @@ const ROUND_DURATION: Duration = Duration::from_secs(23 * 60 * 60);
 /// Minimum duration of a round, however late it is: a node that was down has other things to catch
 /// up on.
 const ROUND_DURATION_MIN: Duration = Duration::from_secs(4 * 60 * 60);
-/// At most the reciprocal of this is spent reading.
-const READ_TIME_DIVISOR: u32 = 20;
 /// Progress is saved after this many slots, which bounds the work repeated after a crash.
 const CHECKPOINT_SLOTS: u16 = 64;
 /// Delay before a slot with problems is checked again. Problems are reported only if the second
@@ -55,15 +53,17 @@ pub(crate) async fn scrub_rows(
     damages: CorruptionReports,
 ) {
     let mut progress = load_progress(&tables, clock.now()).await;
-    let mut took = Duration::ZERO;
     loop {
         let remaining = ROUND_DURATION.saturating_sub(round_elapsed(progress, clock.now()));
-        sleep(pause_after(took, remaining, chat::SLOTS - progress.slot)).await;
-        took = scrub_slot(&tables, progress.slot, RECHECK_DELAY, &damages).await;
+        let slots = chat::SLOTS - progress.slot;
+        metrics::gauge!("synod_scrub_remaining_slots").set(f64::from(slots));
+        let next_slot_at = Instant::now() + slot_interval(remaining, slots);
+        scrub_slot(&tables, progress.slot, RECHECK_DELAY, &damages).await;
         progress = advance(progress, clock.now());
         if progress.slot.is_multiple_of(CHECKPOINT_SLOTS) {
             save_progress(&tables, progress).await;
         }
+        sleep_until(next_slot_at).await;
     }
 }
 
@@ -114,35 +114,32 @@ fn round_elapsed(progress: ScrubProgress, now: Timestamp) -> Duration {
     Duration::from_millis(now.0.saturating_sub(progress.started_at.0))
 }
 
-/// Returns the pause after a slot whose read lasted `took`, given the time and the number of slots
+/// Returns the time from the start of one slot to the next, given the time and the number of slots
 /// remaining in the round.
-fn pause_after(took: Duration, remaining: Duration, slots: u16) -> Duration {
-    let even_share =
-        (remaining / u32::from(slots)).max(ROUND_DURATION_MIN / u32::from(chat::SLOTS));
-    even_share.max(took * (READ_TIME_DIVISOR - 1))
+fn slot_interval(remaining: Duration, slots: u16) -> Duration {
+    (remaining / u32::from(slots)).max(ROUND_DURATION_MIN / u32::from(chat::SLOTS))
 }
 
 /// Checks one slot and reports its problems if a second check confirms them. The second check waits
-/// for any snapshot installation to finish. Returns the time spent reading.
+/// for any snapshot installation to finish.
 pub(super) async fn scrub_slot(
     tables: &Arc<dyn Tables>,
     slot: u16,
     recheck_delay: Duration,
     damages: &CorruptionReports,
-) -> Duration {
+) {
     let location = format!("slot {slot}");
     let check = || {
-        let (tables, started) = (Arc::clone(tables), Instant::now());
-        async move { (blocking(move || check_slot(&*tables, slot)).await, started.elapsed()) }
+        let tables = Arc::clone(tables);
+        blocking(move || check_slot(&*tables, slot))
     };
-    let (mut result, mut took) = check().await;
+    let mut result = check().await;
     if has_problems(&result) {
         sleep(recheck_delay).await;
         while is_installing_snapshot(tables).await {
             sleep(recheck_delay).await;
         }
-        let (rechecked, recheck_took) = check().await;
-        (result, took) = (rechecked, took + recheck_took);
+        result = check().await;
     }
     if has_problems(&result) {
         metrics::counter!("synod_scrub_corruptions_total").increment(1);
@@ -162,7 +159,6 @@ pub(super) async fn scrub_slot(
             damages.report(&location, error.to_string());
         }
     }
-    took
 }
 
 /// A read error counts as `false`: the following check reports it.

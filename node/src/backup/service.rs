@@ -3,6 +3,7 @@
 
 mod archiver;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::RangeInclusive;
 use std::panic::AssertUnwindSafe;
@@ -64,6 +65,8 @@ struct ServiceInner {
     /// Serializes changes to the log archive, and caches the file index of its mirror once that is
     /// known.
     archive: tokio::sync::Mutex<Option<mirror::FileIndex>>,
+    /// The last archived log index of each group, as far as this process knows.
+    archived_indexes: Mutex<BTreeMap<GroupId, u64>>,
 }
 
 /// The running backup and the last failure.
@@ -109,7 +112,13 @@ impl RunState {
 impl BackupService {
     pub(crate) fn new(deps: BackupDeps) -> Self {
         let (started, state, archive) = (Instant::now(), Mutex::default(), Default::default());
-        Self(Arc::new(ServiceInner { deps, started, state, archive }))
+        Self(Arc::new(ServiceInner {
+            deps,
+            started,
+            state,
+            archive,
+            archived_indexes: Mutex::default(),
+        }))
     }
 
     /// Starts a backup in the background and returns its id.

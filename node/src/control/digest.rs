@@ -28,6 +28,7 @@ use std::time::Duration;
 
 use raft::{NodeId, Raft};
 
+use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::Clock;
 use crate::shard::peers::PeerClient;
 use comparison::ComparisonTask;
@@ -54,7 +55,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A replica that has not hashed its rows within this time is left out.
 const HASH_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
-/// Maximum rate at which rows are read for hashing, the same as for the daily scrub.
+/// Rate at which rows are read for hashing while there is time. A busy group is compared so often
+/// that reading at full speed would never stop.
 const BYTES_PER_SECOND: u64 = 4 << 20;
 
 /// Minimum time between automatic repairs of one replica. Recurring divergence needs an operator to
@@ -80,7 +82,8 @@ pub struct DigestSchedule {
     pub apply_timeout: Duration,
     /// How long the leader waits for a replica's digest before it leaves the replica out.
     pub hash_timeout: Duration,
-    /// Maximum rate at which rows are read, in bytes per second.
+    /// Rate at which rows are read, in bytes per second. It no longer applies to a digest that has
+    /// used up its share of `interval_max`.
     pub bytes_per_second: u64,
     /// Whether rows are read on a blocking thread instead of in the async task.
     pub use_blocking_thread: bool,
@@ -105,6 +108,14 @@ impl Default for DigestSchedule {
     }
 }
 
+impl DigestSchedule {
+    /// Returns how long one of `groups` digests is read at `bytes_per_second`. Together they leave
+    /// three quarters of `interval_max` for reading the remaining rows at full speed.
+    fn paced_duration(&self, groups: usize) -> Duration {
+        self.interval_max / 4 / u32::try_from(groups.max(1)).unwrap_or(u32::MAX)
+    }
+}
+
 /// Computes digests of this node's replicas, compares the groups that it leads, and repairs its
 /// diverged replicas. Never returns.
 pub(crate) async fn run(
@@ -113,9 +124,10 @@ pub(crate) async fn run(
     peers: PeerClient,
     digests: DigestService,
     clock: Arc<dyn Clock>,
+    background: BackgroundRuntime,
 ) {
     let repair = RepairTask::new(node, raft.clone(), peers.clone(), digests.clone()).run();
-    let serve = digests.clone().run();
+    let serve = digests.clone().run(background);
     let notify = comparison::notify_new_leaders(digests.clone(), raft.clone(), peers.clone(), node);
     let comparisons = ComparisonTask { digests, raft, peers, node, clock, comparison_id: 0 }.run();
     futures::future::join4(serve, comparisons, repair, notify).await;

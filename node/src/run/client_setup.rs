@@ -237,7 +237,7 @@ impl RunningNode {
         }
         if let Some(search) = self.search.clone() {
             let indexer = search.run(Arc::clone(&context.replica), self.stop.clone());
-            self.tasks.spawn_critical("search", indexer);
+            self.spawn_background("search", indexer);
         }
         let is_leader = self.slot_leader_check(config_rx.clone());
         let led_slots = self.led_slots_source(config_rx.clone());

@@ -16,10 +16,11 @@ impl ByteRateLimiter {
         Self { bytes_per_second, ready_at: Instant::now() }
     }
 
-    /// Sleeps for the time that `bytes` take at the configured rate.
+    /// Sleeps for the time that `bytes` take at the configured rate, less the time that the caller
+    /// has spent since the last call.
     pub(crate) async fn throttle(&mut self, bytes: usize) {
         let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second.max(1);
-        self.ready_at = self.ready_at.max(Instant::now()) + Duration::from_nanos(nanos);
+        self.ready_at = (self.ready_at + Duration::from_nanos(nanos)).max(Instant::now());
         sleep_until(self.ready_at).await;
     }
 }

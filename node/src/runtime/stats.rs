@@ -40,6 +40,12 @@ pub(crate) static ASSET_BYTES_READ: LazyLock<Counter> =
 /// Documents in the search index: one per message and one per conversation.
 pub(crate) static SEARCH_DOCUMENTS: LazyLock<Gauge> =
     LazyLock::new(|| gauge!("synod_search_documents"));
+/// Commits of the search index.
+pub(crate) static SEARCH_COMMITS: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_search_commits_total"));
+/// Messages that the indexer read from the tables.
+pub(crate) static SEARCH_MESSAGES_READ: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_search_messages_read_total"));
 /// How long the oldest unindexed update has been waiting, in seconds.
 pub(crate) static SEARCH_LAG_SECONDS: LazyLock<Gauge> =
     LazyLock::new(|| gauge!("synod_search_lag_seconds"));

@@ -1,204 +1,211 @@
-//! The indexing backlog: the conversations that the search index has yet to process.
+//! The indexing backlog: the changes that the indexer has yet to process.
 //!
-//! The Raft groups' threads mark conversations as dirty, so marking never waits. The index worker
-//! takes them in batches. At startup, after a snapshot is installed, and when the dirty set
-//! overflows, a full scan of all slots is scheduled.
+//! The Raft groups' threads add to it, so adding never waits for the indexer, which holds the lock
+//! only to take everything at once. Work has three forms, and each is the fallback when the one
+//! before it reaches its bound: the text of a new message, a dirty conversation that must be read
+//! from the tables, and a scan of all conversations. A start and a snapshot also cause a scan.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use chat::{ConversationId, SLOTS, Timestamp};
+use chat::{ConversationId, Message, Timestamp};
 use parking_lot::Mutex;
-use raft::GroupId;
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
-use super::Search;
-use crate::shard::state::ShardListener;
+use super::{Search, SearchHit, searchable_text};
+use crate::shard::state::{ShardEvent, ShardListener};
 
-/// Capacity of the dirty set, at about 50 bytes per conversation. On overflow it is replaced by a
-/// full scan.
+/// Memory limit of the queued messages: several seconds at the top rate.
+const MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// Capacity of the dirty set.
 const DIRTY_MAX: usize = 1 << 16;
 
-/// A scan of all conversations, slot by slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct FullScan {
-    /// Distinguishes a restarted scan from the one it replaced.
-    generation: u64,
-    /// The next slot to scan.
-    slot: u16,
+/// A message as it was sent.
+pub(super) struct NewMessage {
+    pub(super) hit: SearchHit,
+    /// Empty if the message is end-to-end encrypted.
+    pub(super) text: String,
 }
 
+impl From<&Message> for NewMessage {
+    fn from(message: &Message) -> Self {
+        let Message { at, seq, conversation, .. } = *message;
+        let text = searchable_text(message, None).unwrap_or_default().to_owned();
+        Self { hit: SearchHit { at, seq, conversation }, text }
+    }
+}
+
+/// The work that was added since the indexer last took it.
+#[derive(Default)]
+pub(super) struct PendingWork {
+    /// In order within each conversation.
+    pub(super) messages: Vec<NewMessage>,
+    message_bytes: usize,
+    pub(super) dirty: BTreeSet<ConversationId>,
+    pub(super) needs_scan: bool,
+    /// Whether a caller waits for this work to become visible to queries.
+    pub(super) needs_commit: bool,
+    /// When the oldest of these changes was added.
+    since: Option<Instant>,
+}
+
+impl PendingWork {
+    fn mark_dirty(&mut self, id: ConversationId) {
+        if self.dirty.len() < DIRTY_MAX {
+            self.dirty.insert(id);
+        } else {
+            self.needs_scan |= !self.dirty.contains(&id);
+        }
+    }
+}
+
+#[derive(Default)]
 struct BacklogState {
-    dirty: BTreeSet<ConversationId>,
-    scan: Option<FullScan>,
-    scan_generation: u64,
+    pending: PendingWork,
+    /// When the oldest change was added that the indexer has taken and not finished.
+    taken_since: Option<Instant>,
     /// Incremented whenever work is added.
     version: u64,
 }
 
-impl BacklogState {
-    fn restart_scan(&mut self) {
-        self.scan_generation += 1;
-        self.scan = Some(FullScan { generation: self.scan_generation, slot: 0 });
-    }
-}
-
-/// How up to date the index is.
+/// Which changes queries can see.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct IndexProgress {
+pub(super) struct Watermark {
     /// All work added up to this backlog version is searchable.
     pub(super) version: u64,
     /// Everything that this node had applied by this time is searchable. `None` until the first
-    /// full scan has finished.
+    /// scan has finished.
     pub(super) indexed_through: Option<Timestamp>,
-}
-
-/// The conversations and slots to index in one iteration of the worker.
-pub(super) struct IndexBatch {
-    pub(super) conversations: BTreeSet<ConversationId>,
-    pub(super) slots: Range<u16>,
-    scan: Option<FullScan>,
-    version: u64,
-    /// The backlog was empty after this batch was taken, and no scan was running.
-    is_last: bool,
 }
 
 /// Pending indexing work of one node.
 pub(super) struct IndexBacklog {
-    inner: Mutex<BacklogState>,
-    progress: watch::Sender<IndexProgress>,
-    /// Wakes the worker when a caller starts waiting for the index to catch up.
+    state: Mutex<BacklogState>,
+    watermark: watch::Sender<Watermark>,
+    /// Wakes the indexer when a caller starts waiting. Adding work does not wake it, which would
+    /// cost the message path a context switch.
     pub(super) wakeup: Notify,
-    /// The number of such callers.
-    waiters: AtomicUsize,
-}
-
-/// Counts its owner as waiting for the index until it is dropped.
-pub(super) struct WaiterGuard<'a>(&'a IndexBacklog);
-
-impl Drop for WaiterGuard<'_> {
-    fn drop(&mut self) {
-        self.0.waiters.fetch_sub(1, Ordering::Relaxed);
-    }
 }
 
 impl Default for IndexBacklog {
-    /// Starts with a full scan pending.
+    /// Starts with a scan pending.
     fn default() -> Self {
-        let mut inner =
-            BacklogState { dirty: BTreeSet::new(), scan: None, scan_generation: 0, version: 0 };
-        inner.restart_scan();
-        let progress = watch::Sender::new(IndexProgress::default());
-        Self {
-            inner: Mutex::new(inner),
-            progress,
-            wakeup: Notify::new(),
-            waiters: AtomicUsize::new(0),
-        }
+        let watermark = watch::Sender::new(Watermark::default());
+        let backlog = Self { state: Mutex::default(), watermark, wakeup: Notify::new() };
+        backlog.mark_all_dirty();
+        backlog
     }
 }
 
 impl IndexBacklog {
-    /// Registers a caller that waits for the index. The worker runs at a higher rate while there is
-    /// one.
-    pub(super) fn add_waiter(&self) -> WaiterGuard<'_> {
-        self.waiters.fetch_add(1, Ordering::Relaxed);
-        self.wakeup.notify_one();
-        WaiterGuard(self)
+    fn add(&self, add: impl FnOnce(&mut PendingWork)) {
+        let mut state = self.state.lock();
+        state.version += 1;
+        state.pending.since.get_or_insert_with(Instant::now);
+        add(&mut state.pending);
     }
 
-    pub(super) fn has_waiters(&self) -> bool {
-        self.waiters.load(Ordering::Relaxed) > 0
+    /// Queues messages that the tables already hold.
+    pub(super) fn add_messages(&self, messages: Vec<NewMessage>) {
+        if messages.is_empty() {
+            return;
+        }
+        self.add(|pending| {
+            for message in messages {
+                if pending.message_bytes < MESSAGE_BYTES_MAX {
+                    pending.message_bytes += size_of::<NewMessage>() + message.text.len();
+                    pending.messages.push(message);
+                } else {
+                    pending.mark_dirty(message.hit.conversation);
+                }
+            }
+        });
     }
 
     pub(super) fn mark_dirty(&self, conversations: &BTreeSet<ConversationId>) {
-        if conversations.is_empty() {
-            return;
-        }
-        let mut inner = self.inner.lock();
-        inner.version += 1;
-        inner.dirty.extend(conversations);
-        if inner.dirty.len() > DIRTY_MAX {
-            inner.dirty.clear();
-            inner.restart_scan();
-        }
+        self.add(|pending| conversations.iter().for_each(|id| pending.mark_dirty(*id)));
     }
 
-    /// Schedules a full scan, restarting one that is in progress.
+    /// Schedules a scan of all conversations, restarting one that is in progress.
     pub(super) fn mark_all_dirty(&self) {
-        let mut inner = self.inner.lock();
-        inner.version += 1;
-        inner.restart_scan();
+        self.add(|pending| pending.needs_scan = true);
     }
 
-    /// Takes at most `conversations_max` dirty conversations and the next `slots` slots of the full
-    /// scan.
-    pub(super) fn take_batch(&self, conversations_max: usize, slots: u16) -> IndexBatch {
-        let mut inner = self.inner.lock();
-        let conversations = match inner.dirty.iter().nth(conversations_max).copied() {
-            None => std::mem::take(&mut inner.dirty),
-            Some(first) => {
-                let rest = inner.dirty.split_off(&first);
-                std::mem::replace(&mut inner.dirty, rest)
-            }
-        };
-        let is_last = inner.dirty.is_empty() && inner.scan.is_none();
-        let slots =
-            inner.scan.map_or(0..0, |scan| scan.slot..scan.slot.saturating_add(slots).min(SLOTS));
-        IndexBatch { conversations, slots, scan: inner.scan, version: inner.version, is_last }
+    pub(super) fn has_work(&self) -> bool {
+        let state = self.state.lock();
+        state.pending.since.is_some() || state.pending.needs_commit
     }
 
-    /// Records the result of a batch that started at `started_at`: `unfinished` goes back into the
-    /// backlog, and all slots below `next_slot` have been scanned.
-    pub(super) fn finish_batch(
-        &self,
-        batch: &IndexBatch,
-        started_at: Timestamp,
-        unfinished: BTreeSet<ConversationId>,
-        next_slot: u16,
-    ) {
-        let is_last = batch.is_last && unfinished.is_empty();
-        let mut inner = self.inner.lock();
-        inner.dirty.extend(unfinished);
-        // The scan may have been restarted while the batch ran.
-        if inner.scan == batch.scan
-            && let Some(scan) = batch.scan
-        {
-            inner.scan = (next_slot < SLOTS).then_some(FullScan { slot: next_slot, ..scan });
-        }
-        drop(inner);
-        if is_last {
-            self.progress.send_replace(IndexProgress {
-                version: batch.version,
-                indexed_through: Some(started_at),
-            });
+    /// Takes all pending work. Also returns the version that it leads up to.
+    pub(super) fn take(&self) -> (PendingWork, u64) {
+        let mut state = self.state.lock();
+        let pending = std::mem::take(&mut state.pending);
+        state.taken_since = state.taken_since.or(pending.since);
+        (pending, state.version)
+    }
+
+    /// Records that all taken work is indexed. `committed` is given if queries can see it, too.
+    pub(super) fn finish(&self, committed: Option<Watermark>) {
+        self.state.lock().taken_since = None;
+        if let Some(watermark) = committed {
+            self.watermark.send_replace(watermark);
         }
     }
 
-    pub(super) fn is_scanning(&self) -> bool {
-        self.inner.lock().scan.is_some()
+    /// Asks the indexer to commit the work added so far, and returns the version to wait for.
+    pub(super) fn request_commit(&self) -> u64 {
+        let committed = self.watermark().version;
+        let mut state = self.state.lock();
+        let version = state.version;
+        state.pending.needs_commit |= committed < version;
+        drop(state);
+        if committed < version {
+            self.wakeup.notify_one();
+        }
+        version
+    }
+
+    /// Waits until queries see all work added so far.
+    pub(super) async fn wait_for_commit(&self) {
+        let (version, mut watermark) = (self.request_commit(), self.watermark.subscribe());
+        // The sender lives as long as `self`.
+        let _ = watermark.wait_for(|watermark| watermark.version >= version).await;
+    }
+
+    /// Returns the age of the oldest change that is not indexed, or zero if there is none.
+    pub(super) fn lag(&self) -> Duration {
+        let state = self.state.lock();
+        state.taken_since.or(state.pending.since).map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns a counter that increases whenever work is added.
     pub(super) fn version(&self) -> u64 {
-        self.inner.lock().version
+        self.state.lock().version
     }
 
-    /// Subscribes to the progress of the index.
-    pub(super) fn progress(&self) -> watch::Receiver<IndexProgress> {
-        self.progress.subscribe()
+    pub(super) fn watermark(&self) -> Watermark {
+        *self.watermark.borrow()
     }
 }
 
-/// Marks changed conversations as dirty for the search index.
+/// Adds the changes of message text to the backlog.
 impl ShardListener for Search {
-    fn on_applied(&self, _group: GroupId, _index: u64, conversations: &BTreeSet<ConversationId>) {
-        self.notes().mark_dirty(conversations);
+    fn on_events(&self, events: &[ShardEvent]) {
+        let messages = events.iter().filter_map(|event| match event {
+            ShardEvent::Message { message, .. } => Some(NewMessage::from(&**message)),
+            _ => None,
+        });
+        self.backlog().add_messages(messages.collect());
+    }
+
+    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
+        self.backlog().mark_dirty(conversations);
     }
 
     fn on_state_replaced(&self, _slots: Range<u16>) {
-        self.notes().mark_all_dirty();
+        self.backlog().mark_all_dirty();
     }
 }
 
@@ -213,61 +220,43 @@ mod tests {
 
     fn scanned_backlog() -> IndexBacklog {
         let backlog = IndexBacklog::default();
-        let batch = backlog.take_batch(9, SLOTS);
-        assert_eq!(batch.slots, 0..SLOTS);
-        backlog.finish_batch(&batch, Timestamp(1), BTreeSet::new(), SLOTS);
+        assert!(backlog.take().0.needs_scan);
+        backlog.finish(None);
         backlog
     }
 
-    fn progress(backlog: &IndexBacklog) -> (u64, Option<u64>) {
-        let progress = *backlog.progress().borrow();
-        (progress.version, progress.indexed_through.map(|at| at.0))
+    #[tokio::test(start_paused = true)]
+    async fn lag_is_the_age_of_the_oldest_unfinished_change() {
+        let (backlog, second) = (scanned_backlog(), Duration::from_secs(1));
+        tokio::time::advance(second).await;
+        assert_eq!(backlog.lag(), Duration::ZERO);
+        backlog.mark_dirty(&[id(1)].into());
+        tokio::time::advance(second).await;
+        backlog.take();
+        backlog.mark_dirty(&[id(2)].into());
+        tokio::time::advance(second).await;
+        assert_eq!(backlog.lag(), 2 * second, "taken work still counts");
+        backlog.finish(None);
+        assert_eq!(backlog.lag(), second);
     }
 
     #[test]
-    fn no_progress_is_reported_before_first_full_scan() {
+    fn message_queue_overflow_marks_conversations_dirty() {
         let backlog = scanned_backlog();
-        assert_eq!(progress(&backlog), (0, None), "the scan has only just finished");
-        let batch = backlog.take_batch(9, SLOTS);
-        assert_eq!(batch.slots, 0..0);
-        backlog.finish_batch(&batch, Timestamp(2), BTreeSet::new(), 0);
-        assert_eq!(progress(&backlog), (0, Some(2)));
-    }
-
-    #[test]
-    fn no_progress_is_reported_while_work_remains() {
-        let backlog = scanned_backlog();
-        backlog.mark_dirty(&[id(1), id(2)].into());
-        let batch = backlog.take_batch(1, SLOTS);
-        assert_eq!(batch.conversations.len(), 1);
-        backlog.finish_batch(&batch, Timestamp(3), BTreeSet::new(), 0);
-        assert_eq!(progress(&backlog).1, None, "one conversation is still dirty");
-        let batch = backlog.take_batch(9, SLOTS);
-        backlog.mark_dirty(&[id(3)].into());
-        backlog.finish_batch(&batch, Timestamp(4), batch.conversations.clone(), 0);
-        assert_eq!(progress(&backlog).1, None, "the batch was not finished");
-        let batch = backlog.take_batch(9, SLOTS);
-        assert_eq!(batch.conversations.len(), 2);
-        backlog.finish_batch(&batch, Timestamp(5), BTreeSet::new(), 0);
-        assert_eq!(progress(&backlog), (backlog.version(), Some(5)));
-    }
-
-    #[test]
-    fn scan_restarted_during_batch_starts_from_first_slot() {
-        let backlog = IndexBacklog::default();
-        let batch = backlog.take_batch(9, 10);
-        backlog.mark_all_dirty();
-        backlog.finish_batch(&batch, Timestamp(1), BTreeSet::new(), 10);
-        assert_eq!(backlog.take_batch(9, 10).slots, 0..10);
+        let message = |number| NewMessage {
+            hit: SearchHit { at: Timestamp(1), seq: chat::Seq(1), conversation: id(number) },
+            text: "x".repeat(MESSAGE_BYTES_MAX / 2),
+        };
+        backlog.add_messages((0..3).map(message).collect());
+        let (work, _) = backlog.take();
+        assert_eq!((work.messages.len(), work.dirty), (2, [id(2)].into()));
     }
 
     #[test]
     fn dirty_set_overflow_triggers_full_scan() {
         let backlog = scanned_backlog();
-        for number in 0..=DIRTY_MAX {
-            backlog.mark_dirty(&[id(number)].into());
-        }
-        let batch = backlog.take_batch(9, SLOTS);
-        assert_eq!((batch.conversations.len(), batch.slots), (0, 0..SLOTS));
+        backlog.mark_dirty(&(0..=DIRTY_MAX).map(id).collect());
+        let (work, _) = backlog.take();
+        assert_eq!((work.dirty.len(), work.needs_scan), (DIRTY_MAX, true));
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! The index is derived data, so whatever a crash loses is indexed again from the tables. Index
 //! updates therefore do not wait for an fsync or compete with the journal for one.
-//! [`BlobDirectory::persist`] writes the new files first and the metadata files last. Most small
+//! [`DirectorySnapshot::persist`] writes the new files first and the metadata files last. Most small
 //! files are merged away before they are ever written.
 //!
 //! Invariant: everything on disk is encrypted like the node's other data, bound to its file name
@@ -30,6 +30,8 @@ use tantivy::directory::{
 const MEMORY_FILE_BYTES_MAX: usize = 4 << 20;
 /// Size limit of the read cache, which holds the ranges that every query starts with.
 const CACHE_BYTES_MAX: usize = 32 << 20;
+/// A read within one such block fetches all of it, since the blob store decrypts that much anyway.
+const BLOCK_BYTES: usize = 64 << 10;
 /// Maximum number of ranges in the read cache.
 const CACHE_ENTRIES_MAX: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// Tantivy's list of the segments that make up the index.
@@ -107,7 +109,7 @@ impl BlobDirectory {
             managed.and_then(|list| serde_json::from_slice::<BTreeSet<PathBuf>>(&list).ok());
         let managed = managed.unwrap_or_default();
         let mut files = self.0.files.lock();
-        // The next [`BlobDirectory::persist`] deletes them from the disk.
+        // The next [`DirectorySnapshot::persist`] deletes them from the disk.
         files.current.retain(|path, _| is_metadata_file(path) || managed.contains(path));
     }
 
@@ -133,21 +135,24 @@ impl BlobDirectory {
         memory.sum()
     }
 
-    /// Makes the current state durable and deletes the files that are no longer part of it.
-    ///
-    /// # Errors
-    /// If the disk fails. The previously persisted state remains valid.
-    pub(super) fn persist(&self) -> Result<(), StoreError> {
-        let (current, persisted) = {
-            let mut files = self.0.files.lock();
-            files.dirty = false;
-            (files.current.clone(), files.persisted.clone())
-        };
-        let result = self.persist_files(&current, &persisted);
-        if result.is_err() {
-            self.0.files.lock().dirty = true;
-        }
-        result
+    /// Returns whether a file whose name starts with `prefix` exists only in memory.
+    pub(super) fn has_memory_files(&self, prefix: &str) -> bool {
+        let files = self.0.files.lock();
+        let from_prefix = files.current.range(PathBuf::from(prefix)..);
+        from_prefix
+            .take_while(|(path, _)| path.to_string_lossy().starts_with(prefix))
+            .any(|(_, file)| matches!(file, FileData::Memory(_)))
+    }
+
+    /// Returns the current state, or `None` if the disk already has it. The caller must persist it
+    /// before it takes another.
+    pub(super) fn snapshot(&self) -> Option<DirectorySnapshot> {
+        let mut files = self.0.files.lock();
+        std::mem::take(&mut files.dirty).then(|| DirectorySnapshot {
+            dir: self.clone(),
+            current: files.current.clone(),
+            persisted: files.persisted.clone(),
+        })
     }
 
     fn persist_files(
@@ -187,6 +192,27 @@ impl BlobDirectory {
             *file = FileData::Disk(blob);
         }
         Ok(())
+    }
+}
+
+/// The files of a [`BlobDirectory`] at one moment.
+pub(super) struct DirectorySnapshot {
+    dir: BlobDirectory,
+    current: BTreeMap<PathBuf, FileData>,
+    persisted: BTreeSet<PathBuf>,
+}
+
+impl DirectorySnapshot {
+    /// Makes this state durable and deletes the files that are no longer part of it.
+    ///
+    /// # Errors
+    /// If the disk fails. The previously persisted state remains valid.
+    pub(super) fn persist(self) -> Result<(), StoreError> {
+        let result = self.dir.persist_files(&self.current, &self.persisted);
+        if result.is_err() {
+            self.dir.0.files.lock().dirty = true;
+        }
+        result
     }
 }
 
@@ -346,6 +372,17 @@ impl HasLen for BlobFileHandle {
 
 impl FileHandle for BlobFileHandle {
     fn read_bytes(&self, range: Range<usize>) -> io::Result<OwnedBytes> {
+        let start = range.start - range.start % BLOCK_BYTES;
+        let end = (start + BLOCK_BYTES).min(self.len());
+        if range.is_empty() || range.end > end {
+            return self.read_cached(range);
+        }
+        Ok(self.read_cached(start..end)?.slice(range.start - start..range.end - start))
+    }
+}
+
+impl BlobFileHandle {
+    fn read_cached(&self, range: Range<usize>) -> io::Result<OwnedBytes> {
         let key = (self.path.clone(), range.start, range.end);
         if let Some(bytes) = self.dir.0.cache.lock().entries.get(&key) {
             return Ok(bytes.clone());

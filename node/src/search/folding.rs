@@ -26,9 +26,14 @@ pub(super) fn fold(text: &str) -> String {
         return text.chars().map(fold_ascii).collect();
     }
     let mut folded = String::with_capacity(text.len());
-    // Normalizing the text as a whole would compose the separate letters of ㅋㅠ into a syllable.
-    for grapheme in text.graphemes(true) {
-        fold_grapheme(grapheme, &mut folded);
+    for word in text.split_inclusive(' ') {
+        // Finding graphemes is slow, and one emoji must not make it necessary for the whole text.
+        if word.is_ascii() {
+            folded.extend(word.chars().map(fold_ascii));
+            continue;
+        }
+        // Normalizing the word as a whole would compose the separate letters of ㅋㅠ into a syllable.
+        word.graphemes(true).for_each(|grapheme| fold_grapheme(grapheme, &mut folded));
     }
     // Latin letters such as ø, ł, đ and ı have no decomposition.
     let mut filter = AsciiFoldingFilter.transform(RawTokenizer::default());

@@ -2,41 +2,57 @@
 //!
 //! There are two kinds of documents. A message document holds the conversation, seq, timestamp and
 //! terms, but neither the text nor the sender. A progress document records up to which message and
-//! change a conversation is indexed. It is replaced in the same commit as the messages that it
-//! covers, so it is accurate after a crash.
+//! change a conversation is indexed. Progress is kept in memory and written only by a checkpoint,
+//! so a commit costs nothing per conversation. Only checkpoints reach the disk, so progress is
+//! accurate after a crash.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use chat::{ChangeNumber, ConversationId, Seq, Timestamp};
+use parking_lot::RwLock;
 use store::{BlobStore, StoreError};
-use tantivy::collector::TopDocs;
+use tantivy::directory::META_LOCK;
 use tantivy::index::SegmentId;
-use tantivy::indexer::{IndexWriterOptions, MergeCandidate};
+use tantivy::indexer::{IndexWriterOptions, MergeCandidate, UserOperation};
 use tantivy::merge_policy::{LogMergePolicy, MergePolicy as _, NoMergePolicy};
 use tantivy::query::{
     BooleanQuery, EnableScoring, FuzzyTermQuery, Query, RangeQuery, TermQuery, TermSetQuery, Weight,
 };
 use tantivy::schema::{
-    FAST, Field, INDEXED, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing, TextOptions,
+    BytesOptions, FAST, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing,
+    TextOptions,
 };
 use tantivy::{
-    DocSet as _, FutureResult, IndexReader, IndexWriter, ReloadPolicy, SegmentMeta, SegmentReader,
-    TERMINATED, TantivyDocument, Term,
+    Directory as _, DocSet as _, FutureResult, IndexSettings, IndexWriter, SegmentMeta,
+    SegmentReader, TERMINATED, TantivyDocument, TantivyError, Term,
 };
 use thiserror::Error;
 
-use super::directory::BlobDirectory;
+use super::directory::{BlobDirectory, DirectorySnapshot};
 use super::tokenizer::{self, SearchQuery};
+use crate::runtime::stats;
 
 /// The writer's memory budget before it flushes a segment. This is the minimum that tantivy
 /// accepts.
 const WRITER_BYTES: usize = 15_000_000;
-/// Segments with more documents are not merged further, which bounds the duration of a merge.
-const SEGMENT_DOCUMENTS_MAX: usize = 1_000_000;
-/// A segment with a larger share of deleted documents is rewritten without them.
-const DELETED_RATIO_MAX: f32 = 0.1;
+/// A commit is due after this many bytes of documents, about 23,000 messages of 300 bytes. That
+/// bounds the writer's queue, and the work that a query may have to wait for.
+const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
+/// Size of a document besides its terms. A deletion counts as one document.
+const DOCUMENT_OVERHEAD_BYTES: usize = 64;
+/// Conversations whose progress is kept in memory, at about 100 bytes each.
+const POSITIONS_MAX: usize = 200_000;
+/// Segments with more documents are not merged further, which bounds the time and memory of a merge.
+const SEGMENT_DOCUMENTS_MAX: usize = 250_000;
+/// Segments below this size are merged with each other, whatever their sizes.
+const SEGMENT_DOCUMENTS_MIN: u32 = 1_000;
+/// Above that, segments are merged with those of up to 2 to this power times their size.
+const LEVEL_LOG_SIZE: f64 = 1.5;
+/// A segment is rewritten once more than the reciprocal of this of its documents is deleted.
+const DELETED_SHARE_DIVISOR: u32 = 4;
 
 /// What a search may see: for each conversation, the first seq that the caller may read.
 pub(crate) type SearchScope = BTreeMap<ConversationId, Seq>;
@@ -45,7 +61,7 @@ pub(crate) type SearchScope = BTreeMap<ConversationId, Seq>;
 #[derive(Debug, Error)]
 pub(crate) enum IndexError {
     #[error("search index error: {0}")]
-    Engine(#[from] tantivy::TantivyError),
+    Engine(#[from] TantivyError),
     #[error("search index error: {0}")]
     Disk(#[from] StoreError),
     #[error("search index error: {0}")]
@@ -75,6 +91,17 @@ pub(super) struct IndexProgress {
     pub(super) expired: Seq,
 }
 
+/// A conversation's progress in memory.
+#[derive(Default)]
+struct Position {
+    progress: IndexProgress,
+    /// What the conversation's progress document holds.
+    saved: IndexProgress,
+    /// Whether all messages were indexed when the tables were last read. If so, every edit of a
+    /// later message has a number above `progress.change`, and its original text may be indexed.
+    is_current: bool,
+}
+
 /// A message that matches according to the index. The field order defines the order of results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SearchHit {
@@ -89,12 +116,25 @@ pub(super) struct SearchIndex {
     writer: IndexWriter,
     merge_policy: LogMergePolicy,
     searcher: IndexSearcher,
+    positions: HashMap<ConversationId, Position>,
+    /// Documents for the writer. Passing them one by one would wake its thread for each.
+    buffered: Vec<UserOperation>,
+    uncommitted_bytes: usize,
+}
+
+/// A committed segment.
+#[derive(Clone)]
+struct OpenSegment {
+    reader: SegmentReader,
+    /// Whether `reader` refers to files in memory, which it keeps from being freed.
+    is_in_memory: bool,
 }
 
 /// The read side of the index. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct IndexSearcher {
-    reader: IndexReader,
+    segments: Arc<RwLock<Arc<Vec<OpenSegment>>>>,
+    schema: Schema,
     fields: Fields,
 }
 
@@ -126,89 +166,222 @@ impl SearchIndex {
 
     fn from_directory(dir: BlobDirectory) -> Result<Self, IndexError> {
         let (schema, fields) = schema();
+        // No field is stored, so a thread that compresses them would only cost its start.
+        let settings =
+            IndexSettings { docstore_compress_dedicated_thread: false, ..IndexSettings::default() };
+        let builder = tantivy::Index::builder().schema(schema.clone()).settings(settings);
         // Fails if the existing index has a different schema.
-        let index = tantivy::Index::open_or_create(dir.clone(), schema)?;
+        let index = builder.open_or_create(dir.clone())?;
         let options = IndexWriterOptions::builder()
             .num_worker_threads(1)
             .num_merge_threads(1)
             .memory_budget_per_thread(WRITER_BYTES)
             .build();
-        let writer = index.writer_with_options(options)?;
+        let writer: IndexWriter = index.writer_with_options(options)?;
+        // The first operation gets the number of the last commit, so a merge would take a deletion
+        // with that number for committed.
+        writer.run(Vec::new())?;
         let mut merge_policy = LogMergePolicy::default();
         merge_policy.set_max_docs_before_merge(SEGMENT_DOCUMENTS_MAX);
-        merge_policy.set_del_docs_ratio_before_merge(DELETED_RATIO_MAX);
-        // Disable automatic merges, so that the worker controls when they run and can measure their
-        // cost.
+        merge_policy.set_min_layer_size(SEGMENT_DOCUMENTS_MIN);
+        merge_policy.set_level_log_size(LEVEL_LOG_SIZE);
+        // The worker starts the merges, because a compaction must know that none is running.
         writer.set_merge_policy(Box::new(NoMergePolicy));
-        let reader = index.reader_builder().reload_policy(ReloadPolicy::Manual).try_into()?;
-        Ok(Self { dir, writer, merge_policy, searcher: IndexSearcher { reader, fields } })
+        let mut index = Self {
+            dir,
+            writer,
+            merge_policy,
+            searcher: IndexSearcher { segments: Arc::default(), schema, fields },
+            positions: HashMap::new(),
+            buffered: Vec::new(),
+            uncommitted_bytes: 0,
+        };
+        index.reload()?;
+        Ok(index)
     }
 
     pub(super) fn searcher(&self) -> IndexSearcher {
         self.searcher.clone()
     }
 
+    /// Adds a message with its original text if it is the next one of its conversation, and ignores
+    /// it if it is already indexed. Returns `false` if the conversation has to be read instead.
+    pub(super) fn append_message(&mut self, hit: SearchHit, text: &str) -> bool {
+        let position = self.positions.get_mut(&hit.conversation);
+        let Some(position) = position.filter(|position| position.is_current) else { return false };
+        if hit.seq != position.progress.seq.next() {
+            return hit.seq <= position.progress.seq;
+        }
+        position.progress.seq = hit.seq;
+        self.add_message(hit, text);
+        true
+    }
+
     /// Adds a message. To replace its text, call [`SearchIndex::delete_messages`] first.
-    pub(super) fn add_message(&self, hit: SearchHit, text: &str) -> Result<(), IndexError> {
-        let fields = &self.searcher.fields;
+    pub(super) fn add_message(&mut self, hit: SearchHit, text: &str) {
+        let fields = self.searcher.fields;
         let words = tokenizer::index_terms(text);
         if words.is_empty() {
-            return Ok(());
+            return;
         }
-        let mut document = TantivyDocument::default();
+        let bytes = words.len() + DOCUMENT_OVERHEAD_BYTES;
+        let mut document = TantivyDocument::with_capacity(bytes);
         document.add_bytes(fields.conversation, hit.conversation.as_bytes());
         document.add_u64(fields.seq, hit.seq.0);
         document.add_u64(fields.at, hit.at.0);
         document.add_text(fields.words, words);
-        self.writer.add_document(document)?;
-        Ok(())
+        self.buffered.push(UserOperation::Add(document));
+        self.uncommitted_bytes += bytes;
     }
 
     /// Deletes the messages `from..=to` of a conversation.
     pub(super) fn delete_messages(
-        &self,
+        &mut self,
         id: ConversationId,
         from: Seq,
         to: Seq,
     ) -> Result<(), IndexError> {
-        let fields = &self.searcher.fields;
+        let fields = self.searcher.fields;
         let seq = |seq: Seq| Bound::Included(Term::from_field_u64(fields.seq, seq.0));
         let clauses =
             vec![fields.conversation_query(id), Box::new(RangeQuery::new(seq(from), seq(to)))];
-        self.writer.delete_query(Box::new(BooleanQuery::intersection(clauses)))?;
+        self.delete(Box::new(BooleanQuery::intersection(clauses)))
+    }
+
+    fn delete(&mut self, query: Box<dyn Query>) -> Result<(), IndexError> {
+        // A deletion applies to the documents that the writer received before it.
+        self.flush()?;
+        self.writer.delete_query(query)?;
+        self.uncommitted_bytes += DOCUMENT_OVERHEAD_BYTES;
         Ok(())
     }
 
-    /// Records how far a conversation is indexed.
+    /// Passes the added documents to the writer's thread.
+    pub(super) fn flush(&mut self) -> Result<(), IndexError> {
+        if !self.buffered.is_empty() {
+            self.writer.run(self.buffered.drain(..))?;
+        }
+        Ok(())
+    }
+
+    /// Returns how far a conversation is indexed.
+    pub(super) fn progress(&mut self, id: ConversationId) -> Result<IndexProgress, IndexError> {
+        if let Some(position) = self.positions.get(&id) {
+            return Ok(position.progress);
+        }
+        let saved = self.searcher.saved_progress(id)?;
+        self.positions.insert(id, Position { progress: saved, saved, is_current: false });
+        Ok(saved)
+    }
+
+    /// Records how far a conversation is indexed, and whether that is up to its last message.
     pub(super) fn set_progress(
-        &self,
+        &mut self,
         id: ConversationId,
         progress: IndexProgress,
-    ) -> Result<(), IndexError> {
-        let fields = &self.searcher.fields;
-        self.writer.delete_term(Term::from_field_bytes(fields.progress, id.as_bytes()));
-        let mut document = TantivyDocument::default();
-        document.add_bytes(fields.progress, id.as_bytes());
-        document.add_u64(fields.seq, progress.seq.0);
-        document.add_u64(fields.change, progress.change.0);
-        document.add_u64(fields.expired, progress.expired.0);
-        self.writer.add_document(document)?;
+        is_current: bool,
+    ) {
+        let position = self.positions.entry(id).or_default();
+        (position.progress, position.is_current) = (progress, is_current);
+    }
+
+    /// Replaces the progress documents that are out of date.
+    fn save_progress(&mut self) -> Result<(), IndexError> {
+        let fields = self.searcher.fields;
+        let changed: Vec<(ConversationId, IndexProgress)> = self
+            .positions
+            .iter()
+            .filter(|(_, position)| position.progress != position.saved)
+            .map(|(id, position)| (*id, position.progress))
+            .collect();
+        if changed.is_empty() {
+            return Ok(());
+        }
+        // One deletion for all, because each deletion visits every segment.
+        let terms = changed.iter().map(|(id, _)| fields.progress_term(*id));
+        self.delete(Box::new(TermSetQuery::new(terms)))?;
+        for (id, progress) in changed {
+            let mut document = TantivyDocument::with_capacity(DOCUMENT_OVERHEAD_BYTES);
+            document.add_bytes(fields.progress, id.as_bytes());
+            document.add_u64(fields.seq, progress.seq.0);
+            document.add_u64(fields.change, progress.change.0);
+            document.add_u64(fields.expired, progress.expired.0);
+            self.buffered.push(UserOperation::Add(document));
+        }
+        self.positions.values_mut().for_each(|position| position.saved = position.progress);
         Ok(())
     }
 
-    /// Makes all additions and deletions visible to searches.
-    pub(super) fn commit(&mut self) -> Result<(), IndexError> {
+    pub(super) fn has_uncommitted(&self) -> bool {
+        self.uncommitted_bytes > 0
+    }
+
+    /// Makes all additions and deletions visible to searches. Returns whether there were any.
+    pub(super) fn commit(&mut self) -> Result<bool, IndexError> {
+        if !self.has_uncommitted() {
+            return Ok(false);
+        }
+        self.flush()?;
         self.writer.commit()?;
-        self.searcher.reader.reload()?;
+        self.reload()?;
+        self.uncommitted_bytes = 0;
+        stats::SEARCH_COMMITS.increment(1);
+        Ok(true)
+    }
+
+    /// Commits if the documents or the progress in memory have reached their bound. Returns whether
+    /// it committed.
+    pub(super) fn commit_if_full(&mut self) -> Result<bool, IndexError> {
+        if self.positions.len() < POSITIONS_MAX {
+            return Ok(self.uncommitted_bytes >= UNCOMMITTED_BYTES_MAX && self.commit()?);
+        }
+        self.save_progress()?;
+        let committed = self.commit()?;
+        self.positions.clear();
+        Ok(committed)
+    }
+
+    /// Commits everything with its progress. Returns the files to persist, or `None` if the disk is
+    /// up to date.
+    pub(super) fn checkpoint(&mut self) -> Result<Option<DirectorySnapshot>, IndexError> {
+        self.save_progress()?;
+        self.commit()?;
+        Ok(self.dir.snapshot())
+    }
+
+    /// Gives queries the committed segments. Unlike tantivy's own reader, this keeps the readers of
+    /// unchanged segments: a new one would read and decrypt the whole term dictionary again.
+    pub(super) fn reload(&mut self) -> Result<(), IndexError> {
+        let (index, previous) = (self.writer.index(), self.searcher.segments());
+        // Keeps a finishing merge from deleting the files that are being opened.
+        let _lock = self.dir.acquire_lock(&META_LOCK).map_err(TantivyError::from)?;
+        let mut segments = Vec::new();
+        for segment in index.searchable_segments()? {
+            let is_in_memory = self.dir.has_memory_files(&segment.id().uuid_string());
+            let unchanged = previous.iter().find(|open| {
+                open.reader.segment_id() == segment.id()
+                    && open.reader.delete_opstamp() == segment.meta().delete_opstamp()
+                    && open.is_in_memory == is_in_memory
+            });
+            segments.push(match unchanged {
+                Some(open) => open.clone(),
+                None => OpenSegment { reader: SegmentReader::open(&segment)?, is_in_memory },
+            });
+        }
+        *self.searcher.segments.write() = Arc::new(segments);
         Ok(())
     }
 
-    /// Starts a background merge if enough segments are small or have many deleted documents. No
-    /// other merge may start until it has finished.
+    /// Starts a background merge if enough segments have a similar size, or if one has many deleted
+    /// documents. No other merge may start until it has finished.
     pub(super) fn start_merge(&mut self) -> Result<Option<MergeFuture>, IndexError> {
         let segments = self.writer.index().searchable_segment_metas()?;
-        let candidate = self.merge_policy.compute_merge_candidates(&segments).into_iter().next();
-        Ok(candidate.map(|MergeCandidate(ids)| self.writer.merge(&ids)))
+        let similar = self.merge_policy.compute_merge_candidates(&segments).into_iter().next();
+        let sparse = segments
+            .iter()
+            .find(|meta| meta.num_deleted_docs() > meta.max_doc() / DELETED_SHARE_DIVISOR);
+        let ids = similar.map(|MergeCandidate(ids)| ids).or(sparse.map(|meta| vec![meta.id()]));
+        Ok(ids.map(|ids| self.writer.merge(&ids)))
     }
 
     /// Returns the segments that still hold the terms of deleted documents.
@@ -227,11 +400,12 @@ impl SearchIndex {
         Ok(exists.then(|| self.writer.merge(&[id])))
     }
 
-    /// Deletes from disk the files of segments that merges have replaced.
-    pub(super) fn delete_merged_segments(&self) -> Result<(), IndexError> {
-        self.searcher.reader.reload()?;
+    /// Deletes the files of segments that merges have replaced. They leave the disk with the next
+    /// checkpoint.
+    pub(super) fn delete_merged_segments(&mut self) -> Result<(), IndexError> {
+        self.reload()?;
         self.writer.garbage_collect_files().wait()?;
-        self.persist()
+        Ok(())
     }
 
     #[cfg(test)]
@@ -243,38 +417,44 @@ impl SearchIndex {
     pub(super) fn unpersisted_bytes(&self) -> usize {
         self.dir.unpersisted_bytes()
     }
-
-    /// Makes all commits durable.
-    pub(super) fn persist(&self) -> Result<(), IndexError> {
-        Ok(self.dir.persist()?)
-    }
 }
 
 impl IndexSearcher {
-    /// Returns how far a conversation is indexed, or `None` if it is not indexed at all.
-    pub(super) fn progress(&self, id: ConversationId) -> Result<Option<IndexProgress>, IndexError> {
-        let searcher = self.reader.searcher();
-        let term = Term::from_field_bytes(self.fields.progress, id.as_bytes());
-        let query = TermQuery::new(term, IndexRecordOption::Basic);
-        let found = searcher.search(&query, &TopDocs::with_limit(1).order_by_score())?;
-        let Some((_, address)) = found.first() else { return Ok(None) };
-        let fast = searcher.segment_reader(address.segment_ord).fast_fields();
-        let number = |field: &str| -> Result<u64, IndexError> {
-            Ok(fast.u64(field)?.first(address.doc_id).unwrap_or(0))
-        };
-        Ok(Some(IndexProgress {
-            seq: Seq(number("seq")?),
-            change: ChangeNumber(number("change")?),
-            expired: Seq(number("expired")?),
-        }))
+    fn segments(&self) -> Arc<Vec<OpenSegment>> {
+        Arc::clone(&self.segments.read())
+    }
+
+    /// Reads a conversation's progress document. Without one, nothing of it is indexed.
+    fn saved_progress(&self, id: ConversationId) -> Result<IndexProgress, IndexError> {
+        let term = self.fields.progress_term(id);
+        for OpenSegment { reader, .. } in self.segments().iter() {
+            let terms = reader.inverted_index(self.fields.progress)?;
+            let Some(mut documents) = terms.read_postings(&term, IndexRecordOption::Basic)? else {
+                continue;
+            };
+            while documents.doc() != TERMINATED && reader.is_deleted(documents.doc()) {
+                documents.advance();
+            }
+            if documents.doc() != TERMINATED {
+                let number = |field: &str| -> Result<u64, IndexError> {
+                    Ok(reader.fast_fields().u64(field)?.first(documents.doc()).unwrap_or(0))
+                };
+                return Ok(IndexProgress {
+                    seq: Seq(number("seq")?),
+                    change: ChangeNumber(number("change")?),
+                    expired: Seq(number("expired")?),
+                });
+            }
+        }
+        Ok(IndexProgress::default())
     }
 
     /// Returns whether any segment's term dictionary contains `word`, even if only for deleted
     /// documents.
     #[cfg(test)]
     pub(super) fn has_term(&self, word: &str) -> bool {
-        self.reader.searcher().segment_readers().iter().any(|segment| {
-            let index = segment.inverted_index(self.fields.words).expect("memory");
+        self.segments().iter().any(|segment| {
+            let index = segment.reader.inverted_index(self.fields.words).expect("memory");
             let mut terms = index.terms().stream().expect("memory");
             let mut found = false;
             while terms.advance() {
@@ -285,7 +465,7 @@ impl IndexSearcher {
     }
 
     pub(super) fn document_count(&self) -> u64 {
-        self.reader.searcher().num_docs()
+        self.segments().iter().map(|segment| u64::from(segment.reader.num_docs())).sum()
     }
 
     /// Returns the newest `limit` matches in `scope` that are older than `after`, newest first, and
@@ -297,12 +477,11 @@ impl IndexSearcher {
         after: Option<SearchHit>,
         limit: usize,
     ) -> Result<(Vec<SearchHit>, bool), IndexError> {
-        let searcher = self.reader.searcher();
         let query = self.fields.search_query(scope, terms);
-        let weight = query.weight(EnableScoring::disabled_from_searcher(&searcher))?;
+        let weight = query.weight(EnableScoring::disabled_from_schema(&self.schema))?;
         let mut newest = BTreeSet::new();
-        for segment in searcher.segment_readers() {
-            visit_matches(segment, &*weight, scope, |hit| {
+        for segment in self.segments().iter() {
+            visit_matches(&segment.reader, &*weight, scope, |hit| {
                 if after.is_none_or(|after| hit < after) {
                     newest.insert(hit);
                     if newest.len() > limit + 1 {
@@ -323,12 +502,16 @@ fn visit_matches(
     scope: &SearchScope,
     mut visit: impl FnMut(SearchHit),
 ) -> Result<(), IndexError> {
+    let mut matches = query.scorer(segment, 1.0)?;
+    if matches.doc() == TERMINATED {
+        // Opening a column reads all of it.
+        return Ok(());
+    }
     let fast = segment.fast_fields();
     let Some(conversation_ids) = fast.bytes("conversation")? else { return Ok(()) };
     let (times, seqs) = (fast.u64("at")?, fast.u64("seq")?);
     // Decoding a dictionary entry is slow, so each conversation is decoded once per segment.
     let mut decoded = BTreeMap::new();
-    let mut matches = query.scorer(segment, 1.0)?;
     while matches.doc() != TERMINATED {
         let doc = matches.doc();
         matches.advance();
@@ -356,6 +539,10 @@ fn visit_matches(
 }
 
 impl Fields {
+    fn progress_term(&self, id: ConversationId) -> Term {
+        Term::from_field_bytes(self.progress, id.as_bytes())
+    }
+
     /// Returns a query for all messages of a conversation.
     fn conversation_query(&self, id: ConversationId) -> Box<dyn Query> {
         let term = Term::from_field_bytes(self.conversation, id.as_bytes());
@@ -386,13 +573,15 @@ fn schema() -> (Schema, Fields) {
     // The version is part of the schema, so that an outdated index fails to open and is rebuilt.
     let words_name = format!("words_v{}", tokenizer::TERMS_VERSION);
     let number = || NumericOptions::default() | FAST;
+    // Unlike the `INDEXED` flag, this stores no field norms.
+    let id = || BytesOptions::default().set_indexed();
     let fields = Fields {
-        conversation: builder.add_bytes_field("conversation", INDEXED | FAST),
+        conversation: builder.add_bytes_field("conversation", id().set_fast()),
         seq: builder.add_u64_field("seq", number()),
         at: builder.add_u64_field("at", number()),
         words: builder
             .add_text_field(&words_name, TextOptions::default().set_indexing_options(words)),
-        progress: builder.add_bytes_field("place", INDEXED),
+        progress: builder.add_bytes_field("progress", id()),
         change: builder.add_u64_field("change", number()),
         expired: builder.add_u64_field("expired", number()),
     };

@@ -3,10 +3,12 @@
 use chat::{ChangeMessage, Command, ConversationId, MessageId, MessageOp, Outcome, Retention, Seq};
 use store::{ExecutionMode, MemoryDisk, SingleBlobDir};
 
-use super::worker::index_batch;
+use super::backlog::NewMessage;
+use super::indexer::{DOCUMENTS_MAX, Indexer};
 use super::*;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
+use crate::shard::history::MessageRange;
 
 fn blobs() -> BlobStore {
     BlobStore::new(Arc::new(SingleBlobDir(Arc::new(MemoryDisk::new(ExecutionMode::Inline)))), None)
@@ -35,10 +37,26 @@ fn with_messages(texts: &[&str]) -> Fixture {
 }
 
 impl Fixture {
+    /// Sends a message and queues it, as the shard listener would.
     fn send(&self, text: &str) {
-        self.fake.send_direct(&self.alice, "bob", text);
+        let seq = self.fake.send_direct(&self.alice, "bob", text);
         self.fake.clock.advance(1000);
-        self.search.notes().mark_dirty(&[self.id].into());
+        let stored = self.fake.messages(self.id, MessageRange::single(seq)).expect("memory");
+        self.search.backlog().add_messages(stored.iter().map(NewMessage::from).collect());
+    }
+
+    /// Queues a message that the tables need not hold.
+    fn queue(&self, seq: u64, text: &str) {
+        let hit = SearchHit { at: Timestamp(u64::MAX), seq: Seq(seq), conversation: self.id };
+        self.search.backlog().add_messages(vec![NewMessage { hit, text: text.to_owned() }]);
+    }
+
+    fn reopen(&self) -> Search {
+        Search::open(self.blobs.clone(), Arc::clone(&self.fake.clock) as _).expect("memory")
+    }
+
+    fn segment_count(&self) -> usize {
+        self.search.0.index.lock().segment_count()
     }
 
     fn change(&self, seq: u64, op: MessageOp) {
@@ -55,7 +73,7 @@ impl Fixture {
     fn apply(&self, command: &Command) {
         let outcome = self.fake.apply(self.id, command);
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
-        self.search.notes().mark_dirty(&[self.id].into());
+        self.search.backlog().mark_dirty(&[self.id].into());
     }
 
     fn index_pending(&self) {
@@ -174,7 +192,7 @@ fn messages_of_one_millisecond_are_all_found_once() {
     for number in 0..total {
         fixture.fake.send_direct(&fixture.alice, "bob", &format!("same {number}"));
     }
-    fixture.search.notes().mark_dirty(&[fixture.id].into());
+    fixture.search.backlog().mark_dirty(&[fixture.id].into());
     fixture.index_pending();
     let query = SearchQuery::parse("same ").expect("a valid query");
     let (mut after, mut seen) = (None, Vec::new());
@@ -196,11 +214,10 @@ fn messages_of_one_millisecond_are_all_found_once() {
 #[test]
 fn restart_keeps_persisted_index_and_reindexes_the_rest() {
     let fixture = with_messages(&["red one", "red two"]);
-    fixture.search.0.index.lock().persist().expect("memory");
+    fixture.search.persist().expect("memory");
     fixture.send("red three");
     fixture.index_pending();
-    let reopened = Search::open(fixture.blobs.clone(), Arc::clone(&fixture.fake.clock) as _);
-    let reopened = reopened.expect("memory");
+    let reopened = fixture.reopen();
     assert_eq!(find(&reopened, fixture.id, "red"), [2, 1], "before reindexing");
     reopened.index_pending(&*fixture.fake);
     assert_eq!(find(&reopened, fixture.id, "red"), [3, 2, 1]);
@@ -209,15 +226,14 @@ fn restart_keeps_persisted_index_and_reindexes_the_rest() {
 #[test]
 fn damaged_index_is_rebuilt_from_tables() {
     let fixture = with_messages(&["red one", "red two"]);
-    fixture.search.0.index.lock().persist().expect("memory");
+    fixture.search.persist().expect("memory");
     let names = fixture.blobs.names().expect("memory");
     assert!(names.len() > 2, "{names:?}");
     let is_json = |name: &String| name.ends_with("6a736f6e");
     names.iter().filter(|name| !is_json(name)).for_each(|name| {
         fixture.blobs.remove(name).expect("memory");
     });
-    let reopened = Search::open(fixture.blobs.clone(), Arc::clone(&fixture.fake.clock) as _);
-    let reopened = reopened.expect("memory");
+    let reopened = fixture.reopen();
     reopened.index_pending(&*fixture.fake);
     assert_eq!(find(&reopened, fixture.id, "red"), [2, 1]);
 }
@@ -229,16 +245,12 @@ fn index_of_another_version_is_rebuilt_from_tables() {
     let mut schema = tantivy::schema::Schema::builder();
     schema.add_text_field("words", tantivy::schema::TEXT);
     tantivy::Index::open_or_create(dir.clone(), schema.build()).expect("memory");
-    dir.persist().expect("memory");
+    dir.snapshot().expect("the index has files").persist().expect("memory");
     let reopened = Search::open(blobs, Arc::clone(&fixture.fake.clock) as _).expect("memory");
     reopened.index_pending(&*fixture.fake);
     assert_eq!(find(&reopened, fixture.id, "cafe"), [1]);
     assert_eq!(find(&reopened, fixture.id, "上海"), [2]);
 }
-
-/// Upper bound on the calls needed until all files that result from thirty small commits are merged
-/// and persisted.
-const PERSIST_ATTEMPTS_MAX: usize = 100_000;
 
 #[test]
 fn obsolete_index_files_are_removed_from_disk() {
@@ -246,21 +258,15 @@ fn obsolete_index_files_are_removed_from_disk() {
     for number in 0..30 {
         fixture.send(&format!("red {number}"));
         fixture.index_pending();
-        let mut index = fixture.search.0.index.lock();
-        index.persist().expect("memory");
-        if let Some(merge) = index.start_merge().expect("memory") {
+        fixture.search.persist().expect("memory");
+        let merge = fixture.search.0.index.lock().start_merge().expect("memory");
+        if let Some(merge) = merge {
             merge.wait().expect("memory");
         }
     }
-    // Tantivy removes files on its own threads. Anything it writes while doing so is persisted by
-    // the next call.
-    let fully_persisted = |_| {
-        let index = fixture.search.0.index.lock();
-        index.persist().expect("memory");
-        std::thread::yield_now();
-        index.unpersisted_bytes() == 0
-    };
-    assert!((0..PERSIST_ATTEMPTS_MAX).any(fully_persisted), "the index never stops writing");
+    fixture.search.0.index.lock().delete_merged_segments().expect("memory");
+    fixture.search.persist().expect("memory");
+    assert_eq!(fixture.search.0.index.lock().unpersisted_bytes(), 0);
     let names = fixture.blobs.names().expect("memory").len();
     assert!(names < 60, "{names} files is too many for a few segments");
     assert_eq!(fixture.find("red").len(), 31);
@@ -280,21 +286,114 @@ async fn catch_up_waits_for_previously_applied_messages() {
     worker.await.expect("no panic");
 }
 
-#[tokio::test(start_paused = true)]
+async fn eventually(description: &str, condition: impl Fn() -> bool) {
+    let poll = async {
+        while !condition() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(120), poll).await.expect(description);
+}
+
+#[tokio::test]
 async fn worker_merges_small_segments() {
     let fixture = with_messages(&["red one"]);
     let stop = CancellationToken::new();
     let worker =
         tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
-    for number in 0..40 {
+    for number in 0..16 {
         fixture.send(&format!("red {number}"));
-        fixture.search.catch_up().await;
-        tokio::time::sleep(std::time::Duration::from_secs(60)).await;
+        fixture.search.backlog().wait_for_commit().await;
     }
-    let segments = fixture.search.0.index.lock().segment_count();
-    assert!(segments < 20, "{segments} segments after forty batches");
+    eventually("segments are merged", || fixture.segment_count() < 8).await;
+    assert_eq!(fixture.find("red").len(), 17);
     stop.cancel();
     worker.await.expect("no panic");
+}
+
+#[tokio::test]
+async fn lag_returns_to_zero_without_a_query_and_a_local_query_then_sees_everything() {
+    let fixture = with_messages(&["red one"]);
+    (0..DOCUMENTS_MAX).for_each(|number| fixture.send(&format!("burst {number}")));
+    fixture.send("red two");
+    assert!(!fixture.search.backlog().lag().is_zero());
+    let stop = CancellationToken::new();
+    let worker =
+        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
+    eventually("the backlog is indexed", || fixture.search.backlog().lag().is_zero()).await;
+    fixture.search.refresh().await;
+    // Well before the first checkpoint would commit.
+    let is_found = || fixture.find("red").len() == 2;
+    let found = tokio::time::timeout(Duration::from_secs(20), eventually("a commit", is_found));
+    found.await.expect("the query caused a commit");
+    stop.cancel();
+    worker.await.expect("no panic");
+}
+
+#[test]
+fn rounds_share_one_commit_that_writes_no_progress() {
+    let fixture = with_messages(&["red one"]);
+    for number in 0..20 {
+        fixture.send(&format!("red {number}"));
+        fixture.search.run_indexer(&*fixture.fake);
+    }
+    assert_eq!(fixture.segment_count(), 1, "no query has asked for a commit");
+    fixture.index_pending();
+    assert_eq!(fixture.segment_count(), 2);
+    assert_eq!(fixture.search.0.searcher.read().document_count(), 21);
+    fixture.search.persist().expect("memory");
+    assert_eq!(fixture.search.0.searcher.read().document_count(), 22, "and one for the progress");
+}
+
+#[test]
+fn next_message_is_indexed_without_reading_the_tables() {
+    let fixture = with_messages(&["red one"]);
+    for (seq, text) in [(1, "repeated"), (2, "next"), (4, "beyond a gap")] {
+        fixture.queue(seq, text);
+        fixture.index_pending();
+        let expected = if text == "next" { vec![2] } else { vec![] };
+        assert_eq!(fixture.find(text), expected, "{text}");
+    }
+}
+
+#[test]
+fn queued_text_does_not_replace_an_edit_that_was_read_first() {
+    let fixture = with_messages(&["red one"]);
+    fixture.fake.send_direct(&fixture.alice, "bob", "secret");
+    fixture.change(2, MessageOp::Edit("public".to_owned()));
+    fixture.index_pending();
+    fixture.queue(2, "secret");
+    fixture.index_pending();
+    assert_eq!((fixture.find("secret"), fixture.find("public")), (vec![], vec![2]));
+}
+
+#[test]
+fn index_ahead_of_the_tables_loses_only_the_excess() {
+    let fixture = with_messages(&["red one"]);
+    // A crash loses both messages from the tables, and only the first is replayed before the scan.
+    fixture.queue(2, "blue two");
+    fixture.queue(3, "blue three");
+    fixture.index_pending();
+    fixture.search.persist().expect("memory");
+    fixture.fake.send_direct(&fixture.alice, "bob", "replayed");
+    let reopened = fixture.reopen();
+    reopened.index_pending(&*fixture.fake);
+    assert_eq!(find(&reopened, fixture.id, "blue"), [2], "message 2 was not indexed again");
+}
+
+#[test]
+fn no_progress_is_reported_while_work_remains() {
+    let fixture = with_messages(&[]);
+    (0..=DOCUMENTS_MAX).for_each(|number| fixture.send(&format!("red {number}")));
+    let (search, mut indexer) = (fixture.reopen(), Indexer::default());
+    search.backlog().request_commit();
+    indexer.step(&search, &*fixture.fake).expect("memory");
+    while indexer.is_busy() {
+        assert_eq!(search.indexed_until(), None);
+        indexer.step(&search, &*fixture.fake).expect("memory");
+    }
+    assert!(search.indexed_until().is_some());
+    assert_eq!(search.0.searcher.read().document_count(), DOCUMENTS_MAX as u64 + 1);
 }
 
 #[tokio::test]
@@ -311,11 +410,11 @@ async fn compaction_removes_the_words_of_deleted_messages_from_the_files() {
         names.retain(|name| name.ends_with("2e7465726d"));
         names
     };
-    fixture.search.0.index.lock().persist().expect("memory");
+    fixture.search.persist().expect("memory");
     let with_word = dictionaries();
     fixture.change(1, MessageOp::Delete);
     fixture.index_pending();
-    fixture.search.0.index.lock().persist().expect("memory");
+    fixture.search.persist().expect("memory");
     assert!(has_word() && !with_word.is_empty());
     let stop = CancellationToken::new();
     let worker =
@@ -339,18 +438,16 @@ fn hit_has_conversation_seq_and_timestamp() {
 }
 
 impl Search {
-    /// Processes the whole backlog synchronously, as the worker would.
+    /// Processes the whole backlog synchronously and commits, as the worker would for a query.
     pub(crate) fn index_pending(&self, replica: &dyn Replica) {
-        for _ in 0..100 {
-            let batch = self.notes().take_batch(usize::MAX, chat::SLOTS);
-            let result = index_batch(&mut self.0.index.lock(), replica, &batch);
-            let Ok((unfinished, slot)) = result else { panic!("memory") };
-            self.notes().finish_batch(&batch, self.0.clock.now(), unfinished, slot);
-            let progress = *self.notes().progress().borrow();
-            if progress.indexed_through.is_some() && progress.version >= self.notes().version() {
-                return;
-            }
+        self.backlog().request_commit();
+        self.run_indexer(replica);
+    }
+
+    fn run_indexer(&self, replica: &dyn Replica) {
+        let mut indexer = Indexer::default();
+        while indexer.is_busy() || self.backlog().has_work() {
+            indexer.step(self, replica).expect("memory");
         }
-        panic!("indexing does not terminate");
     }
 }

@@ -16,7 +16,7 @@ use icu_properties::props::{EnumeratedProperty as _, LineBreak};
 use super::folding::{TOKEN_BOUNDARY, fold, is_mark};
 
 /// An index that was written with another version is rebuilt.
-pub(super) const TERMS_VERSION: u32 = 2;
+pub(super) const TERMS_VERSION: u32 = 3;
 /// Longer tokens are truncated to this many bytes.
 const TOKEN_BYTES_MAX: usize = 256;
 /// Minimum length of a prefix, in characters. A shorter one would match a large part of the index.
@@ -63,7 +63,20 @@ impl SearchQuery {
 
 /// Returns the terms of a message, each followed by a space: the input format of the index.
 pub(super) fn index_terms(text: &str) -> String {
-    join_terms(&fold_message(text))
+    if text.is_ascii() { ascii_terms(text) } else { join_terms(&fold_message(text)) }
+}
+
+/// Returns the same terms as the general path, in one pass and with one allocation.
+fn ascii_terms(text: &str) -> String {
+    let mut terms = Vec::with_capacity(text.len() + 1);
+    for word in text.as_bytes().split(|byte| !byte.is_ascii_alphanumeric()) {
+        if !word.is_empty() {
+            terms.extend_from_slice(&word[..word.len().min(TOKEN_BYTES_MAX)]);
+            terms.push(b' ');
+        }
+    }
+    terms.make_ascii_lowercase();
+    String::from_utf8(terms).expect("ASCII is UTF-8")
 }
 
 /// Folds a message. If it has [`OPTIONAL_SPACES`], the result holds both ways to read it.
@@ -162,6 +175,14 @@ mod tests {
         assert_eq!(index_terms("東京へ go"), "東 東京 京 京へ へ go ");
         assert_eq!(index_terms("?! …"), "");
         assert_eq!(index_terms(&"x".repeat(1000)).trim(), "x".repeat(TOKEN_BYTES_MAX));
+    }
+
+    #[test]
+    fn ascii_fast_path_gives_the_same_terms() {
+        for ch in (0..128_u8).map(char::from) {
+            let text = format!("{ch}Ab{ch}{ch}9 {}{ch}", "Z".repeat(TOKEN_BYTES_MAX));
+            assert_eq!(ascii_terms(&text), join_terms(&fold_message(&text)), "{ch:?}");
+        }
     }
 
     #[test]

@@ -196,6 +196,10 @@ impl<P: ShardListener> ShardListener for TracingListener<P> {
         }
     }
 
+    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
+        self.listener.on_text_changed(conversations);
+    }
+
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
         self.listener.on_applied(group, index, conversations);
     }

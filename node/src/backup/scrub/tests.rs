@@ -1,5 +1,5 @@
-//! Tests of the scrub schedule: every row is checked within a day despite restarts, within the read
-//! time limit. What the checks detect is tested in `backup/tests.rs`.
+//! Tests of the scrub schedule: every row is checked within a day despite restarts.
+//! What the checks detect is tested in `backup/tests.rs`.
 
 use std::collections::BTreeSet;
 
@@ -96,23 +96,18 @@ async fn scrub_catches_up_after_downtime_at_a_bounded_rate() {
 }
 
 #[test]
-fn pauses_fit_a_round_into_a_day_within_the_read_time_limit() {
-    // Models a full disk: an hour of reading in total, with some slots a hundred times larger than
-    // the others.
+fn a_round_fits_into_a_day_even_if_reading_takes_half_of_it() {
+    // Some slots are a hundred times larger than the others.
     let read_time = |slot: u16| match slot % 1000 {
-        999 => Duration::from_secs(20),
-        _ => Duration::from_millis(200),
+        999 => Duration::from_secs(250),
+        _ => Duration::from_millis(2500),
     };
-    let (mut now, mut read, mut took) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
+    let (mut now, mut read) = (Duration::ZERO, Duration::ZERO);
     for slot in 0..chat::SLOTS {
-        let pause = pause_after(took, ROUND_DURATION.saturating_sub(now), chat::SLOTS - slot);
-        assert!(pause >= 19 * took, "slot {slot}: {pause:?} after {took:?}");
-        took = read_time(slot);
-        (now, read) = (now + pause + took, read + took);
+        let interval = slot_interval(ROUND_DURATION.saturating_sub(now), chat::SLOTS - slot);
+        (now, read) = (now + interval.max(read_time(slot)), read + read_time(slot));
     }
-    assert!(read > Duration::from_secs(3500) && now < DAY, "{read:?} of {now:?}");
-    // If the rows do not fit into a day, the round takes longer and the limit still holds.
-    assert_eq!(pause_after(Duration::from_secs(9), Duration::ZERO, 1), Duration::from_secs(171));
+    assert!(read > 12 * HOUR && now < DAY, "{read:?} of {now:?}");
 }
 
 #[test]

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raft::GroupId;
 use tokio::time::{Instant, sleep};
 
 use super::{BackupService, Error};
@@ -18,6 +19,8 @@ use crate::runtime::blocking::blocking;
 
 /// How often the archiver checks whether a segment is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the backlog gauge is updated.
+const LAG_INTERVAL: Duration = Duration::from_secs(1);
 /// A segment is due early once this many bytes were appended to all logs together, so entries are
 /// archived before they are purged. After a snapshot a shard retains 64 MiB or 50,000 entries, and
 /// even the smallest 50,000 entries exceed this size.
@@ -29,9 +32,37 @@ pub(super) const REPLAYABLE_BACKUPS_MAX: usize = 2;
 impl BackupService {
     /// Appends a segment whenever one is due while this node leads the metadata group.
     pub(crate) async fn run_archiver(self) {
-        let deps = &self.0.deps;
-        let Some(interval) = deps.config.backup.log_archive_interval() else { return };
+        let Some(interval) = self.0.deps.config.backup.log_archive_interval() else { return };
         set_archived_gauge(0);
+        futures::future::join(self.append_due_segments(interval), self.report_archive_lag()).await;
+    }
+
+    async fn report_archive_lag(&self) {
+        loop {
+            metrics::gauge!("synod_log_archive_lag_entries").set(self.archive_lag() as f64);
+            sleep(LAG_INTERVAL).await;
+        }
+    }
+
+    /// Returns the number of applied entries that this node has yet to archive. Until its first
+    /// segment, it counts from when it began to lead the metadata group.
+    fn archive_lag(&self) -> u64 {
+        let raft = &self.0.deps.raft;
+        let mut archived = self.0.archived_indexes.lock();
+        if !self.is_meta_leader() {
+            archived.clear();
+            return 0;
+        }
+        let shards = raft.groups().into_iter().filter(|id| *id != GroupId::META);
+        let lags = shards.filter_map(|id| {
+            let applied = raft.group(id)?.status().applied_index?;
+            Some(applied.saturating_sub(*archived.entry(id).or_insert(applied)))
+        });
+        lags.sum()
+    }
+
+    async fn append_due_segments(&self, interval: Duration) {
+        let deps = &self.0.deps;
         let (mut last, mut bytes) = (Instant::now(), deps.raft.bytes_appended());
         loop {
             sleep(POLL_INTERVAL.min(interval)).await;
@@ -79,7 +110,10 @@ impl BackupService {
         let missing = manifest.assets.missing;
         let is_continuous = ArchiveSegment::parse(manifest.id.clone())
             .is_some_and(|segment| segment.since_ms < at_ms);
+        let ends =
+            manifest.groups.iter().map(|end| (GroupId(end.group), end.users_index)).collect();
         blocking(move || repo.publish(&manifest)).await?;
+        *self.0.archived_indexes.lock() = ends;
         drop(lock);
         if !is_continuous && !is_first {
             tracing::warn!(

@@ -1,6 +1,6 @@
 //! The replica's side of replica comparison.
 //!
-//! On request, it takes a view of a group's state at the given index, hashes it at a limited rate,
+//! On request, it takes a view of a group's state at the given index, hashes it at low priority,
 //! and caches the result for as long as the leader keeps polling. It also records the divergences
 //! that leaders have reported.
 
@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::divergence::Divergence;
 use super::hasher::{DigestTree, StateHasher};
 use super::{DIGEST_VERSION, DigestSchedule};
+use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::blocking::blocking;
 use crate::runtime::byte_rate::ByteRateLimiter;
 
@@ -156,12 +157,16 @@ impl DigestService {
         }
     }
 
-    /// Runs queued jobs. Never returns.
-    pub(crate) async fn run(self) {
+    /// Runs queued jobs, and reads their rows on `background`. Never returns.
+    pub(crate) async fn run(self, background: BackgroundRuntime) {
         let mut running = FuturesUnordered::new();
         loop {
-            running
-                .extend(self.start_queued_jobs().into_iter().map(|request| self.run_job(request)));
+            running.extend(
+                self.start_queued_jobs()
+                    .into_iter()
+                    .map(|request| self.run_job(request, &background)),
+            );
+            metrics::gauge!("synod_digest_pending_jobs").set(running.len() as f64);
             tokio::select! {
                 biased;
                 () = self.0.job_queued.notified() => {}
@@ -180,8 +185,8 @@ impl DigestService {
         started.collect()
     }
 
-    async fn run_job(&self, request: DigestQuery) {
-        let status = match self.compute_digests(request).await {
+    async fn run_job(&self, request: DigestQuery, background: &BackgroundRuntime) {
+        let status = match self.compute_digests(request, background).await {
             Ok(sums) => DigestStatus::Ready(Arc::new(sums)),
             Err(reason) => DigestStatus::Failed(reason),
         };
@@ -193,7 +198,11 @@ impl DigestService {
         }
     }
 
-    async fn compute_digests(&self, request: DigestQuery) -> Result<DigestTree, String> {
+    async fn compute_digests(
+        &self,
+        request: DigestQuery,
+        background: &BackgroundRuntime,
+    ) -> Result<DigestTree, String> {
         let DigestQuery { group: id, index, .. } = request;
         let group = self.0.raft.group(id).ok_or("the node does not run the group")?;
         let view = timeout(self.0.schedule.apply_timeout, group.view_at(index)).await;
@@ -203,24 +212,29 @@ impl DigestService {
         let mut hasher = StateHasher::new(id, &applied, rows);
         let _permit = self.0.read_permit.acquire().await.map_err(|error| error.to_string())?;
         let mut limiter = ByteRateLimiter::new(self.0.schedule.bytes_per_second);
+        let paced_until =
+            Instant::now() + self.0.schedule.paced_duration(self.0.raft.groups().len());
         loop {
             if !self.is_still_polled(request) {
                 return Err("the leader stopped polling".to_owned());
             }
-            let (result, returned) = self.hash_chunk(hasher).await;
+            let (result, returned) = self.hash_chunk(hasher, background).await;
             hasher = returned;
             let Some(bytes) = result? else { return hasher.finish() };
             metrics::counter!("synod_digest_bytes_total").increment(bytes as u64);
-            limiter.throttle(bytes).await;
+            if Instant::now() < paced_until {
+                limiter.throttle(bytes).await;
+            }
         }
     }
 
     async fn hash_chunk(
         &self,
         mut hasher: StateHasher,
+        background: &BackgroundRuntime,
     ) -> (Result<Option<usize>, String>, StateHasher) {
         if self.0.schedule.use_blocking_thread {
-            blocking(move || (hasher.hash_chunk(), hasher)).await
+            background.run(blocking(move || (hasher.hash_chunk(), hasher))).await
         } else {
             (hasher.hash_chunk(), hasher)
         }

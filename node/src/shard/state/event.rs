@@ -130,6 +130,12 @@ pub(crate) trait ShardListener: Send + Sync {
         let _ = events;
     }
 
+    /// Called with the conversations in which the last batch edited, deleted or expired a message,
+    /// if there are any. An expiry has no event.
+    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
+        let _ = conversations;
+    }
+
     /// Called once all events up to log `index` have been published. `conversations` are those that
     /// the last batch changed, added to a user's list or removed from one.
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
@@ -160,6 +166,10 @@ pub(crate) trait ShardListener: Send + Sync {
 impl ShardListener for Vec<Box<dyn ShardListener>> {
     fn on_events(&self, events: &[ShardEvent]) {
         self.iter().for_each(|listener| listener.on_events(events));
+    }
+
+    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
+        self.iter().for_each(|listener| listener.on_text_changed(conversations));
     }
 
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {

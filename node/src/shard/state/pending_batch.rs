@@ -46,6 +46,8 @@ pub(super) struct PendingBatch {
     erased: BTreeMap<(ConversationId, Seq), Arc<Message>>,
     /// Bytes of message content that this batch erases; at least 1 for each erased message.
     pub(super) erased_bytes: u64,
+    /// Conversations in which a message was edited or deleted, or has expired.
+    pub(super) text_changed: BTreeSet<ConversationId>,
     /// Messages whose overlay is to be deleted.
     removed_overlays: BTreeSet<(ConversationId, Seq)>,
     /// Conversations whose retention period changed.
@@ -150,9 +152,11 @@ impl PendingBatch {
         }
         if let Some(recorded) = &changed.change {
             self.record_change(id, recorded, dedup_key);
+            self.text_changed.extend(recorded.change.kind.alters_text().then_some(id));
         }
         if let Some(expired) = &changed.expired {
             self.record_expiry(id, expired);
+            self.text_changed.insert(id);
         }
         self.record_moderation(id, changed);
         if let Some(custom) = &changed.group_custom {

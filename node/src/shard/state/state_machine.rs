@@ -134,6 +134,9 @@ impl ShardStateMachine {
         if !pending.events.is_empty() {
             self.listener.on_events(&pending.events);
         }
+        if !pending.text_changed.is_empty() {
+            self.listener.on_text_changed(&pending.text_changed);
+        }
         // After the events, so that a listener that has consumed all events posted so far is up to
         // date with this index.
         let index = self.applied.position.map_or(0, |position| position.index);

@@ -300,6 +300,11 @@ const BACKGROUND: &[Metric] = &[
         "synod_backup_log_timestamp_seconds",
         "Time up to which the log is archived beside the backups, in Unix seconds.",
     ),
+    gauge(
+        "synod_log_archive_lag_entries",
+        "Applied log entries of all shards that are not yet archived; 0 except on the leader of \
+         the metadata group.",
+    ),
     histogram(
         "synod_backup_seconds",
         "Duration of one backup, including the removal of old backups.",
@@ -313,6 +318,7 @@ const BACKGROUND: &[Metric] = &[
         "Reads of one conversation, user or slot that stopped at 2^20 rows. Should always be 0.",
     ),
     counter("synod_scrub_rounds_total", "Completed scrub passes over all rows of this node."),
+    gauge("synod_scrub_remaining_slots", "Slots that the current scrub pass has yet to check."),
     counter("synod_scrub_rows_total", "Rows checked by scrubbing."),
     counter("synod_scrub_journal_rounds_total", "Completed scrub passes over the journal."),
     counter("synod_scrub_journal_bytes_total", "Journal bytes read by scrubbing."),
@@ -326,6 +332,7 @@ const BACKGROUND: &[Metric] = &[
         "Replica comparisons of groups that this node leads.",
     )
     .with_labels(&[("outcome", "`same`, `partial`, `inconclusive`, `differ`")]),
+    gauge("synod_digest_pending_jobs", "State digests that this node has yet to compute."),
     counter("synod_digest_bytes_total", "Bytes of rows read to compute state digests."),
     counter(
         "synod_push_dead_letters_total",
@@ -336,7 +343,19 @@ const BACKGROUND: &[Metric] = &[
         "synod_search_documents",
         "Documents in the search index: one per message and one per conversation.",
     ),
-    gauge("synod_search_lag_seconds", "How far the search index lags behind the applied state."),
+    gauge(
+        "synod_search_lag_seconds",
+        "Age of the oldest change that is not yet indexed; 0 when there is none.",
+    ),
+    counter(
+        "synod_search_commits_total",
+        "Commits of the search index, each of which adds a segment.",
+    ),
+    counter(
+        "synod_search_messages_read_total",
+        "Messages that the indexer read from the tables: after a start, an edit, or an overflow of \
+         its queue.",
+    ),
 ];
 
 const NODE: &[Metric] = &[

@@ -1,0 +1,266 @@
+//! Applies the backlog to the index, in steps of bounded size.
+//!
+//! A *round* takes all pending work, and the next slots if a scan is running. A new message that
+//! directly follows the indexed part of its conversation is indexed from the backlog, without a
+//! read. Everything else is read from the current state of the tables, so processing a conversation
+//! again is harmless.
+//!
+//! A commit creates a segment that has to be merged later, so the indexer commits only for a waiting
+//! caller, at the end of a scan, and to bound memory.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use chat::{ChangeNumber, ConversationHead, ConversationId, Message, Overlay, SLOTS, Seq};
+use store::StoreError;
+
+use super::Search;
+use super::backlog::{NewMessage, Watermark};
+use super::index::{IndexError, IndexProgress, SearchHit, SearchIndex};
+use crate::runtime::stats;
+use crate::shard::history::{Direction, MessageRange, Replica};
+
+/// Messages and conversations per step. The index is locked during a step.
+pub(super) const DOCUMENTS_MAX: usize = 2_000;
+/// Slots that a scan covers in one round. New messages are indexed between two rounds.
+const SLOTS_MAX: u16 = 256;
+/// Messages or changes per read.
+const PAGE_SIZE: usize = 256;
+/// Indexing stalls while this many bytes of the index exist only in memory.
+const UNPERSISTED_BYTES_STALL: usize = 128 << 20;
+
+/// Why a step failed.
+#[derive(Debug)]
+pub(super) enum StepError {
+    /// The tables could not be read. Their state machine stops the process at its next write.
+    Tables(StoreError),
+    /// The index failed and has to be rebuilt.
+    Index(IndexError),
+    /// Too much of the index could not be persisted.
+    Stalled,
+}
+
+impl From<StoreError> for StepError {
+    fn from(error: StoreError) -> Self {
+        Self::Tables(error)
+    }
+}
+
+impl From<IndexError> for StepError {
+    fn from(error: IndexError) -> Self {
+        Self::Index(error)
+    }
+}
+
+/// The work that the indexer has taken from the backlog and not finished.
+#[derive(Default)]
+pub(super) struct Indexer {
+    round: Option<Round>,
+    /// The first slot that the running scan has not given to a round.
+    scan_from: Option<u16>,
+}
+
+struct Round {
+    messages: std::vec::IntoIter<NewMessage>,
+    dirty: BTreeSet<ConversationId>,
+    slots: VecDeque<u16>,
+    needs_commit: bool,
+    /// What is indexed after this round, unless a scan continues.
+    watermark: Watermark,
+}
+
+/// The state of one step.
+struct Step<'a> {
+    index: &'a mut SearchIndex,
+    replica: &'a dyn Replica,
+    documents_left: usize,
+}
+
+impl Indexer {
+    /// Whether a round or a scan is unfinished.
+    pub(super) fn is_busy(&self) -> bool {
+        self.round.is_some() || self.scan_from.is_some()
+    }
+
+    /// Continues the current round, or starts one. Returns whether it committed. Blocks.
+    pub(super) fn step(
+        &mut self,
+        search: &Search,
+        replica: &dyn Replica,
+    ) -> Result<bool, StepError> {
+        let mut index = search.0.index.lock();
+        if index.unpersisted_bytes() >= UNPERSISTED_BYTES_STALL {
+            return Err(StepError::Stalled);
+        }
+        let round = match self.round.take() {
+            Some(round) => round,
+            None => self.start_round(search, replica),
+        };
+        let round = self.round.insert(round);
+        let mut step = Step { index: &mut index, replica, documents_left: DOCUMENTS_MAX };
+        let is_finished = step.run(round)?;
+        index.flush()?;
+        let mut committed = index.commit_if_full()?;
+        if is_finished {
+            committed |= round.needs_commit && index.commit()?;
+            if self.scan_from.is_none() {
+                search.backlog().finish((!index.has_uncommitted()).then_some(round.watermark));
+            }
+            self.round = None;
+        }
+        Ok(committed)
+    }
+
+    fn start_round(&mut self, search: &Search, replica: &dyn Replica) -> Round {
+        let indexed_through = Some(search.0.clock.now());
+        let (work, version) = search.backlog().take();
+        let (mut slots, mut needs_commit) = (VecDeque::new(), work.needs_commit);
+        if let Some(from) = work.needs_scan.then_some(0).or(self.scan_from) {
+            let end = (from + SLOTS_MAX).min(SLOTS);
+            slots = replica.occupied_slots(from..end).into();
+            self.scan_from = (end < SLOTS).then_some(end);
+            // Callers that began to wait during the scan are still waiting.
+            needs_commit |= end == SLOTS;
+        }
+        let watermark = Watermark { version, indexed_through };
+        Round {
+            messages: work.messages.into_iter(),
+            dirty: work.dirty,
+            slots,
+            needs_commit,
+            watermark,
+        }
+    }
+}
+
+impl Step<'_> {
+    /// Works on `round` until the step's budget is used up. Returns whether the round is finished.
+    fn run(&mut self, round: &mut Round) -> Result<bool, StepError> {
+        while self.documents_left > 0 {
+            if let Some(message) = round.messages.next() {
+                if !self.index.append_message(message.hit, &message.text) {
+                    round.dirty.insert(message.hit.conversation);
+                }
+            } else if let Some(&id) = round.dirty.first() {
+                if self.index_conversation(id)? {
+                    round.dirty.remove(&id);
+                }
+            } else if let Some(&slot) = round.slots.front() {
+                round.dirty.extend(self.replica.conversations(slot)?);
+                round.slots.pop_front();
+            } else {
+                return Ok(true);
+            }
+            self.documents_left = self.documents_left.saturating_sub(1);
+        }
+        Ok(false)
+    }
+
+    /// Brings the index up to date with a conversation's rows. Returns `false` if the step's budget
+    /// ran out first.
+    fn index_conversation(&mut self, id: ConversationId) -> Result<bool, StepError> {
+        // Whatever is applied after this read reaches the backlog again.
+        let Some(head) = self.replica.head(id)? else { return Ok(true) };
+        let mut position = self.index.progress(id)?;
+        // After a crash the index may be ahead of the tables, until the Raft log is replayed.
+        if position.seq > head.last_seq {
+            self.index.delete_messages(id, head.last_seq.next(), position.seq)?;
+            position.seq = head.last_seq;
+        }
+        if position.expired < head.expired {
+            self.index.delete_messages(id, Seq(1), head.expired)?;
+        }
+        self.reindex_changed(id, &head, position)?;
+        let seq = self.index_new_messages(id, &head, position.seq.max(head.expired))?;
+        let progress = IndexProgress { seq, change: head.last_change, expired: head.expired };
+        let is_finished = seq >= head.last_seq;
+        self.index.set_progress(id, progress, is_finished);
+        Ok(is_finished)
+    }
+
+    /// Reindexes the already indexed messages that were edited or deleted since `position`.
+    fn reindex_changed(
+        &mut self,
+        id: ConversationId,
+        head: &ConversationHead,
+        position: IndexProgress,
+    ) -> Result<(), StepError> {
+        let mut after = position.change;
+        let mut changed = BTreeSet::new();
+        while after < head.last_change {
+            let page = self.replica.changes(id, after, PAGE_SIZE)?;
+            let Some(last) = page.last() else { break };
+            after = last.number;
+            let texts = page.iter().filter(|change| change.kind.alters_text());
+            changed.extend(texts.filter_map(|change| change.kind.seq()));
+        }
+        // Messages may have expired beyond `position.seq`, so a closed range could be inverted.
+        let indexed = changed.range(head.expired.next()..).take_while(|seq| **seq <= position.seq);
+        for seq in indexed {
+            self.index.delete_messages(id, *seq, *seq)?;
+            let before = seq.0.checked_sub(1).map(Seq).expect("sequences begin at 1");
+            self.index_page(id, head, before, Some(seq.next()))?;
+        }
+        Ok(())
+    }
+
+    /// Indexes the messages after `from`. Returns the seq up to which the conversation is now
+    /// indexed.
+    fn index_new_messages(
+        &mut self,
+        id: ConversationId,
+        head: &ConversationHead,
+        from: Seq,
+    ) -> Result<Seq, StepError> {
+        let mut after = from;
+        while after < head.last_seq && self.documents_left > 0 {
+            match self.index_page(id, head, after, Some(head.last_seq.next()))? {
+                Some(last) => after = last,
+                None => after = head.last_seq,
+            }
+        }
+        Ok(after)
+    }
+
+    /// Indexes at most one page of the messages between `after` and `before`, both exclusive.
+    /// Returns the last seq that was read.
+    fn index_page(
+        &mut self,
+        id: ConversationId,
+        head: &ConversationHead,
+        after: Seq,
+        before: Option<Seq>,
+    ) -> Result<Option<Seq>, StepError> {
+        let span =
+            MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
+        let messages = self.replica.messages(id, span)?;
+        let (Some(first), Some(last)) = (messages.first(), messages.last()) else {
+            return Ok(None);
+        };
+        let overlays = match head.last_change > ChangeNumber(0) {
+            true => self.replica.overlays(id, first.seq, last.seq)?,
+            false => Default::default(),
+        };
+        for message in &messages {
+            if let Some(text) = searchable_text(message, overlays.get(&message.seq)) {
+                let hit = SearchHit { at: message.at, seq: message.seq, conversation: id };
+                self.index.add_message(hit, text);
+            }
+        }
+        stats::SEARCH_MESSAGES_READ.increment(messages.len() as u64);
+        self.documents_left = self.documents_left.saturating_sub(messages.len());
+        Ok(Some(last.seq))
+    }
+}
+
+/// Returns the current text of a message, or `None` if it was deleted or is end-to-end encrypted.
+pub(crate) fn searchable_text<'a>(
+    message: &'a Message,
+    overlay: Option<&'a Overlay>,
+) -> Option<&'a str> {
+    match overlay {
+        _ if message.erased.is_some() || message.body.encrypted.is_some() => None,
+        Some(overlay) if overlay.deleted.is_some() => None,
+        Some(overlay) => Some(overlay.text.as_deref().unwrap_or(&message.body.text)),
+        None => Some(&message.body.text),
+    }
+}
