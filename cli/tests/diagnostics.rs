@@ -151,6 +151,21 @@ fn top_keeps_running_while_no_node_responds() {
 }
 
 #[test]
+fn benchmark_reports_the_search_delay_and_the_backlog() {
+    let home = TestHome::new();
+    let _cluster = TestCluster::start(&home, 1);
+    let load = ["--clients", "2", "--rate", "20", "--duration", "5s", "--warmup", "0s", "--json"];
+    let arguments = [&["bench", "send", "--ctx", "synod", "--search"][..], &load].concat();
+    eventually("a probe is found within one run", || {
+        let output = home.run(&arguments);
+        assert!(output.status.success(), "{}", stderr(&output));
+        let measured: Value = serde_json::from_str(&stdout(&output)).expect("one object");
+        measured["search"]["found"].as_u64() > Some(0)
+            && measured["backlog"]["search_lag_seconds"].is_number()
+    });
+}
+
+#[test]
 fn benchmark_skips_and_reports_a_node_that_is_down() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);

@@ -66,9 +66,18 @@ pub(crate) struct BenchSendArgs {
     pub(crate) size: u32,
     /// Send this many messages per second in total, regardless of response times (open loop); by
     /// default, each client sends its next message once the previous one is acknowledged (closed
-    /// loop)
-    #[arg(long, value_name = "PER-SECOND")]
+    /// loop). An open loop does not resend a message that a node refuses because of load
+    #[arg(long, value_name = "PER-SECOND", conflicts_with = "in_flight")]
     pub(crate) rate: Option<f64>,
+    /// Keep this many messages in flight per connection in a closed loop
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
+    pub(crate) in_flight: u32,
+    /// Also measure how long a new message takes to become searchable
+    #[arg(long)]
+    pub(crate) search: bool,
+    /// Register this webhook for every user's push notifications, which offline receivers then get
+    #[arg(long, value_name = "URL")]
+    pub(crate) push: Option<String>,
     /// Make receivers send delivery receipts
     #[arg(long)]
     pub(crate) confirm: bool,

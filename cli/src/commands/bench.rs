@@ -16,10 +16,13 @@ mod history;
 mod login;
 mod pacer;
 mod rest;
+mod search;
 mod send;
 mod stats;
 mod target;
+mod text;
 mod topology;
+mod usage;
 mod wire;
 mod workers;
 

@@ -22,6 +22,8 @@ use crate::{
 
 /// Concurrent requests. Each login costs a password hash on a node that may share this machine.
 const CONCURRENCY: usize = 8;
+/// Concurrent requests that create groups, which need no password hash.
+const GROUP_CONCURRENCY: usize = 32;
 /// Retries of a request that gets 429 or 503.
 const RETRIES_MAX: u32 = 50;
 /// Retry delay if the response has no `retry_after_ms`.
@@ -131,6 +133,21 @@ impl<'a> Provisioner<'a> {
         Ok(Account { user, token: session.access_token, node })
     }
 
+    /// Registers the webhook `url` for the push notifications of every account. A registration ends
+    /// with its session.
+    pub(super) async fn register_push(
+        &self,
+        accounts: &[Account],
+        url: &str,
+    ) -> Result<(), Failure> {
+        let body = json!({ "kind": "webhook", "url": url });
+        let register = accounts.iter().map(|Account { node, token, .. }| {
+            self.call(Method::POST, *node, "/v1/push", Some(token), &body)
+        });
+        let responses = futures::stream::iter(register).buffered(CONCURRENCY);
+        responses.try_collect::<Vec<Bytes>>().await.map(drop)
+    }
+
     /// Logs out all sessions. Errors are ignored: those sessions expire by themselves.
     pub(super) async fn log_out_all(&self, accounts: &[Account]) {
         let log_out = |account: &Account| {
@@ -180,7 +197,7 @@ impl<'a> Provisioner<'a> {
                 }
                 self.create_group(accounts, conversation).await.map(Some)
             })
-            .buffered(CONCURRENCY)
+            .buffered(GROUP_CONCURRENCY)
             .try_collect()
             .await
     }

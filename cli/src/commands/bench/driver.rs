@@ -156,6 +156,11 @@ pub(super) fn problem_to_failure(problem: &Problem) -> Failure {
     Failure::unavailable(format!("{}: {}", problem.code, problem.detail))
 }
 
+/// Returns whether a node refused a send because of load, and said when to retry.
+fn is_refusal(problem: &Problem) -> bool {
+    matches!(problem.code.as_str(), "rate_limited" | "overloaded") && problem.retry_after_ms > 0
+}
+
 /// One connection and its messages in flight.
 pub(super) struct ConnectionDriver {
     state: Rc<WorkerState>,
@@ -244,6 +249,9 @@ impl ConnectionDriver {
         for pending in self.unacked.values() {
             let waited = pending.scheduled_at.elapsed().as_secs_f64();
             self.state.stats.borrow_mut().record_error(format!("no response after {waited:.1} s"));
+        }
+        for _ in 0..ticks.map_or(0, |ticks| ticks.len()) {
+            self.state.stats.borrow_mut().record_error("not sent before the run ended".to_owned());
         }
     }
 
@@ -342,9 +350,17 @@ impl ConnectionDriver {
                 self.unacked.remove(&response.tag);
             }
             Some(sent::Result::Problem(problem)) => {
-                let (code, detail) = (&problem.code, &problem.detail);
-                self.state.stats.borrow_mut().record_error(format!("{code}: {detail}"));
-                if problem.retryable || problem.unknown {
+                let is_refusal = is_refusal(&problem);
+                let mut stats = self.state.stats.borrow_mut();
+                if is_refusal {
+                    stats.refused += u64::from(self.window.contains(now));
+                } else {
+                    stats.record_error(format!("{}: {}", problem.code, problem.detail));
+                }
+                if is_refusal && !self.closed_loop {
+                    // A resend would raise the offered load above the requested rate.
+                    self.unacked.remove(&response.tag);
+                } else if problem.retryable || problem.unknown {
                     let delay = Duration::from_millis(problem.retry_after_ms.max(5));
                     self.retry_at = Some(now + delay.min(RETRY_AFTER_MAX));
                 } else {
@@ -450,17 +466,42 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn frame_beyond_the_batch_limit_is_left_for_the_next_batch() {
+    /// Returns a sender's driver and the node's end of its connection.
+    fn driver(ticks: Option<mpsc::Receiver<Instant>>) -> (ConnectionDriver, FramedConnection) {
         let (ca, _) = CertificateAuthority::create("test").expect("a test CA");
         let node = SocketAddr::from(([127, 0, 0, 1], 1));
         let config = client::Config::new(vec![node], ca.certificate_pem().into());
         let account = Account { user: "alice".to_owned(), token: String::new(), node };
-        let slot = ClientSlot { account, targets: Vec::new(), ticks: None };
-        let (conn, mut server) = memory_connection();
-        let window = MeasurementWindow::starting_in(Duration::ZERO, Duration::ZERO);
-        let mut driver =
-            ConnectionDriver::new(Rc::new(WorkerState::new(&config)), slot, conn, window);
+        let targets = vec![send::To::Receiver("bob".to_owned())];
+        let (slot, state) = (ClientSlot { account, targets, ticks }, WorkerState::new(&config));
+        let (conn, server) = memory_connection();
+        let window = MeasurementWindow::starting_in(Duration::ZERO, Duration::from_secs(3600));
+        (ConnectionDriver::new(Rc::new(state), slot, conn, window), server)
+    }
+
+    #[test]
+    fn refusal_is_not_an_error_and_only_a_closed_loop_retries_it() {
+        // Returns the counts of refusals, errors and messages to resend.
+        let outcome = |ticks, code: &str, retry_after_ms| {
+            let (mut driver, _server) = driver(ticks);
+            driver.send_message(Instant::now());
+            let code = code.to_owned();
+            let problem = Problem { code, retryable: true, retry_after_ms, ..Problem::default() };
+            let result = Some(sent::Result::Problem(problem));
+            driver.on_sent(Sent { tag: 1, result, ..Sent::default() });
+            let stats = driver.state.stats.borrow();
+            (stats.refused, stats.errors, driver.unacked.len())
+        };
+        let open_loop = || Some(mpsc::channel(1).1);
+        assert_eq!(outcome(open_loop(), "overloaded", 50), (1, 0, 0));
+        assert_eq!(outcome(None, "overloaded", 50), (1, 0, 1));
+        assert_eq!(outcome(open_loop(), "overloaded", 0), (0, 1, 1));
+        assert_eq!(outcome(open_loop(), "unavailable", 50), (0, 1, 1));
+    }
+
+    #[test]
+    fn frame_beyond_the_batch_limit_is_left_for_the_next_batch() {
+        let (mut driver, mut server) = driver(None);
         let mut frames = VecDeque::from(vec![Bytes::new(); FRAMES_PER_BATCH]);
         server
             .writer

@@ -16,6 +16,7 @@ use super::{
     stats::{BenchStats, MeasurementWindow, count_to_f64},
     target::TargetCluster,
     topology::ConversationPlan,
+    usage::Usage,
     workers::{WorkerPool, Workload},
 };
 use crate::{
@@ -47,7 +48,7 @@ pub(crate) async fn fanout(args: BenchFanoutArgs) -> CommandResult {
 struct FanoutResult {
     stats: BenchStats,
     seconds: f64,
-    server_cpu: Option<f64>,
+    usage: Usage,
 }
 
 async fn measure(
@@ -78,10 +79,7 @@ async fn measure(
             pacer::send_ticks(rate, &tick_senders, Instant::now(), window.end)
         })
     });
-    tokio::time::sleep_until(window.start).await;
-    let before = target.cpu_seconds().await;
-    tokio::time::sleep_until(window.end).await;
-    let after = target.cpu_seconds().await;
+    let usage = Usage::observe(target, window).await;
     let missed = match pacer {
         Some(pacer) => pacer.await.map_err(Failure::internal)?,
         None => 0,
@@ -91,8 +89,7 @@ async fn measure(
     let mut stats = BenchStats::new();
     per_thread.iter().for_each(|thread_stats| stats.merge(thread_stats));
     stats.errors += missed;
-    let server_cpu = before.zip(after).map(|(before, after)| after - before);
-    Ok(FanoutResult { stats, seconds: window.seconds(), server_cpu })
+    Ok(FanoutResult { stats, seconds: window.seconds(), usage })
 }
 
 /// Makes the first account the sender and all others receivers.
@@ -161,7 +158,8 @@ impl FanoutResult {
 
     fn cpu_per_thousand(&self) -> Option<f64> {
         let deliveries = self.stats.deliveries.count();
-        self.server_cpu
+        self.usage
+            .server_cpu
             .filter(|_| deliveries > 0)
             .map(|cpu| cpu * 1000.0 / count_to_f64(deliveries))
     }
@@ -184,6 +182,8 @@ impl FanoutResult {
             "delivered_per_s": self.deliveries_per_second(),
             "deliver_ms": self.stats.deliveries.to_json(),
             "last_member_ms": self.stats.last_arrivals.to_json(),
+            "backlog": self.usage.backlog.to_json(),
+            "refused": self.stats.refused,
             "errors": self.stats.errors,
         });
         if let Some(cpu) = self.cpu_per_thousand() {
@@ -194,10 +194,13 @@ impl FanoutResult {
 
     fn print(&self, args: &BenchFanoutArgs) {
         outln!("1 sender, {} members, {}-byte messages", args.members, args.size);
-        outln!("deliveries  {:.0}/s   errors {}", self.deliveries_per_second(), self.stats.errors);
+        let BenchStats { refused, errors, .. } = self.stats;
+        let rate = self.deliveries_per_second();
+        outln!("deliveries  {rate:.0}/s   refused {refused}   errors {errors}");
         outln!("ack         {}", self.stats.acks.summary());
         outln!("delivery    {}", self.stats.deliveries.summary());
         outln!("last member {}", self.stats.last_arrivals.summary());
+        outln!("backlog     {}", self.usage.backlog.summary());
         if let Some(cpu) = self.cpu_per_thousand() {
             outln!("server CPU  {cpu:.4} s per 1,000 deliveries");
         }

@@ -3,10 +3,15 @@
 //! The pacer needs a thread of its own: runtime timers round to milliseconds, and runtime threads
 //! may be busy with the very responses whose latency is being measured.
 
+use std::time::Duration;
+
 use tokio::{sync::mpsc, time::Instant};
 
 /// Ticks that may be queued for one client. Further ticks count as missed.
 pub(super) const BACKLOG_MAX: usize = 4096;
+/// Shortest sleep. At high rates the ticks of this interval share one wake-up of the pacer and the
+/// workers, and their delay counts towards the latency.
+const SLEEP_MIN: Duration = Duration::from_micros(200);
 
 /// Sends `rate` ticks per second from `from` to `until`, round robin over the clients. Returns the
 /// number of ticks missed because a client's backlog was full or the client had stopped.
@@ -20,20 +25,22 @@ pub(super) fn send_ticks(
     let mut missed = 0;
     let mut count = 0u32;
     loop {
-        let at = from + std::time::Duration::from_secs_f64(f64::from(count) / rate);
+        let at = from + Duration::from_secs_f64(f64::from(count) / rate);
         if at >= until {
             return missed;
         }
         let wait = at.saturating_duration_since(Instant::now());
         if !wait.is_zero() {
-            std::thread::sleep(wait);
+            std::thread::sleep(wait.max(SLEEP_MIN));
         }
         let client = &clients[count as usize % clients.len()];
         match client.try_send(at) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(_)) => missed += 1,
-            // The client has stopped, and has recorded the reason in its own statistics.
-            Err(mpsc::error::TrySendError::Closed(_)) => missed += 1,
+            // Every client stops at `until`. One that stopped earlier has recorded the reason.
+            Err(mpsc::error::TrySendError::Closed(_)) => {
+                missed += u64::from(Instant::now() < until)
+            }
         }
         let Some(next) = count.checked_add(1) else { return missed };
         count = next;
@@ -42,8 +49,6 @@ pub(super) fn send_ticks(
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[tokio::test]

@@ -12,16 +12,17 @@ use super::{
     driver::{ClientSlot, ConnectionDriver, WorkerState},
     feed::{FeedConsumer, FeedStats},
     pacer, rest,
+    search::{SearchProbe, SearchStats},
     stats::{BenchStats, MeasurementWindow, count_to_f64},
     target::TargetCluster,
     topology::Topology,
+    usage::Usage,
     wire::RunClock,
     workers::{WorkerPool, Workload},
 };
 use crate::{
     args::{BenchSendArgs, ReaderMode, TransportArg},
     exit::{CommandResult, Exit, Failure},
-    operations,
 };
 
 /// Connections per worker thread. One thread handles about 20,000 responses per second.
@@ -42,13 +43,14 @@ pub(crate) async fn send(args: BenchSendArgs) -> CommandResult {
     let conversations = args.conversations.unwrap_or(args.load.clients) as usize;
     let topology = Topology::new(clients, conversations, args.readers == ReaderMode::All);
     let provisioner = Provisioner::new(http::Client::new(tls), &target);
-    eprintln!(
-        "creating {} accounts on {} nodes",
-        topology.targets.len(),
-        target.config.nodes.len()
-    );
-    let accounts = provisioner.create_accounts(topology.targets.len()).await?;
+    // The search probe uses the last two accounts.
+    let users = topology.targets.len() + if args.search { 2 } else { 0 };
+    eprintln!("creating {users} accounts on {} nodes", target.config.nodes.len());
+    let accounts = provisioner.create_accounts(users).await?;
     let groups = provisioner.create_groups(&accounts, &topology).await?;
+    if let Some(url) = &args.push {
+        provisioner.register_push(&accounts, url).await?;
+    }
     let result = measure(&args, &target, &accounts, &topology, &groups).await;
     provisioner.log_out_all(&accounts).await;
     let result = result?;
@@ -64,8 +66,8 @@ struct SendResult {
     stats: BenchStats,
     seconds: f64,
     feed: Option<FeedStats>,
-    server_cpu: Option<f64>,
-    client_cpu: Option<f64>,
+    search: Option<SearchStats>,
+    usage: Usage,
 }
 
 async fn measure(
@@ -79,6 +81,15 @@ async fn measure(
         Some(key_file) => Some(FeedConsumer::start(target, key_file).await?),
         None => None,
     };
+    let probe = match accounts {
+        [.., sender, receiver] if args.search => Some(SearchProbe {
+            http: http::Client::new(target.config.tls().map_err(Failure::usage)?),
+            nodes: target.config.nodes.clone(),
+            sender: sender.clone(),
+            receiver: receiver.clone(),
+        }),
+        _ => None,
+    };
     let (tick_senders, tick_receivers) = tick_channels(args, plan.connected);
     let mut slots = client_slots(accounts, plan, groups, tick_receivers);
     if args.load.client.transport == Some(TransportArg::Rest) {
@@ -91,14 +102,14 @@ async fn measure(
     let window = MeasurementWindow::starting_in(args.load.timing.warmup, args.load.timing.duration);
     workers.start_load(window);
     let consumer = consumer.map(|consumer| tokio::spawn(consumer.run(window)));
+    let probe = probe.map(|probe| tokio::spawn(probe.run(window)));
     let pacer = args.rate.map(|rate| {
         // The pacer also runs during the warm-up, so the load is steady when the window starts.
         tokio::task::spawn_blocking(move || {
             pacer::send_ticks(rate, &tick_senders, Instant::now(), window.end)
         })
     });
-    let before = cpu_at(target, window.start).await;
-    let after = cpu_at(target, window.end).await;
+    let usage = Usage::observe(target, window).await;
     let missed = match pacer {
         Some(pacer) => pacer.await.map_err(Failure::internal)?,
         None => 0,
@@ -112,20 +123,11 @@ async fn measure(
         Some(consumer) => Some(consumer.await.map_err(Failure::internal)?),
         None => None,
     };
-    let delta = |(before, after): (Option<f64>, Option<f64>)| Some(after? - before?);
-    Ok(SendResult {
-        stats,
-        seconds: window.seconds(),
-        feed,
-        server_cpu: delta((before.0, after.0)),
-        client_cpu: delta((before.1, after.1)),
-    })
-}
-
-/// Waits until `at`, then returns the CPU seconds used so far by the servers and by this process.
-async fn cpu_at(target: &TargetCluster, at: Instant) -> (Option<f64>, Option<f64>) {
-    tokio::time::sleep_until(at).await;
-    (target.cpu_seconds().await, operations::own_cpu_seconds())
+    let search = match probe {
+        Some(probe) => Some(probe.await.map_err(Failure::internal)?),
+        None => None,
+    };
+    Ok(SendResult { stats, seconds: window.seconds(), feed, search, usage })
 }
 
 type TickChannels = (Vec<mpsc::Sender<Instant>>, Vec<Option<mpsc::Receiver<Instant>>>);
@@ -184,6 +186,7 @@ fn split_across_threads(
         clock,
         size: args.size as usize,
         confirm: args.confirm,
+        in_flight_max: args.in_flight as usize,
         rest: args.load.client.transport == Some(TransportArg::Rest),
     };
     let mut parts: Vec<_> = (0..threads).map(|_| (workload(), Vec::new())).collect();
@@ -198,6 +201,7 @@ struct SendWorkload {
     clock: RunClock,
     size: usize,
     confirm: bool,
+    in_flight_max: usize,
     rest: bool,
 }
 
@@ -209,6 +213,7 @@ impl Workload for SendWorkload {
             clock: self.clock,
             size: self.size,
             confirm: self.confirm,
+            in_flight_max: self.in_flight_max,
             rest: self.rest,
             ..WorkerState::new(&self.config)
         }
@@ -255,16 +260,20 @@ impl SendResult {
             "size": args.size,
             "duration_s": self.seconds,
             "rate": args.rate,
+            "in_flight": args.in_flight,
             "acked": self.stats.acks.count(),
             "acked_per_s": self.acks_per_second(),
             "ack_ms": self.stats.acks.to_json(),
             "delivered": self.stats.deliveries.count(),
             "deliver_ms": self.stats.deliveries.to_json(),
+            "backlog": self.usage.backlog.to_json(),
+            "refused": self.stats.refused,
             "errors": self.stats.errors,
             "error": self.stats.sample_error,
         });
+        let Usage { server_cpu, client_cpu, .. } = self.usage;
         for (name, cpu) in
-            [("server_cpu_s_per_1000", self.server_cpu), ("client_cpu_s_per_1000", self.client_cpu)]
+            [("server_cpu_s_per_1000", server_cpu), ("client_cpu_s_per_1000", client_cpu)]
         {
             if let Some(cpu) = self.cpu_per_thousand(cpu) {
                 output[name] = cpu.into();
@@ -272,6 +281,9 @@ impl SendResult {
         }
         if let Some(feed) = &self.feed {
             output["feed"] = feed.to_json();
+        }
+        if let Some(search) = &self.search {
+            output["search"] = search.to_json();
         }
         output
     }
@@ -283,14 +295,18 @@ impl SendResult {
             args.load.clients,
             args.size
         );
-        outln!("acked     {:.0}/s   errors {}", self.acks_per_second(), self.stats.errors);
+        let BenchStats { refused, errors, .. } = self.stats;
+        outln!("acked     {:.0}/s   refused {refused}   errors {errors}", self.acks_per_second());
         if let Some(error) = &self.stats.sample_error {
             outln!("          example error: {error}");
         }
         outln!("ack       {}", self.stats.acks.summary());
         outln!("delivery  {}", self.stats.deliveries.summary());
         self.feed.iter().for_each(FeedStats::print);
-        for (name, cpu) in [("servers", self.server_cpu), ("load generator", self.client_cpu)] {
+        self.search.iter().for_each(SearchStats::print);
+        outln!("backlog   {}", self.usage.backlog.summary());
+        let Usage { server_cpu, client_cpu, .. } = self.usage;
+        for (name, cpu) in [("servers", server_cpu), ("load generator", client_cpu)] {
             if let Some(cpu) = self.cpu_per_thousand(cpu) {
                 outln!("CPU       {cpu:.3} s per 1,000 messages ({name})");
             }

@@ -82,7 +82,10 @@ pub(super) struct BenchStats {
     pub(super) deliveries: LatencyHistogram,
     /// Latency until the last member received a message. Only the fan-out benchmark records it.
     pub(super) last_arrivals: LatencyHistogram,
-    /// Error responses, lost connections and sends that never got a response.
+    /// Sends within the window that a node refused with a retry hint because of a rate limit or
+    /// overload.
+    pub(super) refused: u64,
+    /// Other error responses, lost connections and sends that never got a response.
     pub(super) errors: u64,
     /// The text of one of those errors.
     pub(super) sample_error: Option<String>,
@@ -94,6 +97,7 @@ impl BenchStats {
             acks: LatencyHistogram::new(),
             deliveries: LatencyHistogram::new(),
             last_arrivals: LatencyHistogram::new(),
+            refused: 0,
             errors: 0,
             sample_error: None,
         }
@@ -108,6 +112,7 @@ impl BenchStats {
         self.acks.merge(&other.acks);
         self.deliveries.merge(&other.deliveries);
         self.last_arrivals.merge(&other.last_arrivals);
+        self.refused += other.refused;
         self.errors += other.errors;
         self.sample_error = self.sample_error.take().or_else(|| other.sample_error.clone());
     }

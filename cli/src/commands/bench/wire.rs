@@ -1,9 +1,6 @@
 //! Encodes and decodes the client protocol frames that the benchmarks use, with few copies.
 
-use std::{
-    fmt::Write as _,
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -13,8 +10,11 @@ use proto::frames::{
 };
 use tokio::time::Instant;
 
-/// Hex digits of the timestamp at the start of each message text.
-const TIMESTAMP_DIGITS: usize = 16;
+use super::text;
+
+/// Length of the timestamp at the start of each message text: four groups of four hex digits. As
+/// one word, it would add a new term to the search index with every message.
+const TIMESTAMP_BYTES: usize = 19;
 
 /// The time base of one run. Each message text starts with its scheduled send time relative to it,
 /// so receivers can compute the delivery latency.
@@ -28,6 +28,7 @@ pub(super) struct RunClock {
 impl RunClock {
     #[expect(clippy::disallowed_methods, reason = "a benchmark measures real time")]
     pub(super) fn new() -> RunClock {
+        text::prepare();
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         RunClock { started: Instant::now(), started_ms: since_epoch.as_millis() }
     }
@@ -38,22 +39,27 @@ impl RunClock {
         format!("{:032x}", (self.started_ms << 80) | u128::from(tag))
     }
 
-    /// Returns a text of `size` bytes that starts with the scheduled send time `at`.
+    /// Returns a text of `size` bytes that starts with the scheduled send time `at`. A resend gets
+    /// the same text.
     pub(super) fn stamped_text(self, at: Instant, size: usize) -> String {
         let nanos = u64::try_from((at - self.started).as_nanos()).unwrap_or(u64::MAX);
-        let mut text = String::with_capacity(size.max(TIMESTAMP_DIGITS));
-        write!(text, "{nanos:0TIMESTAMP_DIGITS$x}").expect("writing to memory cannot fail");
-        let filler = "the quick brown fox jumps over the lazy dog and ";
-        while text.len() < size {
-            let left = size - text.len();
-            text.push_str(&filler[..left.min(filler.len())]);
+        let mut text = String::with_capacity(size.max(TIMESTAMP_BYTES));
+        for position in (0..16).rev() {
+            text.extend(char::from_digit(((nanos >> (4 * position)) & 0xf) as u32, 16));
+            if matches!(position, 12 | 8 | 4) {
+                text.push(' ');
+            }
         }
+        text::fill(&mut text, size, nanos);
         text
     }
 
     /// Returns the scheduled send time in a text, or `None` if it does not start with a timestamp.
     pub(super) fn parse_timestamp(self, text: &str) -> Option<Instant> {
-        let nanos = u64::from_str_radix(text.get(..TIMESTAMP_DIGITS)?, 16).ok()?;
+        let mut nanos = 0;
+        for group in text.get(..TIMESTAMP_BYTES)?.split(' ') {
+            nanos = (nanos << 16) | u64::from(u16::from_str_radix(group, 16).ok()?);
+        }
         Some(self.started + Duration::from_nanos(nanos))
     }
 }
@@ -129,14 +135,14 @@ mod tests {
     fn text_has_the_requested_size_and_carries_its_send_time() {
         let clock = RunClock::new();
         let at = clock.started + Duration::from_nanos(123_456_789);
-        for size in [16, 17, 300, 5000] {
+        for size in [19, 20, 300, 5000] {
             let text = clock.stamped_text(at, size);
             assert_eq!(text.len(), size);
             assert_eq!(clock.parse_timestamp(&text), Some(at));
         }
         assert_eq!(
             clock.stamped_text(at, 3).len(),
-            TIMESTAMP_DIGITS,
+            TIMESTAMP_BYTES,
             "never shorter than the timestamp"
         );
         assert_eq!(clock.parse_timestamp("hello"), None);
