@@ -15,6 +15,7 @@ mod jepsen;
 mod lexer;
 mod lint;
 mod paths;
+mod perf;
 mod refusals;
 mod release_check;
 mod s3;
@@ -96,6 +97,10 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Measure a local three-node cluster, and write the results to `docs/performance.md`.
+    ///
+    /// The page is changed only by a run of all default workloads, and by `fill`.
+    Perf(perf::PerfOptions),
     /// Run the long checks that precede a release, with fixed seeds and scenarios (about an hour).
     ReleaseCheck {
         /// Run only these steps.
@@ -158,6 +163,7 @@ fn main() -> ExitCode {
         }
         Task::Edges => report("edges", &edges::check(&SourceTree::read())),
         Task::Jepsen { arguments } => return jepsen::run(&arguments),
+        Task::Perf(options) => perf::run(&options),
         Task::ReleaseCheck { list: true, .. } => release_check::list(),
         Task::ReleaseCheck { steps, .. } => release_check::run(&steps),
         Task::S3 => s3::run(),
