@@ -27,6 +27,7 @@ mod freshness;
 pub(crate) mod protocol;
 mod sends;
 mod setup;
+mod status_resend;
 mod typing;
 
 pub(crate) use context::SessionContext;

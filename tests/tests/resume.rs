@@ -118,6 +118,46 @@ async fn resume_delivers_missed_status_updates_on_any_node() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_without_a_token_learns_the_status_of_messages_far_behind_the_newest() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "far-anna").await;
+    let ben = cluster.create_user(2, "far-ben").await;
+    let (mut anna_chat, mut ben_chat) = (anna.open_chat().await, ben.open_chat().await);
+    anna_chat.send_text_ok("far-ben", "read", "read").await;
+    let read_up_to = ben_chat.send_text_ok("far-anna", "reply", "reply").await;
+    anna_chat.send_text_ok("far-ben", "delivered", "delivered").await;
+    let mut delivered_up_to = Value::Null;
+    for number in 0..40 {
+        delivered_up_to = ben_chat.send_text_ok("far-anna", &format!("b{number}"), "more").await;
+    }
+    for number in 0..70 {
+        anna_chat.send_text_ok("far-ben", &format!("a{number}"), "unconfirmed").await;
+    }
+    anna_chat.close().await;
+    ben_chat.confirm(&read_up_to, "read").await;
+    ben_chat.confirm(&delivered_up_to, "delivered").await;
+    let id = delivered_up_to["conversationId"].as_str().expect("a conversation id");
+    with_timeout(async {
+        let path = format!("/v1/messages/{id}-3");
+        while anna.request_ok("GET", &path, None).await["delivered"] != true {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+    let mut anna_chat = anna.open_chat().await;
+    let mut updates = Vec::new();
+    while updates.len() < 2 {
+        let items = payload_items(&anna_chat.next_frame().await).into_iter();
+        updates.extend(items.filter(|item| item.get("messageText").is_none()));
+    }
+    let statuses: Vec<Value> = updates
+        .iter()
+        .map(|item| json!([item["messageId"], item["delivered"], item["read"]]))
+        .collect();
+    assert_eq!(statuses, [json!(["delivered", true, false]), json!(["read", true, true])]);
+}
+
 /// Asserts that all items are read status updates, and returns their message ids.
 fn read_message_ids(updates: &[Value]) -> Vec<&str> {
     let is_read_status = |item: &Value| item["read"] == true && item.get("messageText").is_none();

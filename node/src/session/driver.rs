@@ -39,6 +39,7 @@ use super::core::{Credentials, Session, TokenExpiry};
 use super::drain_timer::{DrainStep, DrainTimer, DrainWindow};
 use super::protocol::{Action, ClientRequest, Ticket};
 use super::setup::{self, LoadedPositions, SessionSetup};
+use super::status_resend::NewestConfirmed;
 use super::{AddressProvider, NodeAddresses};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
@@ -69,7 +70,7 @@ enum Completion {
     Authenticated(Result<SessionSetup, Problem>),
     /// A token that was presented on the open connection has been verified.
     Reauthenticated(Result<TokenExpiry, Problem>),
-    PositionsLoaded(Result<LoadedPositions, StoreError>),
+    PositionsLoaded(Result<(LoadedPositions, NewestConfirmed), StoreError>),
     /// The local replica has caught up with this slot.
     Fresh(u16),
     /// The approval of this proposal has succeeded or failed.
@@ -461,7 +462,9 @@ impl Driver {
                 self.session.handle_authenticated(Err(problem))
             }
             Completion::Reauthenticated(verified) => self.session.handle_token(verified),
-            Completion::PositionsLoaded(Ok(loaded)) => self.handle_positions_loaded(loaded),
+            Completion::PositionsLoaded(Ok((loaded, confirmed))) => {
+                self.handle_positions_loaded(loaded, confirmed)
+            }
             Completion::PositionsLoaded(Err(error)) => self.fail_on_store_error(&error),
             Completion::Approved(queued, result) => self.handle_approved(*queued, result),
             Completion::Fresh(slot) => self.session.handle_fresh(&[slot].into()),

@@ -49,6 +49,14 @@ impl Replica for FakeCluster {
         Ok(state.conversations.get(&id).and_then(|stored| stored.cursors.get(&device).cloned()))
     }
 
+    fn has_sent(&self, id: ConversationId, device: DeviceId) -> Result<bool, StoreError> {
+        let state = self.state.lock();
+        Ok(state
+            .conversations
+            .get(&id)
+            .is_some_and(|stored| stored.producers.contains_key(&device)))
+    }
+
     fn messages(&self, id: ConversationId, span: MessageRange) -> Result<Vec<Message>, StoreError> {
         let state = self.state.lock();
         let end = span.before.unwrap_or(Seq(u64::MAX));

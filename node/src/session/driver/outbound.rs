@@ -4,7 +4,8 @@
 //! Missed messages and changes are read from the replica by number, and a binary status frame
 //! carries absolute floors (how far all members have received and read). JSON has one item for each
 //! message whose status changed, so missed updates are recovered from the node's record of recent
-//! changes. If that is incomplete, the client gets the current status of the newest messages.
+//! changes. If that is incomplete, the client gets the current status of a
+//! [selection](crate::session::status_resend) of its messages.
 //!
 //! A hint is a best-effort notification of something that this node has just applied.
 
@@ -21,14 +22,11 @@ use crate::delivery::resume::{AppliedIndexes, ResumeToken};
 use crate::runtime::stats;
 use crate::session::deliveries::StoredPage;
 use crate::session::protocol::{SessionOutput, Ticket};
-use crate::session::setup::{self, LoadMode, LoadedPositions, RECENT_CONVERSATIONS_MAX};
-use crate::shard::history::{self, Direction, HistoryQuery, MessageRange, SeqRanges};
+use crate::session::setup::{self, LoadMode, LoadedPositions};
+use crate::session::status_resend::{self, NewestConfirmed};
+use crate::shard::history::{self, Direction, HistoryQuery, MessageRange};
 use crate::shard::trace::Stage;
 
-/// Limits on the messages whose status is resent to a client without a usable resume token: per
-/// conversation, and in total. The status of older ones is available from history.
-const RESEND_PER_CONVERSATION_MAX: u64 = 64;
-const RESEND_TOTAL_MAX: u64 = 256;
 /// Messages or changes per read while filling a gap. Enough for a page of small ones, without too
 /// many bytes of large ones.
 const READ_PAGE_SIZE: usize = 64;
@@ -73,15 +71,25 @@ impl Driver {
         // Clone `initial_heads`: a second load may overtake the first.
         let (resume_from, initial_heads) = (self.resume_from.take(), self.initial_heads.clone());
         let (context, device) = (Arc::clone(&self.context), identity.clone());
+        let is_json = !self.binary;
         self.background.push(Box::pin(async move {
             // A reload follows dropped hints, and the end of the session may have been among them.
             let ended = if is_reload { setup::end_reason(&context, &device).await } else { None };
-            match ended {
-                Some(reason) => Completion::SessionEnded(reason),
-                None => Completion::PositionsLoaded(
-                    setup::load_positions(context, device, resume_from, initial_heads).await,
-                ),
+            if let Some(reason) = ended {
+                return Completion::SessionEnded(reason);
             }
+            let replica = Arc::clone(&context.replica);
+            let load = async {
+                let loaded =
+                    setup::load_positions(context, device.clone(), resume_from, initial_heads)
+                        .await?;
+                let needs_resend = is_json && loaded.mode != LoadMode::Resumed;
+                let recent = if needs_resend { &loaded.recent[..] } else { &[] };
+                let confirmed =
+                    status_resend::find_newest_confirmed(&*replica, &device, recent).await?;
+                Ok((loaded, confirmed))
+            };
+            Completion::PositionsLoaded(load.await)
         }));
         let presence = self.context.presence.clone();
         self.background.push(Box::pin(async move {
@@ -91,7 +99,11 @@ impl Driver {
     }
 
     /// Handles the result of the initial position load, or of a reload.
-    pub(super) fn handle_positions_loaded(&mut self, loaded: LoadedPositions) {
+    pub(super) fn handle_positions_loaded(
+        &mut self,
+        loaded: LoadedPositions,
+        mut confirmed: NewestConfirmed,
+    ) {
         let LoadedPositions { fresh, positions, recent, mode } = loaded;
         self.loads_in_flight -= 1;
         self.initial_heads = None;
@@ -115,11 +127,12 @@ impl Driver {
             true => missed.extend(positions.iter().map(|(id, _)| *id)),
             false => {
                 let last = positions.iter().map(|(id, position)| (*id, position.last));
-                self.status_to_resend = newest_messages(last);
+                self.status_to_resend =
+                    status_resend::messages_to_report(last, std::mem::take(&mut confirmed));
             }
         }
         self.session.handle_positions(positions, &fresh);
-        self.recover_missed_status(&missed);
+        self.recover_missed_status(&missed, confirmed);
         // JSON reports status only when it changes. It has no frame for a conversation's floors.
         if self.binary || is_reload {
             recent.into_iter().for_each(|id| self.session.request_floors(id));
@@ -147,7 +160,7 @@ impl Driver {
         if let Some(lag) = self.mailbox.as_ref().and_then(Mailbox::take_lag) {
             if let (MailboxLag::Conversations(lagging), false) = (&lag, self.binary) {
                 let lagging: Vec<ConversationId> = lagging.iter().copied().collect();
-                self.recover_missed_status(&lagging);
+                self.recover_missed_status(&lagging, NewestConfirmed::new());
             }
             self.session.handle_lag(lag);
         }
@@ -193,7 +206,11 @@ impl Driver {
     ///
     /// The mailbox is drained first, so that no update is sent twice and no message is reported as
     /// read before it is reported as delivered.
-    fn recover_missed_status(&mut self, conversations: &[ConversationId]) {
+    fn recover_missed_status(
+        &mut self,
+        conversations: &[ConversationId],
+        confirmed: NewestConfirmed,
+    ) {
         let Some(identity) = self.identity.clone().filter(|_| !conversations.is_empty()) else {
             return;
         };
@@ -206,7 +223,8 @@ impl Driver {
         // The record of a shard may be incomplete, for example after this node installed a snapshot.
         let (recent, since) = (&self.context.recent_activity, &self.status_sent_through);
         let untracked = conversations.iter().filter(|id| !recent.covers(since, id.slot()));
-        missed.extend(newest_messages(untracked.map(|id| (*id, self.session.last_seq(*id)))));
+        let last = untracked.map(|id| (*id, self.session.last_seq(*id)));
+        missed.extend(status_resend::messages_to_report(last, confirmed));
         for (id, affected) in missed {
             self.session.handle_missed_progress(id, &affected);
         }
@@ -342,23 +360,4 @@ impl Driver {
             }
         }
     }
-}
-
-/// Returns the seq ranges of the newest messages, given the last seq of each conversation, most
-/// recent conversation first.
-fn newest_messages(
-    conversations: impl Iterator<Item = (ConversationId, Seq)>,
-) -> Vec<(ConversationId, SeqRanges)> {
-    let mut remaining = RESEND_TOTAL_MAX;
-    let mut ranges = Vec::new();
-    for (id, last) in conversations.take(RECENT_CONVERSATIONS_MAX) {
-        let count = last.0.min(RESEND_PER_CONVERSATION_MAX).min(remaining);
-        if count > 0 {
-            let mut newest = SeqRanges::default();
-            newest.insert(Seq(last.0 - count), last);
-            ranges.push((id, newest));
-        }
-        remaining -= count;
-    }
-    ranges
 }

@@ -70,6 +70,8 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
     fn member(&self, id: ConversationId, user: &UserId) -> Result<Option<Member>, StoreError>;
     /// Returns one device's cursor.
     fn cursor(&self, id: ConversationId, device: DeviceId) -> Result<Option<Cursor>, StoreError>;
+    /// Returns whether the device has sent a message in the conversation.
+    fn has_sent(&self, id: ConversationId, device: DeviceId) -> Result<bool, StoreError>;
     /// Returns the messages in `range`, in its order.
     fn messages(&self, id: ConversationId, range: MessageRange)
     -> Result<Vec<Message>, StoreError>;
@@ -225,6 +227,10 @@ impl Replica for ShardReader {
 
     fn cursor(&self, id: ConversationId, device: DeviceId) -> Result<Option<Cursor>, StoreError> {
         Self::cursor(self, id, device)
+    }
+
+    fn has_sent(&self, id: ConversationId, device: DeviceId) -> Result<bool, StoreError> {
+        Self::has_sent(self, id, device)
     }
 
     fn messages(

@@ -109,6 +109,15 @@ impl ShardReader {
         self.read_row(&keys::cursor(id, device), row::decode_cursor)
     }
 
+    /// Returns whether the device has sent a message in the conversation.
+    pub(crate) fn has_sent(
+        &self,
+        id: ConversationId,
+        device: DeviceId,
+    ) -> Result<bool, StoreError> {
+        Ok(self.read_row(&keys::producer(id, device), row::decode_producer)?.is_some())
+    }
+
     /// Returns up to `limit` messages with `after < seq < before`; without `before` there is no
     /// upper bound. Returns the oldest in ascending order or, if `newest_first`, the newest in
     /// descending order.
