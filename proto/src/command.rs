@@ -7,7 +7,6 @@
 mod asset;
 mod conversation;
 mod feed;
-mod origin;
 mod push;
 mod user;
 
@@ -25,7 +24,6 @@ use crate::{DecodeError, convert, log, row};
 
 pub use asset::{encode_asset_command, encode_raise_fence, encode_storage_command};
 pub use conversation::encode_conversation_command;
-pub use origin::{CommandOrigin, command_origin};
 pub use user::encode_user_command;
 
 /// A command for a shard's state machine.

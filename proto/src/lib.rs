@@ -34,9 +34,8 @@ pub mod spec_json;
 mod wire;
 
 pub use command::{
-    Command, CommandOrigin, command_origin, decode_command, encode_asset_command,
-    encode_conversation_command, encode_outbox_done, encode_raise_fence, encode_split,
-    encode_storage_command, encode_user_command,
+    Command, decode_command, encode_asset_command, encode_conversation_command, encode_outbox_done,
+    encode_raise_fence, encode_split, encode_storage_command, encode_user_command,
 };
 pub use destination::Destination;
 pub use entry::{decode_entry, encode_entry};

@@ -58,6 +58,6 @@ pub use network::{Network, NodeHealth};
 pub use recovery::quorum_loss::{LogExtent, force_single_voter, log_extents};
 pub use storage::log_reader::read_payloads_from;
 pub use storage::state_machine::{
-    AppliedState, CommittedEntry, CommittedPayload, FlushFn, OriginFn, Position, RowReader,
-    StateMachine, UsesReserveFn,
+    AppliedState, CommittedEntry, CommittedPayload, FlushFn, Position, RowReader, StateMachine,
+    UsesReserveFn,
 };

@@ -19,7 +19,6 @@ use tokio::{sync::Semaphore, task::JoinHandle};
 use crate::fatal_latch::FatalLatch;
 use crate::maintenance::{self, LocalHealth, ReplicaMap};
 use crate::network::{inbound, outbound};
-use crate::proposal::queue::LingerSchedule;
 use crate::recovery::lost_state;
 use crate::replica::Replica;
 use crate::snapshot::admission::SnapshotAdmission;
@@ -43,7 +42,6 @@ pub(crate) struct RaftInner {
     pub(crate) journal: store::Journal,
     pub(crate) network: Arc<dyn Network>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) linger_schedule: LingerSchedule,
     pub(crate) snapshot_permits: Arc<Semaphore>,
     snapshot_admission: SnapshotAdmission,
     pub(crate) groups: Arc<ReplicaMap>,
@@ -97,7 +95,6 @@ impl Raft {
             journal,
             network,
             clock,
-            linger_schedule: LingerSchedule::new(),
             snapshot_permits: Arc::new(Semaphore::new(outbound::OUTGOING_SNAPSHOTS_MAX)),
             snapshot_admission: SnapshotAdmission::default(),
             groups,

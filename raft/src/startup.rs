@@ -18,7 +18,7 @@ use tokio::{runtime::Handle, sync::watch};
 use crate::membership::leadership::LeadershipState;
 use crate::multi_raft::RaftInner;
 use crate::network::outbound::GroupNetwork;
-use crate::proposal::queue::{ProposalQueue, ProposeFn, schedule_on};
+use crate::proposal::queue::{ProposalQueue, ProposeFn};
 use crate::proposal::read_index::ReadRounds;
 use crate::recovery::lost_state;
 use crate::recovery::suspect_log::SuspectLogState;
@@ -51,7 +51,7 @@ impl GroupStartup {
         let (clock, flush_notifier) = (inner.clock.clone(), inner.threads.flush_notifier(group));
         let log = SharedLogState::new(group, inner.fatal_latch.clone(), flush_notifier, clock);
         let store = LogStore::new(inner.journal.group(group.0), log.clone());
-        let (uses_reserve, origin_of) = (self.machine.uses_reserve(), self.machine.origin_of());
+        let uses_reserve = self.machine.uses_reserve();
         let (fatal_latch, use_blocking_pool) =
             (inner.fatal_latch.clone(), config.threading != ThreadingMode::Simulation);
         let state_machine = StateMachineHandle::open(
@@ -69,14 +69,7 @@ impl GroupStartup {
             }
         }
         let (clock, fatal_latch) = (inner.clock.clone(), inner.fatal_latch.clone());
-        let queue = ProposalQueue::new(
-            &config,
-            clock,
-            inner.linger_schedule,
-            fatal_latch,
-            uses_reserve,
-            origin_of,
-        );
+        let queue = ProposalQueue::new(&config, clock, fatal_latch, uses_reserve);
         let adapter =
             StateMachineAdapter::open(&config, state_machine.clone(), log.clone(), queue.clone())?;
         let status = watch::Sender::new(GroupStatus::default());
@@ -86,7 +79,7 @@ impl GroupStartup {
                 .await;
         let engine = engine
             .map_err(|e| FatalError::new(format!("cannot start raft for group {group}: {e}")))?;
-        let schedule = schedule_on(self.runtime.clone());
+        let schedule = inner.threads.dispatcher(group).schedule_fn();
         queue.connect(propose_fn(engine.clone(), config.node.0, self.runtime.clone()), schedule);
         let replica = Arc::new(Replica {
             id: group,

@@ -12,13 +12,14 @@ use tokio::{
     sync::oneshot,
 };
 
+use crate::proposal::dispatcher::Dispatcher;
 use crate::runtime::set_timer_alignment;
 use crate::storage::flush_notifier::FlushNotifier;
 use crate::{Error, FatalError, GroupId, ThreadingMode};
 
 pub(crate) struct GroupRuntimes {
-    /// Each runtime with the flush notifier for its groups.
-    runtimes: Vec<(Handle, FlushNotifier)>,
+    /// Each runtime with the flush notifier and the dispatcher for its groups.
+    runtimes: Vec<(Handle, FlushNotifier, Dispatcher)>,
     workers: Mutex<Vec<WorkerThread>>,
 }
 
@@ -44,8 +45,9 @@ impl GroupRuntimes {
                 } else {
                     FlushNotifier::default()
                 };
+                let dispatcher = Dispatcher::start(&handle);
                 return Ok(Self {
-                    runtimes: vec![(handle, flush_notifier)],
+                    runtimes: vec![(handle, flush_notifier, dispatcher)],
                     workers: Mutex::default(),
                 });
             }
@@ -55,7 +57,8 @@ impl GroupRuntimes {
         for number in 0..count {
             let (handle, worker) = spawn_worker(number, timer_alignment)?;
             let flush_notifier = FlushNotifier::start(&handle);
-            runtimes.push((handle, flush_notifier));
+            let dispatcher = Dispatcher::start(&handle);
+            runtimes.push((handle, flush_notifier, dispatcher));
             workers.push(worker);
         }
         Ok(Self { runtimes, workers: Mutex::new(workers) })
@@ -70,7 +73,11 @@ impl GroupRuntimes {
         self.entry_for(group).1.clone()
     }
 
-    fn entry_for(&self, group: GroupId) -> &(Handle, FlushNotifier) {
+    pub(crate) fn dispatcher(&self, group: GroupId) -> &Dispatcher {
+        &self.entry_for(group).2
+    }
+
+    fn entry_for(&self, group: GroupId) -> &(Handle, FlushNotifier, Dispatcher) {
         &self.runtimes[group.0 as usize % self.runtimes.len()]
     }
 

@@ -17,8 +17,8 @@ use prost::Message as _;
 use proto::cluster::ClusterCommand;
 use proto::keys::{self, AuditId};
 use raft::{
-    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, GroupId, OriginFn,
-    RowReader, StateMachine, UsesReserveFn,
+    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, GroupId, RowReader,
+    StateMachine, UsesReserveFn,
 };
 use store::tables::{Batch, KeyRange, Row, Tables};
 use tokio::sync::watch;
@@ -170,11 +170,6 @@ impl StateMachine for MetaStateMachine {
     /// space.
     fn uses_reserve(&self) -> UsesReserveFn {
         |_| true
-    }
-
-    /// Admin commands are too few to need per-user fair queuing.
-    fn origin_of(&self) -> OriginFn {
-        |_| None
     }
 
     fn flusher(&self) -> FlushFn {

@@ -326,25 +326,8 @@ proptest! {
     }
 
     #[test]
-    fn only_chat_commands_have_an_origin(command in command()) {
-        let expected = match &command {
-            Command::Conversation {
-                id,
-                command: Chat::Send(SendMessage { sender: user, .. })
-                    | Chat::Change(ChangeMessage { by: user, .. })
-                    | Chat::Confirm { user, .. }
-                    | Chat::ConfirmChanges { user, .. },
-            } => Some(CommandOrigin { user: user.as_str().as_bytes(), conversation: id.as_bytes() }),
-            _ => None,
-        };
-        let bytes = command.encode();
-        prop_assert_eq!(command_origin(&bytes), expected);
-    }
-
-    #[test]
     fn corrupt_commands_never_panic(command in command(), offset in any::<usize>(), replacement in any::<u8>()) {
         for bytes in corrupt(&command.encode(), offset, replacement) {
-            command_origin(&bytes);
             if let Ok(command) = decode_command(&bytes) {
                 prop_assert_eq!(decode_command(&command.encode()), Ok(command));
             }

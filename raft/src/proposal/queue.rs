@@ -1,9 +1,8 @@
 //! The proposal queue of one group, which batches commands into log entries.
 //!
 //! The queue is bounded in commands and bytes, and commands are proposed in the order of `submit`.
-//! At most one entry is in flight; when it completes, the commands that queued up meanwhile form
-//! the next entry. An idle queue dispatches from a spawned task, so that commands submitted back to
-//! back share an entry.
+//! At most one entry is in flight; the commands that queue up meanwhile form the next entry. The
+//! [dispatcher](super::dispatcher) of the group's thread decides when a ready entry is proposed.
 //!
 //! Invariant: `NotLeader`, `Overloaded`, `LowDiskSpace`, `Unavailable` and `Stopped` are only
 //! returned for commands that were never appended. A command without an outcome that may still
@@ -17,22 +16,19 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::{runtime::Handle, sync::oneshot, time::Instant};
+use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    Clock, Config, FatalError, NodeId, OriginFn, ProposeError, UsesReserveFn,
+    Clock, Config, FatalError, NodeId, ProposeError, UsesReserveFn,
     fatal_latch::FatalLatch,
     stats,
     type_config::{Completion, EntryData, WriteResult},
 };
 
-mod linger;
 mod result;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use linger::LingerSchedule;
-use linger::{LoadDetector, has_concurrent_writers};
 use result::EntryResult;
 
 /// The suggested retry delay when the queue is full: a few commit rounds of a busy group.
@@ -48,11 +44,6 @@ pub(crate) type OutcomeReceiver = oneshot::Receiver<Result<Bytes, ProposeError>>
 pub(crate) type ProposeFn = Box<dyn Fn(u64, EntryData, Completion<WriteResult>) + Send + Sync>;
 /// Schedules a call of [`ProposalQueue::dispatch`] outside of the submitter's call stack.
 pub(crate) type ScheduleFn = Box<dyn Fn(Arc<ProposalQueue>) + Send + Sync>;
-
-/// Dispatches from a task on the group's runtime, which has to wake up for the entry anyway.
-pub(crate) fn schedule_on(runtime: Handle) -> ScheduleFn {
-    Box::new(move |queue| drop(runtime.spawn(async move { queue.dispatch() })))
-}
 
 /// This replica's role as far as proposals are concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,9 +70,7 @@ pub(crate) enum DiskSpace {
 pub(crate) struct ProposalQueue {
     limits: QueueLimits,
     uses_reserve: UsesReserveFn,
-    origin_of: OriginFn,
     clock: Arc<dyn Clock>,
-    linger_schedule: LingerSchedule,
     fatal_latch: FatalLatch,
     hooks: OnceLock<(ProposeFn, ScheduleFn)>,
     state: Mutex<QueueState>,
@@ -109,9 +98,6 @@ struct QueueState {
     /// The number of commands and bytes that are queued or in flight.
     usage: (usize, usize),
     in_flight: Option<InFlightEntry>,
-    /// The next entry is delayed until this time to collect more commands.
-    linger_until: Option<Instant>,
-    load_detector: LoadDetector,
     /// Entries that were in flight when this replica's leadership ended.
     orphans: Vec<InFlightEntry>,
     last_entry_id: u64,
@@ -127,7 +113,6 @@ struct QueuedCommand {
 struct InFlightEntry {
     entry_id: u64,
     proposed_at: Instant,
-    is_concurrent: bool,
     waiters: Arc<EntryWaiters>,
 }
 
@@ -154,10 +139,8 @@ impl ProposalQueue {
     pub(crate) fn new(
         config: &Config,
         clock: Arc<dyn Clock>,
-        linger_schedule: LingerSchedule,
         fatal_latch: FatalLatch,
         uses_reserve: UsesReserveFn,
-        origin_of: OriginFn,
     ) -> Arc<Self> {
         let limits = QueueLimits {
             commands_max: config.propose_commands_max,
@@ -176,22 +159,11 @@ impl ProposalQueue {
             queued: VecDeque::new(),
             usage: (0, 0),
             in_flight: None,
-            linger_until: None,
-            load_detector: LoadDetector::default(),
             orphans: Vec::new(),
             last_entry_id: 0,
         });
         let hooks = OnceLock::new();
-        Arc::new(Self {
-            limits,
-            uses_reserve,
-            origin_of,
-            clock,
-            linger_schedule,
-            fatal_latch,
-            hooks,
-            state,
-        })
+        Arc::new(Self { limits, uses_reserve, clock, fatal_latch, hooks, state })
     }
 
     /// Connects the queue to openraft. Must be called once, before openraft runs.
@@ -214,11 +186,9 @@ impl ProposalQueue {
         state.usage.0 += 1;
         state.usage.1 += command.len();
         state.queued.push_back(QueuedCommand { command, reply, queued_at: Instant::now() });
-        // Only the first command and the one that fills an entry schedule a dispatch. For the
-        // others one is already due: scheduled by the first, or triggered by a completed entry, the
-        // applied blank entry or the linger timer.
-        let is_first_or_full = [1, self.limits.entry_commands_max].contains(&state.queued.len());
-        let should_dispatch = is_first_or_full && state.in_flight.is_none();
+        // For later commands a dispatch is already due: scheduled by the first one, by a completed
+        // entry or by the applied blank entry.
+        let should_dispatch = state.queued.len() == 1 && state.in_flight.is_none();
         drop(state);
         if should_dispatch {
             let (_, schedule) = self.hooks();
@@ -270,12 +240,6 @@ impl ProposalQueue {
         if !state.is_established_leader() || state.in_flight.is_some() || state.queued.is_empty() {
             return None;
         }
-        let is_lingering =
-            |until| state.queued.len() < self.limits.entry_commands_max && Instant::now() < until;
-        if state.linger_until.is_some_and(is_lingering) {
-            return None;
-        }
-        state.linger_until = None;
         let (mut commands, mut replies, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some(queued) = state.queued.front() {
             let size = queued.command.len();
@@ -292,14 +256,8 @@ impl ProposalQueue {
         state.last_entry_id += 1;
         let entry_id = state.last_entry_id;
         let waiters = Arc::new(EntryWaiters { replies: Mutex::new(replies), bytes });
-        let is_concurrent =
-            has_concurrent_writers(commands.iter().filter_map(|command| (self.origin_of)(command)));
-        state.in_flight = Some(InFlightEntry {
-            entry_id,
-            proposed_at: Instant::now(),
-            is_concurrent,
-            waiters: waiters.clone(),
-        });
+        state.in_flight =
+            Some(InFlightEntry { entry_id, proposed_at: Instant::now(), waiters: waiters.clone() });
         Some(OutgoingEntry { term, entry_id, commands, waiters })
     }
 
@@ -317,7 +275,7 @@ impl ProposalQueue {
         propose(term, data, done);
     }
 
-    /// Handles openraft's result for an entry: proposes the next one and replies to the submitters.
+    /// Handles openraft's result for an entry: schedules the next one and replies to the submitters.
     fn on_entry_completed(
         self: &Arc<Self>,
         entry_id: u64,
@@ -337,11 +295,7 @@ impl ProposalQueue {
         state.release(&replies, waiters.bytes);
         if let Some(flight) = state.in_flight.take_if(|flight| flight.entry_id == entry_id) {
             state.stalled = false;
-            let elapsed = flight.proposed_at.elapsed();
-            stats::COMMIT_SECONDS.record(elapsed.as_secs_f64());
-            if flight.is_concurrent {
-                self.linger_if_busy(&mut state, elapsed);
-            }
+            stats::COMMIT_SECONDS.record(flight.proposed_at.elapsed().as_secs_f64());
         }
         state.orphans.retain(|flight| flight.entry_id != entry_id);
         if matches!(entry_result, EntryResult::EngineStopped) {
@@ -351,29 +305,14 @@ impl ProposalQueue {
             ReplicaRole::Stopped => state.reject_queued(ProposeError::Stopped),
             ReplicaRole::Follower { .. } | ReplicaRole::Leader { .. } => None,
         };
-        let outgoing = self.take_next_entry(&mut state);
+        let has_queued = !state.queued.is_empty();
         drop(state);
-        self.propose_entry(outgoing);
         entry_result.send_replies(replies);
         send_errors(rejected);
-    }
-
-    /// Called after an entry with many independent writers. If the load is sustained, delays the
-    /// next entry so that it collects more commands. Does nothing outside of a runtime, where no
-    /// timer could be set.
-    fn linger_if_busy(self: &Arc<Self>, state: &mut QueueState, elapsed: Duration) {
-        let now = Instant::now();
-        if !state.load_detector.record_entry(now, elapsed) {
-            return;
+        if has_queued {
+            let (_, schedule) = self.hooks();
+            schedule(Arc::clone(self));
         }
-        let until = self.linger_schedule.linger_until(now, elapsed);
-        let Ok(runtime) = Handle::try_current() else { return };
-        state.linger_until = Some(until);
-        let queue = Arc::clone(self);
-        runtime.spawn(async move {
-            tokio::time::sleep_until(until).await;
-            queue.dispatch();
-        });
     }
 
     /// Called when this node's blank entry of `term` is applied, after which it may propose.

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::CommandOrigin;
 
 use crate::FatalError;
 
@@ -15,10 +14,6 @@ pub type FlushFn = Arc<dyn Fn() -> Result<(), FatalError> + Send + Sync>;
 /// Returns whether a command is still accepted when disk space is low, because it frees or ends
 /// something, or is rare and small.
 pub type UsesReserveFn = fn(&[u8]) -> bool;
-
-/// Returns the user and conversation of a command, if it should count towards the detection of
-/// concurrent writers for adaptive batching (decision 0008).
-pub type OriginFn = fn(&[u8]) -> Option<CommandOrigin<'_>>;
 
 /// A log id: the index of an entry and the `(term, node)` of the leader that appended it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -77,10 +72,6 @@ pub trait StateMachine: Send + 'static {
     fn uses_reserve(&self) -> UsesReserveFn {
         |_| false
     }
-
-    /// Returns the function that extracts a command's origin. It must tolerate bytes that are not a
-    /// valid command.
-    fn origin_of(&self) -> OriginFn;
 
     /// Returns the function that flushes the state machine. It may run concurrently with `apply`.
     ///

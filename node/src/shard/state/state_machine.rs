@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::keys;
 use raft::{
-    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, GroupId, OriginFn,
-    Position, RowReader, StateMachine, UsesReserveFn,
+    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, GroupId, Position,
+    RowReader, StateMachine, UsesReserveFn,
 };
 use store::tables::Tables;
 
@@ -193,10 +193,6 @@ impl ShardStateMachine {
 impl StateMachine for ShardStateMachine {
     fn uses_reserve(&self) -> UsesReserveFn {
         |command| proto::decode_command(command).is_ok_and(|command| !command.needs_disk_space())
-    }
-
-    fn origin_of(&self) -> OriginFn {
-        proto::command_origin
     }
 
     fn flusher(&self) -> FlushFn {

@@ -11,6 +11,7 @@ use openraft::{
 use super::*;
 use crate::{
     Position,
+    proposal::dispatcher::Dispatcher,
     type_config::{EntryOutcomes, log_id},
 };
 
@@ -37,19 +38,8 @@ fn new_queue_with(
     adjust(&mut config);
     let (fatal_latch, proposed) = (FatalLatch::new(), ProposedEntries::default());
     let uses_reserve = |command: &[u8]| command.starts_with(b"free");
-    // The first byte of a command is its user, the last byte its conversation.
-    let origin_of: OriginFn = |command| {
-        let (user, conversation) = (command.get(..1)?, &command[command.len() - 1..]);
-        Some(proto::CommandOrigin { user, conversation })
-    };
-    let queue = ProposalQueue::new(
-        &config,
-        Arc::new(FixedClock),
-        LingerSchedule::new(),
-        fatal_latch.clone(),
-        uses_reserve,
-        origin_of,
-    );
+    let queue =
+        ProposalQueue::new(&config, Arc::new(FixedClock), fatal_latch.clone(), uses_reserve);
     let sink = proposed.clone();
     queue.connect(
         Box::new(move |term, data, done| sink.lock().push_back((term, data, done))),
@@ -112,12 +102,13 @@ fn idle_queue_proposes_immediately_and_busy_queue_batches() {
 
 #[tokio::test(start_paused = true)]
 async fn back_to_back_commands_on_idle_queue_share_an_entry() {
-    let (queue, proposed, _) = new_queue_with(|_| (), schedule_on(Handle::current()));
+    let (queue, proposed, _) =
+        new_queue_with(|_| (), Dispatcher::start(&tokio::runtime::Handle::current()).schedule_fn());
     queue.set_role(ReplicaRole::Leader { term: 5 });
     queue.on_term_established(5);
     for _ in 0..3 {
         let _together = ["a1", "a2", "a3"].map(|text| submit(&queue, text));
-        tokio::task::yield_now().await;
+        tokio::time::sleep(Duration::from_millis(1)).await;
         assert_eq!(complete_entry(&proposed), ["a1", "a2", "a3"]);
     }
 }
@@ -306,54 +297,4 @@ async fn wrong_number_of_outcomes_is_fatal() {
     done.on_complete(Ok(ClientWriteResponse { log_id, data, membership: None }));
     assert_eq!(now_or_never(outcome), Some(Err(ProposeError::Unknown)));
     assert!(fatal_latch.wait().await.reason().contains("0 outcomes for 1 commands"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn entry_lingers_under_concurrent_load_until_the_timer_fires() {
-    let (queue, proposed) = leader_queue(|_| ());
-    let _burst = ["a", "w", "x", "y", "z"].map(|text| submit(&queue, text));
-    assert_eq!(complete_entry(&proposed), ["a"]);
-    let _many = ["b", "c", "d", "e"].map(|text| submit(&queue, text));
-    tokio::time::advance(Duration::from_millis(1)).await;
-    assert_eq!(complete_entry(&proposed), ["w", "x", "y", "z"]);
-    assert!(!proposed.lock().is_empty(), "a single burst causes no delay");
-    let _next = submit(&queue, "f");
-    tokio::time::advance(Duration::from_millis(6)).await;
-    assert_eq!(complete_entry(&proposed), ["b", "c", "d", "e"]);
-    assert!(proposed.lock().is_empty(), "the next entry lingers after two concurrent ones");
-    let _late = submit(&queue, "g");
-    assert!(proposed.lock().is_empty(), "another command does not end the delay");
-    tokio::time::sleep(Duration::from_millis(20)).await;
-    assert_eq!(complete_entry(&proposed), ["f", "g"]);
-    let single = submit(&queue, "h");
-    assert_eq!(complete_entry(&proposed), ["h"], "no delay with few writers");
-    assert_eq!(now_or_never(single), Some(Ok("h".into())));
-}
-
-#[tokio::test(start_paused = true)]
-async fn one_busy_user_or_conversation_does_not_cause_lingering() {
-    for commands in [["a1", "a2", "a3", "a4", "other"], ["a1", "b1", "c1", "d1", "other"]] {
-        let (queue, proposed) = leader_queue(|_| ());
-        let _first = submit(&queue, "a");
-        for _ in 0..5 {
-            let _pending = commands.map(|text| submit(&queue, text));
-            tokio::time::advance(Duration::from_millis(1)).await;
-            complete_entry(&proposed);
-            assert!(!proposed.lock().is_empty(), "the next entry was proposed");
-        }
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn full_entry_does_not_linger() {
-    let (queue, proposed) = leader_queue(|config| config.entry_commands_max = 4);
-    let _many = ["a", "w", "x", "y", "z", "b", "c", "d", "e"].map(|text| submit(&queue, text));
-    assert_eq!(complete_entry(&proposed), ["a"]);
-    assert_eq!(complete_entry(&proposed), ["w", "x", "y", "z"]);
-    let _next = ["f", "g", "h"].map(|text| submit(&queue, text));
-    tokio::time::advance(Duration::from_millis(1)).await;
-    assert_eq!(complete_entry(&proposed), ["b", "c", "d", "e"]);
-    assert!(proposed.lock().is_empty());
-    let _fourth = submit(&queue, "i");
-    assert_eq!(complete_entry(&proposed), ["f", "g", "h", "i"]);
 }

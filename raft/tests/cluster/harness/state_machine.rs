@@ -14,8 +14,8 @@ use std::{
 use bytes::Bytes;
 use prost::Message as _;
 use raft::{
-    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, OriginFn, RowReader,
-    StateMachine, UsesReserveFn,
+    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, RowReader, StateMachine,
+    UsesReserveFn,
 };
 
 #[derive(Clone, Default)]
@@ -98,11 +98,6 @@ struct ListStateMachine {
 impl StateMachine for ListStateMachine {
     fn uses_reserve(&self) -> UsesReserveFn {
         |command| command.starts_with(b"free")
-    }
-
-    /// Treats each distinct command as coming from a different user and conversation.
-    fn origin_of(&self) -> OriginFn {
-        |command| Some(proto::CommandOrigin { user: command, conversation: command })
     }
 
     fn flusher(&self) -> FlushFn {

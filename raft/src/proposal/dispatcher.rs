@@ -1,0 +1,83 @@
+//! Decides when the groups of one thread propose their next entries
+//! (`docs/decisions/0008-batching-under-load.md`).
+//!
+//! A consensus round costs about the same whatever it carries. The dispatcher therefore lets the
+//! thread finish the work that is ready, which may submit more commands, and then proposes for all
+//! groups back to back, so that their entries share network frames and fsyncs. On an idle thread that
+//! takes one turn of the runtime. No timer is involved.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{runtime::Handle, sync::mpsc, time::Instant};
+
+use super::queue::{ProposalQueue, ScheduleFn};
+
+/// A turn of the runtime that is shorter than this ran next to no other task.
+const IDLE_TURN: Duration = Duration::from_micros(30);
+/// The most turns that a ready entry waits for on a thread that is never idle.
+const TURNS_MAX: usize = 8;
+
+/// Proposes the entries of one thread's groups.
+pub(crate) struct Dispatcher(mpsc::UnboundedSender<Arc<ProposalQueue>>);
+
+impl Dispatcher {
+    /// Spawns the dispatching task on `runtime`. The channel is bounded by the number of groups,
+    /// because a queue is only scheduled when it becomes ready.
+    pub(crate) fn start(runtime: &Handle) -> Self {
+        let (sender, mut receiver) = mpsc::unbounded_channel::<Arc<ProposalQueue>>();
+        runtime.spawn(async move {
+            while let Some(first) = receiver.recv().await {
+                yield_until_idle().await;
+                let others = std::iter::from_fn(|| receiver.try_recv().ok());
+                let ready: Vec<_> = std::iter::once(first).chain(others).collect();
+                ready.iter().for_each(ProposalQueue::dispatch);
+            }
+        });
+        Self(sender)
+    }
+
+    /// Returns the function with which a queue reports that it has an entry to propose.
+    pub(crate) fn schedule_fn(&self) -> ScheduleFn {
+        let sender = self.0.clone();
+        // Sending fails only if the runtime has shut down.
+        Box::new(move |queue| drop(sender.send(queue)))
+    }
+}
+
+/// Lets the other tasks of this thread run until they have nothing left to do, for at most
+/// [`TURNS_MAX`] turns.
+async fn yield_until_idle() {
+    for _ in 0..TURNS_MAX {
+        let started = Instant::now();
+        tokio::task::yield_now().await;
+        if started.elapsed() < IDLE_TURN {
+            return;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+
+    /// Returns after how many turns [`yield_until_idle`] ends if the first `busy_turns` are busy.
+    async fn count_turns(busy_turns: usize) -> usize {
+        let (mut waiting, mut turns) = (pin!(yield_until_idle()), 0);
+        while futures::poll!(&mut waiting).is_pending() {
+            if turns < busy_turns {
+                tokio::time::advance(IDLE_TURN).await;
+            }
+            turns += 1;
+        }
+        turns
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_wait_only_while_the_thread_is_busy() {
+        assert_eq!(count_turns(0).await, 1);
+        assert_eq!(count_turns(3).await, 4);
+        assert_eq!(count_turns(usize::MAX).await, TURNS_MAX);
+    }
+}
