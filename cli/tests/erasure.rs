@@ -71,7 +71,7 @@ fn files(path: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// Blocks in use, not lengths: the table engine's journal is a sparse file.
+/// Returns the disk space that the files below `path` occupy.
 fn allocated_bytes(path: &Path) -> usize {
     let found = files(path).into_iter().filter_map(|file| file.metadata().ok());
     usize::try_from(found.map(|file| file.blocks() * 512).sum::<u64>()).expect("a small size")

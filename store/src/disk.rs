@@ -73,8 +73,7 @@ pub struct DiskSpace {
 const RESERVE_DIVISOR: u64 = 20;
 /// Lower bound of the reserve. Compaction temporarily stores its input twice, and running out of
 /// space during one stops the node, again after every restart. The largest compaction merges four
-/// flushed memtables of 32 MiB each with the whole first level: 64 MiB, or 256 MiB in a directory
-/// created by an earlier release.
+/// runs of up to 38 MiB each with the 64 MiB of the first level.
 const RESERVE_BYTES_MIN: u64 = 512 << 20;
 /// Caps the reserve at half of the disk: the other half cannot hold more than a compaction can
 /// rewrite into it.

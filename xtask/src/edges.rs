@@ -42,7 +42,7 @@ const STANDALONE: [&str; 1] = ["xtask"];
 /// that may depend on them. Replacing a library then affects only those crates.
 const RESTRICTED_LIBRARIES: [(&str, &[&str]); 16] = [
     ("openraft", &["raft"]),
-    ("fjall", &["store"]),
+    ("lsm-tree", &["store"]),
     ("lsm-tree", &["store"]),
     ("sled", &["store"]),
     ("tantivy", &["node"]),

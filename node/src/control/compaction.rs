@@ -39,7 +39,8 @@ const RETRY_MAX: Duration = Duration::from_secs(10 * 60);
 const GARBAGE_BYTES_MIN: u64 = 16 << 20;
 /// A round starts early when it rewrites at most this many bytes for each byte that it frees.
 const REWRITE_RATIO_MAX: u64 = 4;
-/// Free space that a round needs besides a copy of the live rows: mostly journal padding.
+/// Free space that a round needs besides a copy of the live rows: new journal segments and the
+/// rows that are written meanwhile.
 const HEADROOM_BYTES: u64 = 128 << 20;
 /// Log entries stay at least this long for followers that lag, unless the deadline is too short.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(60);

@@ -535,7 +535,8 @@ mod tests {
     /// Writes enough rows to flush a table file, but too few to trigger a compaction.
     async fn fill(data_dir: &DataDir<'_>) {
         let cipher = Some(open_cipher(data_dir).expect("the keys load"));
-        let options = TablesOptions { memtable_bytes: 1 << 20, cipher, ..TablesOptions::default() };
+        let options =
+            TablesOptions { write_buffer_bytes: 1 << 20, cipher, ..TablesOptions::default() };
         let dir = data_dir.path.join(TABLES_DIR);
         let tables = open_tables(Engine::Fjall, &dir, &options).expect("the tables are intact");
         for number in 0..160_u16 {

@@ -1,11 +1,12 @@
 //! [`Disk`] implementation for one directory of a real file system, with real threads.
 //!
-//! It has no state besides the path and never retries. It rejects network file systems by default,
+//! It never retries. It rejects network file systems by default,
 //! because their fsync and locking guarantees are unreliable.
 
 use super::{Disk, DiskFile, DiskLock, DiskSpace, DiskThread, ExecutionMode, FileLock, ThreadTask};
 use crate::error::StoreError;
 use crate::stats::{SYNC_SECONDS, monotonic_now, timed};
+use parking_lot::Mutex;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -24,12 +25,18 @@ const NETWORK_FILE_SYSTEMS: [u64; 6] = [
     0x0102_1997, // 9P
 ];
 
+/// How long a reading of the free space is reused. It is checked for every append, and no disk uses
+/// up the reserve in this time.
+const SPACE_AGE_MAX: Duration = Duration::from_millis(50);
+
 /// A directory on a real file system.
 #[derive(Clone, Debug)]
 pub struct FsDisk {
     dir: PathBuf,
     /// If false, files are opened read-only and no lock file is created.
     writable: bool,
+    /// The last reading of the free space, and its time.
+    space: Arc<Mutex<Option<(DiskSpace, Duration)>>>,
 }
 
 impl FsDisk {
@@ -68,13 +75,13 @@ impl FsDisk {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             File::open(parent).and_then(|parent| parent.sync_all()).map_err(failed)?;
         }
-        Ok(Self { dir, writable: true })
+        Ok(Self { dir, writable: true, space: Arc::default() })
     }
 
     /// Uses `dir` for inspection: does not create it, and opens files read-only.
     #[must_use]
     pub fn read_only(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), writable: false }
+        Self { dir: dir.into(), writable: false, space: Arc::default() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -170,11 +177,17 @@ impl Disk for FsDisk {
     }
 
     fn space(&self) -> Option<DiskSpace> {
+        let (now, last) = (monotonic_now(), *self.space.lock());
+        if let Some((space, _)) = last.filter(|(_, at)| now < *at + SPACE_AGE_MAX) {
+            return Some(space);
+        }
         let status = rustix::fs::statvfs(&self.dir).ok()?;
-        Some(DiskSpace {
+        let space = DiskSpace {
             free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
             total_bytes: status.f_blocks.saturating_mul(status.f_frsize),
-        })
+        };
+        *self.space.lock() = Some((space, now));
+        Some(space)
     }
 
     fn location(&self) -> String {

@@ -1,19 +1,19 @@
 //! A write buffer in front of a table engine, which coalesces updates to frequently changed rows.
 //!
 //! A busy conversation rewrites its head, its producer state and the applied index with every
-//! entry, and the engine would log, sort and compact each version. Here a batch is visible
+//! entry, and the engine would write and compact each version. Here a batch is visible
 //! immediately but stays in memory, where a later value replaces an earlier one. The buffer is
 //! drained into the engine as a single atomic batch, so a crash still leaves a prefix of the
 //! batches and [`Tables::flush`] keeps its guarantee. Unflushed batches lost in a crash are
 //! replayed from the Raft log.
 //!
-//! A background thread drains the buffer, so writers block only if it falls behind. It fsyncs after
-//! every drain. Otherwise the engine would sync some thirty drains at once before flushing a
-//! memtable, which would delay the journal's fsyncs and so all messages.
+//! A background thread drains the buffer and flushes the engine, so writers block only if it falls
+//! behind.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, btree_map};
+use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -27,24 +27,12 @@ use super::{Batch, Direction, GarbageStats, KeyRange, Row, RowView, Tables, asse
 use crate::StoreError;
 use crate::stats::{DRAIN_SECONDS, FLUSH_SECONDS, timed};
 
-/// Buffer size that triggers a drain. At 10,000 messages per second this is about 100 ms, in which
-/// a hot row is rewritten many times.
-const DRAIN_THRESHOLD_BYTES: usize = 1 << 20;
-/// At this size a writer drains the buffer itself, which provides backpressure.
-const BUFFER_BYTES_MAX: usize = 4 * DRAIN_THRESHOLD_BYTES;
-/// From this size on, [`Tables::would_block`] returns true. One shard's batch is smaller than the
-/// remaining headroom.
-const WOULD_BLOCK_BYTES: usize = BUFFER_BYTES_MAX / 2;
 const ARENA_BLOCK_BYTES: usize = 64 << 10;
-/// Full arena blocks kept for reuse: enough for the active and the draining layer.
-const ARENA_BLOCKS_MAX: usize = 2 * DRAIN_THRESHOLD_BYTES / ARENA_BLOCK_BYTES;
 /// Memory cost of a buffered row besides its key and value.
 const ROW_OVERHEAD_BYTES: usize = 96;
-/// Attempts at a scan without blocking writers. Conflicts are rare: there are about ten drains per
-/// second, and a scan takes a millisecond unless the disk is slow.
+/// Attempts at a scan without blocking writers. Conflicts are rare: even a busy node drains about
+/// once per second, and a scan takes a millisecond unless the disk is slow.
 const OPTIMISTIC_SCANS_MAX: usize = 3;
-
-const _: () = assert!(DRAIN_THRESHOLD_BYTES < WOULD_BLOCK_BYTES);
 
 /// Changes copied out of the buffer for a scan. `None` is a delete.
 type ChangeMap = BTreeMap<Bytes, Option<Bytes>>;
@@ -108,6 +96,9 @@ pub(super) struct BufferedTables<T: Tables> {
 
 struct BufferShared<T> {
     inner: T,
+    /// The buffer size that triggers a drain. At twice this size a writer drains the buffer itself,
+    /// which provides backpressure.
+    drain_bytes: usize,
     buffer: RwLock<WriteBuffer>,
     /// Serializes drains and fsyncs.
     drain_lock: Mutex<()>,
@@ -131,20 +122,9 @@ struct WriteBuffer {
 }
 
 /// Bump allocator for buffered keys and values. Copying into it lets writers free their buffers
-/// while those are still in the CPU cache, and needs one allocation for many rows. A block that is
-/// no longer referenced is reused, because the kernel would have to zero a new one.
-struct Arena {
-    /// The block being filled.
-    current: BytesMut,
-    /// Oldest first.
-    full: VecDeque<BytesMut>,
-}
-
-impl Default for Arena {
-    fn default() -> Self {
-        Self { current: BytesMut::with_capacity(ARENA_BLOCK_BYTES), full: VecDeque::new() }
-    }
-}
+/// while those are still in the CPU cache, and needs one allocation for many rows.
+#[derive(Default)]
+struct Arena(BytesMut);
 
 impl Arena {
     /// Copies small values into the arena. Large ones are shared instead.
@@ -152,21 +132,11 @@ impl Arena {
         if bytes.len() > ARENA_BLOCK_BYTES / 16 {
             return bytes.clone();
         }
-        if self.current.capacity() < bytes.len() {
-            self.switch_block();
+        if self.0.capacity() < bytes.len() {
+            self.0 = BytesMut::with_capacity(ARENA_BLOCK_BYTES);
         }
-        self.current.extend_from_slice(bytes);
-        self.current.split().freeze()
-    }
-
-    /// Continues in the oldest block if it can be reclaimed, or else in a new one.
-    fn switch_block(&mut self) {
-        let reclaimed = self.full.pop_front_if(|oldest| oldest.try_reclaim(ARENA_BLOCK_BYTES));
-        let next = reclaimed.unwrap_or_else(|| BytesMut::with_capacity(ARENA_BLOCK_BYTES));
-        self.full.push_back(std::mem::replace(&mut self.current, next));
-        if self.full.len() > ARENA_BLOCKS_MAX {
-            self.full.pop_front();
-        }
+        self.0.extend_from_slice(bytes);
+        self.0.split().freeze()
     }
 }
 
@@ -177,7 +147,7 @@ struct DrainSignal {
 }
 
 impl<T: Tables> BufferedTables<T> {
-    /// Wraps `inner` and starts the drain thread.
+    /// Wraps `inner` and starts the thread that drains the buffer whenever it holds `drain_bytes`.
     ///
     /// # Errors
     /// If the thread cannot be spawned.
@@ -185,9 +155,10 @@ impl<T: Tables> BufferedTables<T> {
         clippy::disallowed_methods,
         reason = "only real engines are buffered, and they need a drain thread"
     )]
-    pub(super) fn new(inner: T) -> Result<Self, StoreError> {
+    pub(super) fn new(inner: T, drain_bytes: usize) -> Result<Self, StoreError> {
         let shared = Arc::new(BufferShared {
             inner,
+            drain_bytes,
             buffer: RwLock::default(),
             drain_lock: Mutex::default(),
             signal: Mutex::default(),
@@ -226,6 +197,10 @@ impl<T: Tables> BufferShared<T> {
             }
             signal.drain = false;
             drop(signal);
+            // Writers may have signalled just before the previous drain emptied the buffer.
+            if self.buffer.read().bytes < self.drain_bytes {
+                continue;
+            }
             if let Err(error) = self.drain().and_then(|()| self.sync()) {
                 // Writers get the error on their next write; see `WriteBuffer::poisoned`.
                 tracing::error!(%error, "cannot write buffered rows to the table engine");
@@ -256,6 +231,7 @@ impl<T: Tables> BufferShared<T> {
             }
         }
         let written = timed(&DRAIN_SECONDS, || self.inner.write(batch));
+        // `draining` outlives this lock, so readers do not wait while its rows are freed.
         let mut buffer = self.buffer.write();
         match &written {
             Ok(()) => buffer.draining = Arc::default(),
@@ -329,19 +305,61 @@ impl WriteBuffer {
         }
     }
 
-    /// Returns the newest buffered change of each key in `range`. The bytes are copied, so that a
-    /// caller that keeps a row does not pin its arena block.
-    fn changes_in(&self, range: &KeyRange) -> ChangeMap {
+    /// Returns the newest buffered change of each key in `range`, as far as they can affect the first
+    /// `rows_max` rows in `direction`. The bytes are copied, so that a caller that keeps a row does
+    /// not pin its arena block.
+    fn changes_in(&self, range: &KeyRange, direction: Direction, rows_max: usize) -> ChangeMap {
         let bounds = (Bound::Included(&range.start[..]), Bound::Excluded(&range.end[..]));
         let mut changes = ChangeMap::new();
-        for layer in [&*self.draining, &self.active] {
-            let part = layer.range::<[u8], _>(bounds);
-            let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-            changes.extend(
-                part.map(|(prefixed, value)| (copy(&prefixed.key), value.as_ref().map(copy))),
-            );
+        let mut deletes = 0;
+        for layer in [&self.active, &*self.draining] {
+            let mut part = layer.range::<[u8], _>(bounds);
+            // Each delete in the newer layer can hide one row of the older.
+            let mut rows_left = rows_max.saturating_add(deletes);
+            while rows_left > 0
+                && let Some((prefixed, value)) = match direction {
+                    Direction::Ascending => part.next(),
+                    Direction::Descending => part.next_back(),
+                }
+            {
+                match value {
+                    Some(_) => rows_left -= 1,
+                    None => deletes += 1,
+                }
+                let change = changes.entry(Bytes::copy_from_slice(&prefixed.key));
+                change.or_insert_with(|| value.as_deref().map(Bytes::copy_from_slice));
+            }
         }
         changes
+    }
+}
+
+/// A view of the engine, overlaid with the changes that were buffered when it was opened.
+struct BufferedView {
+    changes: Peekable<btree_map::IntoIter<Bytes, Option<Bytes>>>,
+    engine: Box<dyn RowView>,
+    /// The engine's next row, if it has been read.
+    engine_row: Option<Row>,
+    is_engine_done: bool,
+}
+
+impl RowView for BufferedView {
+    fn next(&mut self) -> Result<Option<Row>, StoreError> {
+        loop {
+            if self.engine_row.is_none() && !self.is_engine_done {
+                self.engine_row = self.engine.next()?;
+                self.is_engine_done = self.engine_row.is_none();
+            }
+            let engine_key = self.engine_row.as_ref().map(|(key, _)| key);
+            let is_next = |(key, _): &(Bytes, _)| engine_key.is_none_or(|other| key <= other);
+            let Some((key, value)) = self.changes.next_if(is_next) else {
+                return Ok(self.engine_row.take());
+            };
+            self.engine_row.take_if(|(replaced, _)| *replaced == key);
+            if let Some(value) = value {
+                return Ok(Some((key, value)));
+            }
+        }
     }
 }
 
@@ -368,7 +386,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
         // a new drain started. That could expose part of a batch, so retry.
         for _ in 0..OPTIMISTIC_SCANS_MAX {
             let buffer = self.shared.buffer.read();
-            let (changes, drain_count) = (buffer.changes_in(&range), buffer.drain_count);
+            let (changes, drain_count) =
+                (buffer.changes_in(&range, direction, rows_max), buffer.drain_count);
             drop(buffer);
             let rows = self.shared.scan_merged(changes, &range, direction, rows_max)?;
             if self.shared.buffer.read().drain_count == drain_count {
@@ -377,7 +396,8 @@ impl<T: Tables> Tables for BufferedTables<T> {
         }
         // Fall back to holding the lock, which keeps rows from moving between layers.
         let buffer = self.shared.buffer.read();
-        self.shared.scan_merged(buffer.changes_in(&range), &range, direction, rows_max)
+        let changes = buffer.changes_in(&range, direction, rows_max);
+        self.shared.scan_merged(changes, &range, direction, rows_max)
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
@@ -388,10 +408,10 @@ impl<T: Tables> Tables for BufferedTables<T> {
             buffer.insert_batch(batch);
             buffer.bytes
         };
-        if bytes >= BUFFER_BYTES_MAX {
+        if bytes >= 2 * self.shared.drain_bytes {
             return self.shared.drain();
         }
-        if bytes >= DRAIN_THRESHOLD_BYTES {
+        if bytes >= self.shared.drain_bytes {
             let mut signal = self.shared.signal.lock();
             if !signal.drain {
                 signal.drain = true;
@@ -409,12 +429,21 @@ impl<T: Tables> Tables for BufferedTables<T> {
     }
 
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
-        self.shared.drain()?;
-        self.shared.inner.view(range)
+        if range.is_empty() {
+            return self.shared.inner.view(range);
+        }
+        // The lock keeps a new drain from starting. Rows of a running one are in `changes`.
+        let buffer = self.shared.buffer.read();
+        let changes = buffer.changes_in(&range, Direction::Ascending, usize::MAX);
+        let engine = self.shared.inner.view(range)?;
+        drop(buffer);
+        let changes = changes.into_iter().peekable();
+        Ok(Box::new(BufferedView { changes, engine, engine_row: None, is_engine_done: false }))
     }
 
     fn would_block(&self) -> bool {
-        self.shared.buffer.read().bytes >= WOULD_BLOCK_BYTES
+        // The remaining headroom is larger than one shard's batch.
+        self.shared.buffer.read().bytes >= self.shared.drain_bytes * 3 / 2
     }
 
     fn note_erased(&self, bytes: u64) {
@@ -455,29 +484,10 @@ mod tests {
         }
     }
 
-    #[test]
-    fn arena_block_is_reused_once_unreferenced() {
-        let mut arena = Arena::default();
-        let mut fill = |byte: u8| -> Vec<Bytes> {
-            let row = Bytes::from(vec![byte; ARENA_BLOCK_BYTES / 16]);
-            (0..16).map(|_| arena.copy(&row)).collect()
-        };
-        let (first, second) = (fill(1), fill(2));
-        let address = first[0].as_ptr();
-        drop(first);
-        let third = fill(3);
-        assert_eq!(third[0].as_ptr(), address);
-        let _others = [fill(4), fill(5)];
-        for (byte, rows) in [(2_u8, second), (3, third)] {
-            assert!(
-                rows.iter().all(|row| row.iter().all(|actual| *actual == byte)),
-                "referenced blocks are not overwritten"
-            );
-        }
-    }
+    const DRAIN_BYTES: usize = 1 << 20;
 
     fn tables() -> BufferedTables<Arc<MemoryTables>> {
-        BufferedTables::new(Arc::new(MemoryTables::new())).expect("a thread")
+        BufferedTables::new(Arc::new(MemoryTables::new()), DRAIN_BYTES).expect("a thread")
     }
 
     fn put(key: &'static str, value: &'static str) -> Batch {
@@ -488,6 +498,47 @@ mod tests {
 
     fn all() -> KeyRange {
         KeyRange::new("a", "z")
+    }
+
+    type Changes = BTreeMap<u8, Option<u8>>;
+
+    fn changes() -> impl Strategy<Value = Changes> {
+        prop::collection::btree_map(b'a'..b'm', any::<Option<u8>>(), 0..12)
+    }
+
+    fn batch_of(changes: &Changes) -> Batch {
+        let mut batch = Batch::new();
+        for (key, value) in changes {
+            match value {
+                Some(value) => batch.put(vec![*key], vec![*value]),
+                None => batch.delete(vec![*key]),
+            }
+        }
+        batch
+    }
+
+    proptest! {
+        #[test]
+        fn reads_during_a_drain_merge_both_layers_with_the_engine(
+            layers in [changes(), changes(), changes()],
+            rows_max in 1_usize..14,
+        ) {
+            let (tables, model) = (tables(), MemoryTables::new());
+            layers.iter().for_each(|layer| model.write(batch_of(layer)).expect("written"));
+            tables.shared.inner.write(batch_of(&layers[0])).expect("written");
+            tables.write(batch_of(&layers[1])).expect("written");
+            let mut buffer = tables.shared.buffer.write();
+            buffer.draining = Arc::new(std::mem::take(&mut buffer.active));
+            drop(buffer);
+            tables.write(batch_of(&layers[2])).expect("written");
+            for direction in [Direction::Ascending, Direction::Descending] {
+                let scan = |tables: &dyn Tables| tables.scan(all(), direction, rows_max);
+                prop_assert_eq!(scan(&tables).expect("scanned"), scan(&model).expect("scanned"));
+            }
+            let mut view = tables.view(all()).expect("viewed");
+            let rows: Vec<Row> = std::iter::from_fn(|| view.next().expect("read")).collect();
+            prop_assert_eq!(rows, model.scan(all(), Direction::Ascending, 99).expect("scanned"));
+        }
     }
 
     #[test]
@@ -514,9 +565,9 @@ mod tests {
     }
 
     #[test]
-    fn writes_stay_buffered_until_a_flush_or_view() {
+    fn writes_stay_buffered_until_a_flush() {
         let engine = Arc::new(MemoryTables::new());
-        let tables = BufferedTables::new(Arc::clone(&engine)).expect("a thread");
+        let tables = BufferedTables::new(Arc::clone(&engine), DRAIN_BYTES).expect("a thread");
         tables.write(put("b", "1")).expect("written");
         assert_eq!(engine.get(b"b").expect("read"), None, "it is still buffered");
         tables.flush().expect("drained");
@@ -529,6 +580,7 @@ mod tests {
             seen.push(key);
         }
         assert_eq!(seen, ["b", "c"], "what was written before the view, and nothing after");
+        assert_eq!(engine.get(b"c").expect("read"), None, "a view does not drain the buffer");
     }
 
     /// An engine that stores nothing and reports each flush. The first flush can be made to fail.
@@ -540,7 +592,11 @@ mod tests {
     impl FlushSpy {
         fn buffered(fails: bool) -> (BufferedTables<Self>, std::sync::mpsc::Receiver<()>) {
             let (flushed, flushes) = std::sync::mpsc::channel();
-            (BufferedTables::new(Self { flushed, fails: fails.into() }).expect("a thread"), flushes)
+            (
+                BufferedTables::new(Self { flushed, fails: fails.into() }, DRAIN_BYTES)
+                    .expect("a thread"),
+                flushes,
+            )
         }
     }
 
@@ -582,7 +638,9 @@ mod tests {
 
     #[test]
     fn scan_neither_blocks_writers_nor_sees_a_partial_batch() {
-        let tables = Arc::new(BufferedTables::new(ScanHookTables::default()).expect("a thread"));
+        let tables = Arc::new(
+            BufferedTables::new(ScanHookTables::default(), DRAIN_BYTES).expect("a thread"),
+        );
         let both = |value: &'static str| {
             let mut batch = put("b", value);
             batch.put("c", value);
@@ -605,7 +663,7 @@ mod tests {
     /// Returns a batch large enough to trigger a drain.
     fn large_batch() -> Batch {
         let mut batch = Batch::new();
-        batch.put("b", vec![7; DRAIN_THRESHOLD_BYTES]);
+        batch.put("b", vec![7; DRAIN_BYTES]);
         batch
     }
 
@@ -661,9 +719,9 @@ mod tests {
         let tables = tables();
         let drain_guard = tables.shared.drain_lock.lock();
         assert!(!tables.would_block());
-        for _ in 0..2 {
-            tables.write(large_batch()).expect("the buffer is not full yet");
-        }
+        let mut batch = large_batch();
+        batch.put("c", vec![7; DRAIN_BYTES / 2]);
+        tables.write(batch).expect("the buffer is not full yet");
         assert!(tables.would_block());
         drop(drain_guard);
         tables.flush().expect("drained");
@@ -673,12 +731,12 @@ mod tests {
     #[test]
     fn writer_that_outruns_the_drain_thread_drains_itself() {
         let tables = tables();
-        let value = Bytes::from(vec![7; DRAIN_THRESHOLD_BYTES / 8]);
+        let value = Bytes::from(vec![7; DRAIN_BYTES / 8]);
         for n in 0..64u32 {
             let mut batch = Batch::new();
             batch.put(Bytes::copy_from_slice(&n.to_be_bytes()), value.clone());
             tables.write(batch).expect("written");
-            assert!(tables.shared.buffer.read().bytes < BUFFER_BYTES_MAX + value.len());
+            assert!(tables.shared.buffer.read().bytes < 2 * DRAIN_BYTES + value.len());
         }
         let rows = tables.scan(KeyRange::new(vec![0], vec![1]), Direction::Ascending, 100);
         assert_eq!(rows.expect("scanned").len(), 64);

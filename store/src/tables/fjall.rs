@@ -1,190 +1,256 @@
-//! The default table engine, built on the fjall LSM tree.
+//! The default table engine: fjall's LSM tree (the `lsm-tree` crate), without its write-ahead log
+//! and memtable.
 //!
-//! A node has one database with one keyspace, and so one write-ahead log and one fsync per flush. A
-//! write goes to fjall's log buffer and memtable without a system call; `persist(SyncData)` makes
-//! it durable. Memtables are rotated only between batches, so a crash leaves a prefix of the
-//! batches. After a failed write, fjall rejects all further writes.
+//! The Raft log is the only write-ahead log, and the [write buffer](super::buffered) is the only
+//! memtable. Each batch becomes one sorted run in level 0, which is durable and visible at once or
+//! not at all. A batch costs several fsyncs, so callers must write few and large ones.
 //!
-//! Readers never read fjall's latest state. Direct keyspace reads can see a partly applied batch.
-//! So can a snapshot taken while a batch is applied and a memtable is flushed in the background,
-//! because the flush raises the visible sequence number past the batch. Writers are therefore
-//! serialized, and each publishes a snapshot for all readers after its batch is complete.
+//! A reader works on the tree's current version, an immutable set of files that stay on disk while
+//! it is in use. No reader therefore needs an overwritten value, and compactions drop them all. One
+//! thread compacts for as long as any level is over its size.
 
-mod compact;
-mod throttle;
+use std::io::{self, ErrorKind, Write as _};
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::thread::JoinHandle;
+use std::time::Duration;
 
-use std::io::{self, ErrorKind};
-use std::sync::Arc;
-
-use ::fjall::compaction::Leveled;
-use ::fjall::{
-    Database, Iter, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Slice, Snapshot,
-};
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use lsm_tree::checksum::ChecksummedWriter;
+use lsm_tree::compaction::Leveled;
+use lsm_tree::config::PartitioningPolicy;
+use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
+use lsm_tree::{
+    AbstractTree as _, AnyTree, Cache, Config, DescriptorTable, Guard as _, IterGuardImpl, SeqNo,
+    SequenceNumberCounter, Slice,
+};
+use parking_lot::{Condvar, Mutex};
 use rustix::io::Errno;
 
-use self::throttle::CompactionThrottle;
 use super::marker::TablesDir;
 use super::{
-    Batch, Direction, GarbageStats, KeyRange, Row, RowView, Tables, TablesOptions, assert_bounds,
-    suspect,
+    Batch, Direction, GarbageStats, KeyRange, Row, RowChange, RowView, Tables, TablesOptions,
+    assert_bounds, suspect,
 };
 use crate::StoreError;
 
-/// Name of the only keyspace. It is part of the on-disk format.
-const KEYSPACE: &str = "rows";
-
-/// Size of fjall's write-ahead logs at which memtables are flushed. It bounds recovery time, and is
-/// the smallest value that fjall accepts.
-const WAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
-
-/// Threads for memtable flushes and compaction. With two, fjall's first worker keeps requeueing
-/// each compaction until the second is free, which was measured at an eighth of a loaded node's
-/// CPU.
-const WORKER_THREADS: usize = 1;
-
-/// Target size of an SST file after compaction. Fjall blocks readers while it syncs the last file
+/// As a reader's sequence number, selects the current version. As a compaction's watermark, lets it
+/// drop every overwritten value.
+const LATEST: SeqNo = SeqNo::MAX;
+/// Target size of an SST file after compaction. The tree blocks readers while it syncs the last file
 /// of a compaction; with its default of 64 MiB, messages stalled for half a second.
-const SST_FILE_BYTES: u64 = 16 * 1024 * 1024;
-
+const SST_FILE_BYTES: u64 = 16 << 20;
+/// Files in level 0 that start a compaction. More would mean fewer rewrites of level 1, but that
+/// compaction must fit into half of the smallest disk reserve.
+const LEVEL_0_FILES: u8 = 4;
+/// Writers wait while level 0 is this large. A major compaction keeps it from being merged, so the
+/// bound leaves room for many minutes of ordinary load.
+const LEVEL_0_BYTES_MAX: u64 = 512 << 20;
+/// Writers also wait while level 0 has this many runs. The tree's manifest can list 255.
+const LEVEL_0_RUNS_MAX: usize = 200;
 /// Size of the SST file descriptor cache, enough for 8 GiB of rows.
 const OPEN_FILES_MAX: usize = 512;
+/// How often, and how many times, a major compaction checks for older views: about an hour.
+const VIEW_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+const VIEW_CHECKS_MAX: usize = 72_000;
 
-/// [`Tables`] stored in a fjall database.
+/// [`Tables`] stored in an LSM tree.
 pub(super) struct FjallTables {
-    inner: Arc<FjallInner>,
+    shared: Arc<TreeShared>,
+    compactor: Option<JoinHandle<()>>,
 }
 
-/// Field order matters: the database must close before the directory is unlocked.
-struct FjallInner {
-    /// The snapshot that all readers use. It contains every completed batch and no partial one.
-    read_snapshot: RwLock<Arc<Snapshot>>,
-    /// Held from applying a batch until `read_snapshot` includes it.
+/// Field order matters: the tree must close before the directory is unlocked.
+struct TreeShared {
+    tree: AnyTree,
+    /// Serializes batches, so that they reach the disk in call order.
     write_lock: Mutex<()>,
-    /// Held during a major compaction.
-    compacting: Mutex<()>,
-    throttle: CompactionThrottle,
-    rows: Keyspace,
-    database: Database,
+    compaction: Mutex<CompactionState>,
+    /// Notified when `compaction` or the shape of the tree changes.
+    changed: Condvar,
+    /// Cloned by every view. A major compaction replaces it, and waits for the old one's last clone.
+    view_token: Mutex<Arc<()>>,
     dir: TablesDir,
 }
 
-impl FjallTables {
-    /// Opens or creates the database in `dir`.
-    pub(super) fn open(dir: TablesDir, options: &TablesOptions) -> Result<Self, StoreError> {
-        Self::open_with_throttle(dir, options, CompactionThrottle::new(options.memtable_bytes))
-    }
+#[derive(Default)]
+struct CompactionState {
+    /// The tree changed since the compaction thread last found nothing to do.
+    is_due: bool,
+    is_closing: bool,
+    /// The first failure of a write or a background compaction. All later writes fail.
+    failure: Option<StoreError>,
+}
 
-    fn open_with_throttle(
-        dir: TablesDir,
-        options: &TablesOptions,
-        throttle: CompactionThrottle,
-    ) -> Result<Self, StoreError> {
-        let filter_factory = Arc::new(throttle.clone());
-        let opened = (|| {
-            let database = Database::builder(dir.data_dir())
-                .cache_size(options.cache_bytes)
-                .max_journaling_size(WAL_BYTES_MAX)
-                .worker_threads(WORKER_THREADS)
-                .max_cached_files(Some(OPEN_FILES_MAX))
-                .with_compaction_filter_factories(Arc::new(move |_| Some(filter_factory.clone())))
-                .open()?;
-            let memtable = options.memtable_bytes;
-            let rows = database.keyspace(KEYSPACE, || {
-                KeyspaceCreateOptions::default()
-                    .max_memtable_size(memtable)
-                    .compaction_strategy(Arc::new(
-                        Leveled::default().with_table_target_size(SST_FILE_BYTES),
-                    ))
-                    .manual_journal_persist(true)
-            })?;
-            database.persist(PersistMode::SyncAll)?;
-            Ok((database, rows))
-        })();
-        let (database, rows) = opened.map_err(|error| to_store_error(&dir, error))?;
+impl FjallTables {
+    /// Opens or creates the tree in `dir`, and starts its compaction thread.
+    #[expect(clippy::disallowed_methods, reason = "a real engine needs a compaction thread")]
+    pub(super) fn open(dir: TablesDir, options: &TablesOptions) -> Result<Self, StoreError> {
+        verify_manifest(&dir.data_dir()).map_err(|error| to_store_error(&dir, error.into()))?;
+        let next_seqno = SequenceNumberCounter::default();
+        // Whole indexes and filters of the large levels would not fit the cache.
+        let partitioned_from_level_2 = || PartitioningPolicy::new([false, false, true]);
+        let tree =
+            Config::new(dir.data_dir(), next_seqno.clone(), SequenceNumberCounter::default())
+                .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
+                .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
+                .index_block_partitioning_policy(partitioned_from_level_2())
+                .filter_block_partitioning_policy(partitioned_from_level_2())
+                .open()
+                .map_err(|error| to_store_error(&dir, error))?;
+        next_seqno.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
         dir.sync()?;
-        let read_snapshot = RwLock::new(Arc::new(database.snapshot()));
-        let (write_lock, compacting) = (Mutex::new(()), Mutex::new(()));
-        Ok(Self {
-            inner: Arc::new(FjallInner {
-                read_snapshot,
-                write_lock,
-                compacting,
-                throttle,
-                rows,
-                database,
-                dir,
-            }),
-        })
+        let shared = Arc::new(TreeShared {
+            tree,
+            write_lock: Mutex::default(),
+            compaction: Mutex::default(),
+            changed: Condvar::new(),
+            view_token: Mutex::default(),
+            dir,
+        });
+        let thread_shared = Arc::clone(&shared);
+        let compactor = std::thread::Builder::new()
+            .name("tables-compact".to_owned())
+            .spawn(move || thread_shared.compact_until_closed())
+            .map_err(|error| StoreError::io("the tables' compaction thread", error))?;
+        Ok(Self { shared, compactor: Some(compactor) })
     }
 }
 
-impl FjallInner {
-    fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.read_snapshot.read())
+impl Drop for FjallTables {
+    fn drop(&mut self) {
+        self.shared.update(|state| state.is_closing = true);
+        if let Some(compactor) = self.compactor.take() {
+            // The thread catches panics and records them as a failure.
+            let _ = compactor.join();
+        }
+    }
+}
+
+impl TreeShared {
+    fn update(&self, change: impl FnOnce(&mut CompactionState)) {
+        change(&mut self.compaction.lock());
+        self.changed.notify_all();
     }
 
-    fn commit(&self, writes: ::fjall::OwnedWriteBatch) -> Result<(), StoreError> {
-        let _write_guard = self.write_lock.lock();
-        self.throttle.begin_wait();
-        writes.commit().map_err(|error| self.handle_error(error))?;
-        self.publish_snapshot();
-        Ok(())
+    fn record_failure(&self, error: &StoreError) {
+        self.update(|state| {
+            state.failure.get_or_insert_with(|| error.clone());
+        });
     }
 
-    /// Gives readers a new snapshot and reports the memtable size to the throttle. The caller holds
-    /// `write_lock`, so no batch is in flight.
-    fn publish_snapshot(&self) {
-        let latest = Arc::new(self.database.snapshot());
-        let previous = std::mem::replace(&mut *self.read_snapshot.write(), latest);
-        drop(previous);
-        self.throttle.end_wait(self.database.write_buffer_size());
+    fn compact_until_closed(&self) {
+        let strategy = Leveled::default()
+            .with_table_target_size(SST_FILE_BYTES)
+            .with_l0_threshold(LEVEL_0_FILES);
+        let strategy = Arc::new(strategy);
+        while self.wait_until_due() {
+            let before = self.tree.current_version().id();
+            let step = std::panic::AssertUnwindSafe(|| self.tree.compact(strategy.clone(), LATEST));
+            let error = match std::panic::catch_unwind(step) {
+                Ok(Ok(())) => {
+                    let has_changed = self.tree.current_version().id() != before;
+                    self.update(|state| state.is_due |= has_changed);
+                    continue;
+                }
+                Ok(Err(error)) => self.handle_error(error),
+                Err(_) => {
+                    // The library panics on some kinds of damaged input.
+                    suspect::mark(self.dir.path());
+                    StoreError::Poisoned { reason: "a compaction of the tables panicked".into() }
+                }
+            };
+            tracing::error!(%error, "cannot compact the tables");
+            return self.record_failure(&error);
+        }
     }
 
-    /// Converts a fjall error, and marks the tables as suspect if it may indicate corruption.
-    fn handle_error(&self, error: ::fjall::Error) -> StoreError {
+    /// Waits until a compaction may be needed. Returns false if the tables are closing.
+    fn wait_until_due(&self) -> bool {
+        let mut state = self.compaction.lock();
+        self.changed.wait_while(&mut state, |state| !state.is_due && !state.is_closing);
+        state.is_due = false;
+        !state.is_closing
+    }
+
+    /// Waits until level 0 has room for another run.
+    fn wait_for_room(&self) -> Result<(), StoreError> {
+        let mut state = self.compaction.lock();
+        while state.failure.is_none() && self.is_level_0_full() {
+            state.is_due = true;
+            self.changed.notify_all();
+            self.changed.wait(&mut state);
+        }
+        state.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_poisoned()))
+    }
+
+    fn is_level_0_full(&self) -> bool {
+        let version = self.tree.current_version();
+        let level = version.l0();
+        level.run_count() >= LEVEL_0_RUNS_MAX
+            || (level.size() >= LEVEL_0_BYTES_MAX && level.table_count() >= LEVEL_0_FILES.into())
+    }
+
+    /// Writes `changes`, whose keys are strictly ascending, as one run.
+    fn write_run(
+        &self,
+        changes: Vec<RowChange>,
+        encrypt: &dyn Fn(&[u8], &Bytes) -> Bytes,
+    ) -> lsm_tree::Result<()> {
+        let mut run = self.tree.ingestion()?;
+        for RowChange { key, value } in changes {
+            match value {
+                Some(value) => run.write(&key[..], &encrypt(&key, &value)[..])?,
+                None => run.write_tombstone(&key[..])?,
+            }
+        }
+        run.finish()
+    }
+
+    /// Converts an error, and marks the tables as suspect if it may indicate corruption.
+    fn handle_error(&self, error: lsm_tree::Error) -> StoreError {
         let store_error = to_store_error(&self.dir, error);
-        match store_error {
-            StoreError::Corrupt { .. } => suspect::mark(self.dir.path()),
-            // Fjall does not report why a background flush or compaction failed. This runs only
-            // once, because the write buffer rejects all later writes.
-            StoreError::Poisoned { .. } => suspect::mark_if_repeated_failure(self.dir.path()),
-            _ => {}
+        if matches!(store_error, StoreError::Corrupt { .. }) {
+            suspect::mark(self.dir.path());
         }
         store_error
     }
-}
 
-impl Drop for FjallInner {
-    fn drop(&mut self) {
-        self.throttle.begin_wait();
+    fn read_row(&self, guard: IterGuardImpl) -> Result<Row, StoreError> {
+        let (key, value) = guard.into_inner().map_err(|error| self.handle_error(error))?;
+        Ok((to_bytes(&key), to_bytes(&value)))
     }
 }
 
-fn to_store_error(dir: &TablesDir, error: ::fjall::Error) -> StoreError {
-    use ::fjall::{Error, LsmError};
-    let path = dir.path();
+/// Checks the manifest of the tree in `path` against its checksum, which the library writes but never
+/// reads. It would accept a wrong sequence number, and delete the files that are no longer listed.
+fn verify_manifest(path: &Path) -> io::Result<()> {
+    let damaged = |detail: &'static str| io::Error::new(ErrorKind::InvalidData, detail);
+    let read = |name: &str| match std::fs::read(path.join(name)) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    };
+    let Some(pointer) = read(CURRENT_VERSION_FILE)? else {
+        let sst_files = std::fs::read_dir(path.join(TABLES_FOLDER));
+        let is_new = sst_files.into_iter().flatten().next().is_none();
+        return if is_new { Ok(()) } else { Err(damaged("the manifest pointer is missing")) };
+    };
+    // The pointer starts with the manifest's number and its checksum.
+    let Some((number, rest)) = pointer.split_first_chunk::<8>() else {
+        return Err(damaged("the manifest pointer is truncated"));
+    };
+    let manifest = read(&format!("v{}", u64::from_le_bytes(*number)))?;
+    let mut hasher = ChecksummedWriter::new(io::sink());
+    hasher.write_all(&manifest.ok_or_else(|| damaged("the manifest is missing"))?)?;
+    let is_intact = rest.starts_with(&hasher.checksum().into_u128().to_le_bytes());
+    if is_intact { Ok(()) } else { Err(damaged("the manifest does not match its checksum")) }
+}
+
+fn to_store_error(dir: &TablesDir, error: lsm_tree::Error) -> StoreError {
     match error {
-        Error::Io(error) | Error::Storage(LsmError::Io(error)) if is_corruption(&error) => {
-            StoreError::corrupt(path, 0, error.to_string())
-        }
-        Error::Io(error) | Error::Storage(LsmError::Io(error)) => StoreError::io(path, error),
-        Error::Poisoned => StoreError::Poisoned { reason: "a write to the tables failed".into() },
-        Error::Locked => StoreError::Locked { path: path.display().to_string() },
-        Error::InvalidVersion(found) => StoreError::IncompatibleDirectory {
-            path: path.display().to_string(),
-            detail: format!(
-                "fjall cannot read its format {found:?}; start the release that wrote it"
-            ),
-        },
-        error @ (Error::Storage(_)
-        | Error::JournalRecovery(_)
-        | Error::Decompress(_)
-        | Error::InvalidTrailer
-        | Error::InvalidTag(_)
-        | Error::Unrecoverable) => StoreError::corrupt(path, 0, error.to_string()),
-        error => StoreError::Engine { engine: "fjall", message: error.to_string() },
+        lsm_tree::Error::Io(error) if !is_corruption(&error) => StoreError::io(dir.path(), error),
+        // The marker file has vouched for the format, so an unknown version is damage too.
+        error => StoreError::corrupt(dir.path(), 0, error.to_string()),
     }
 }
 
@@ -194,21 +260,27 @@ fn is_corruption(error: &io::Error) -> bool {
         || error.raw_os_error() == Some(Errno::IO.raw_os_error())
 }
 
-/// Copies the bytes, so that a long-lived row does not pin fjall's block.
+/// Copies the bytes, so that a long-lived row does not pin a cached block.
 fn to_bytes(slice: &Slice) -> Bytes {
     Bytes::copy_from_slice(slice)
 }
 
-fn to_slice(bytes: &Bytes) -> Slice {
-    Slice::from(bytes.as_ref())
+/// Returns the last change of each key, in key order. The write buffer's batches are like that
+/// already.
+fn sorted_changes(batch: Batch) -> Vec<RowChange> {
+    let mut changes = batch.into_changes();
+    if !changes.is_sorted_by(|one, next| one.key < next.key) {
+        changes.reverse();
+        changes.sort_by(|one, other| one.key.cmp(&other.key));
+        changes.dedup_by(|earlier, later| earlier.key == later.key);
+    }
+    changes
 }
 
 impl Tables for FjallTables {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        let inner = &self.inner;
-        let found = inner.snapshot().get(&inner.rows, key);
-        let found = found.map_err(|error| inner.handle_error(error))?;
-        Ok(found.as_ref().map(to_bytes))
+        let found = self.shared.tree.get(key, LATEST);
+        Ok(found.map_err(|error| self.shared.handle_error(error))?.as_ref().map(to_bytes))
     }
 
     fn scan(
@@ -220,21 +292,12 @@ impl Tables for FjallTables {
         if range.is_empty() || rows_max == 0 {
             return Ok(Vec::new());
         }
-        let inner = &self.inner;
-        let found = inner.snapshot().range(&inner.rows, range.start..range.end);
-        let take = |found: &mut dyn Iterator<Item = ::fjall::Guard>| {
-            found
-                .take(rows_max)
-                .map(|guard| {
-                    guard.into_inner().map(|(key, value)| (to_bytes(&key), to_bytes(&value)))
-                })
-                .collect::<::fjall::Result<Vec<Row>>>()
-        };
+        let rows = self.shared.tree.range(range.start..range.end, LATEST, None);
+        let read = |guard| self.shared.read_row(guard);
         match direction {
-            Direction::Ascending => take(&mut found.into_iter()),
-            Direction::Descending => take(&mut found.rev()),
+            Direction::Ascending => rows.take(rows_max).map(read).collect(),
+            Direction::Descending => rows.rev().take(rows_max).map(read).collect(),
         }
-        .map_err(|error| inner.handle_error(error))
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
@@ -247,86 +310,73 @@ impl Tables for FjallTables {
         encrypt: &dyn Fn(&[u8], &Bytes) -> Bytes,
     ) -> Result<(), StoreError> {
         assert_bounds(&batch);
-        let inner = &self.inner;
-        let mut writes =
-            ::fjall::OwnedWriteBatch::with_capacity(inner.database.clone(), batch.len());
-        // Free each row right after copying it, so that the next copy reuses its memory while it is
-        // in the CPU cache.
-        for change in batch.into_changes() {
-            let key = to_slice(&change.key);
-            match &change.value {
-                Some(value) => {
-                    writes.insert(&inner.rows, key, to_slice(&encrypt(&change.key, value)))
-                }
-                None => writes.remove(&inner.rows, key),
-            }
+        if batch.is_empty() {
+            return Ok(());
         }
-        inner.wait_for_memory();
-        inner.commit(writes)
-    }
-
-    fn garbage_stats(&self) -> GarbageStats {
-        GarbageStats { file_bytes: self.inner.rows.disk_space(), ..GarbageStats::default() }
-    }
-
-    fn compact(&self) -> Result<(), StoreError> {
-        self.inner.compact()
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        let persisted = self.inner.database.persist(PersistMode::SyncData);
-        persisted.map_err(|error| self.inner.handle_error(error))?;
-        // A snapshot pins data that compaction has replaced, so renew it here in case the node is
-        // idle.
-        let _write_guard = self.inner.write_lock.lock();
-        self.inner.publish_snapshot();
+        let shared = &self.shared;
+        let _write_guard = shared.write_lock.lock();
+        shared.wait_for_room()?;
+        let written = shared.write_run(sorted_changes(batch), encrypt);
+        let written = written.map_err(|error| shared.handle_error(error));
+        written.inspect_err(|error| shared.record_failure(error))?;
+        shared.update(|state| state.is_due = true);
         Ok(())
     }
 
+    /// Every write was durable when it returned.
+    fn flush(&self) -> Result<(), StoreError> {
+        let state = self.shared.compaction.lock();
+        state.failure.as_ref().map_or(Ok(()), |failure| Err(failure.to_poisoned()))
+    }
+
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
-        let inner = Arc::clone(&self.inner);
-        let snapshot = inner.snapshot();
-        let rows = (!range.is_empty()).then(|| snapshot.range(&inner.rows, range.start..range.end));
-        Ok(Box::new(FjallView { rows, _snapshot: snapshot, inner }))
+        let shared = Arc::clone(&self.shared);
+        let token = Arc::clone(&shared.view_token.lock());
+        let rows =
+            (!range.is_empty()).then(|| shared.tree.range(range.start..range.end, LATEST, None));
+        Ok(Box::new(FjallView { rows, _token: token, shared }))
+    }
+
+    fn garbage_stats(&self) -> GarbageStats {
+        GarbageStats { file_bytes: self.shared.tree.disk_space(), ..GarbageStats::default() }
+    }
+
+    /// Merges all files into new ones. The old files are deleted once no view reads them
+    /// (`docs/decisions/0052-compaction-rounds.md`).
+    #[expect(clippy::disallowed_methods, reason = "waits for other threads on a real disk")]
+    fn compact(&self) -> Result<(), StoreError> {
+        let shared = &self.shared;
+        if shared.tree.table_count() > 0 {
+            let merged = shared.tree.major_compact(SST_FILE_BYTES, LATEST);
+            shared.update(|state| state.is_due = true);
+            merged.map_err(|error| shared.handle_error(error))?;
+        }
+        let older_views: Weak<()> = Arc::downgrade(&std::mem::take(&mut *shared.view_token.lock()));
+        for _ in 0..VIEW_CHECKS_MAX {
+            if older_views.strong_count() == 0 {
+                return Ok(());
+            }
+            std::thread::sleep(VIEW_CHECK_INTERVAL);
+        }
+        let message = "compaction stalled: a backup or snapshot transfer still reads the old rows";
+        Err(StoreError::Engine { engine: "fjall", message: message.to_owned() })
     }
 }
 
-/// A view backed by a fjall snapshot, which protects old versions from compaction while it exists.
+/// A view of one version of the tree. Field order matters: the version's files are released before
+/// the token.
 struct FjallView {
-    rows: Option<Iter>,
-    _snapshot: Arc<Snapshot>,
-    inner: Arc<FjallInner>,
+    rows: Option<Box<dyn DoubleEndedIterator<Item = IterGuardImpl> + Send>>,
+    _token: Arc<()>,
+    shared: Arc<TreeShared>,
 }
 
 impl RowView for FjallView {
     fn next(&mut self) -> Result<Option<Row>, StoreError> {
-        let Some(guard) = self.rows.as_mut().and_then(Iterator::next) else { return Ok(None) };
-        let (key, value) = guard.into_inner().map_err(|error| self.inner.handle_error(error))?;
-        Ok(Some((to_bytes(&key), to_bytes(&value))))
+        let guard = self.rows.as_mut().and_then(Iterator::next);
+        guard.map(|guard| self.shared.read_row(guard)).transpose()
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tables::Engine;
-    use crate::tables::marker::Marker;
-
-    #[test]
-    fn corruption_marks_tables_suspect_but_one_poisoning_does_not() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let marker = Marker { engine: Engine::Fjall, encrypted: false };
-        let claimed = TablesDir::claim(dir.path(), &marker).expect("it is free");
-        let tables = FjallTables::open(claimed, &TablesOptions::default()).expect("it is new");
-        tables.inner.handle_error(::fjall::Error::Poisoned);
-        assert!(!suspect::are_suspect(dir.path()), "the failure is not known to be corruption");
-        tables.inner.handle_error(::fjall::Error::Io(ErrorKind::InvalidData.into()));
-        assert!(suspect::are_suspect(dir.path()));
-    }
-
-    #[test]
-    fn eio_is_corruption_but_enospc_and_emfile_are_not() {
-        assert!(is_corruption(&Errno::IO.into()));
-        assert!(!is_corruption(&Errno::NOSPC.into()) && !is_corruption(&Errno::MFILE.into()));
-    }
-}
+mod tests;

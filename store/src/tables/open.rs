@@ -12,35 +12,37 @@ use super::{Engine, MemoryTables, Tables};
 use crate::StoreError;
 use crate::encryption::{DataCipher, EncryptedTables};
 
+/// Sled blocks readers while it applies a batch, so its batches stay small.
+const SLED_WRITE_BUFFER_BYTES: usize = 1 << 20;
+
 /// Node-local settings of the tables. They may differ between nodes.
 #[derive(Clone, Debug)]
 pub struct TablesOptions {
     /// Size of the read cache in bytes.
     pub cache_bytes: u64,
-    /// Size in bytes at which the memtable is flushed to an SST file (fjall only). A smaller value
-    /// uses less memory but causes more compaction.
-    pub memtable_bytes: u64,
+    /// Size in bytes at which the write buffer is written to an SST file (fjall only). A smaller
+    /// value uses less memory and shortens a restart, but causes more compaction.
+    pub write_buffer_bytes: usize,
     /// Encrypts values at rest. Encryption cannot be turned on or off for an existing directory.
     pub cipher: Option<Arc<DataCipher>>,
 }
 
 impl Default for TablesOptions {
-    /// The cache keeps an idle node small, and only a busy node fills the memtable. With an 8 MiB
-    /// memtable, compaction took twice as much CPU as writing the rows.
+    /// The cache keeps an idle node small, and only a busy node fills the write buffer.
     fn default() -> Self {
-        Self { cache_bytes: 16 * 1024 * 1024, memtable_bytes: 32 * 1024 * 1024, cipher: None }
+        Self { cache_bytes: 16 * 1024 * 1024, write_buffer_bytes: 32 * 1024 * 1024, cipher: None }
     }
 }
 
 impl TablesOptions {
-    /// Returns the defaults with a memtable of 26 to 38 MiB, depending on the node id. Replicas
+    /// Returns the defaults with a write buffer of 26 to 38 MiB, depending on the node id. Replicas
     /// hold the same rows, so with equal sizes they would all flush and compact at once, slowing
-    /// every quorum. A directory keeps the size it was created with.
+    /// every quorum.
     #[must_use]
     pub fn for_node(node: u64) -> Self {
         // Gives consecutive ids very different sizes.
-        let step = node % 7 * 3 % 7;
-        Self { memtable_bytes: (26 + 2 * step) << 20, ..Self::default() }
+        let step = (node % 7 * 3 % 7) as usize;
+        Self { write_buffer_bytes: (26 + 2 * step) << 20, ..Self::default() }
     }
 }
 
@@ -59,14 +61,14 @@ pub fn open_tables(
     let marker = Marker { engine, encrypted: options.cipher.is_some() };
     let claim = || TablesDir::claim(path.as_ref(), &marker);
     Ok(match engine {
-        Engine::Fjall => Arc::new(BufferedTables::new(with_encryption(
-            FjallTables::open(claim()?, options)?,
-            options,
-        ))?),
-        Engine::Sled => Arc::new(BufferedTables::new(with_encryption(
-            SledTables::open(claim()?, options)?,
-            options,
-        ))?),
+        Engine::Fjall => {
+            let engine = with_encryption(FjallTables::open(claim()?, options)?, options);
+            Arc::new(BufferedTables::new(engine, options.write_buffer_bytes)?)
+        }
+        Engine::Sled => {
+            let engine = with_encryption(SledTables::open(claim()?, options)?, options);
+            Arc::new(BufferedTables::new(engine, SLED_WRITE_BUFFER_BYTES)?)
+        }
         Engine::Memory => with_encryption(MemoryTables::new(), options),
     })
 }
@@ -126,13 +128,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seven_consecutive_nodes_get_distinct_memtable_sizes() {
+    fn seven_consecutive_nodes_get_distinct_write_buffer_sizes() {
         for first in [0, 1, 40, u64::MAX - 6] {
             let nodes = first..=first + 6;
-            let sizes: BTreeSet<u64> =
-                nodes.map(|node| TablesOptions::for_node(node).memtable_bytes).collect();
+            let sizes: BTreeSet<usize> =
+                nodes.map(|node| TablesOptions::for_node(node).write_buffer_bytes).collect();
             assert_eq!(sizes.len(), 7);
-            assert_eq!(sizes.iter().sum::<u64>() / 7, TablesOptions::default().memtable_bytes);
+            assert_eq!(
+                sizes.iter().sum::<usize>() / 7,
+                TablesOptions::default().write_buffer_bytes
+            );
         }
     }
 }

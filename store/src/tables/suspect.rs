@@ -3,15 +3,10 @@
 //! An engine detects corruption only when it reads the affected data, and would reopen the
 //! directory just to fail at the same place again. A marker file therefore tells the next process
 //! to read all rows before relying on them.
-//!
-//! The engine reports a failed compaction only at the next write, and without a cause. It may have
-//! been a full disk that has space again, in which case a restart is enough. If it was corruption,
-//! the same compaction soon fails again, and that second failure creates the marker. The caller
-//! decides how to handle corruption.
+//! The caller decides how to handle corruption.
 
 use std::fs::File;
 use std::path::Path;
-use std::time::Duration;
 
 use super::{KEY_BYTES_MAX, KeyRange, Tables};
 use crate::StoreError;
@@ -19,10 +14,6 @@ use crate::StoreError;
 /// The marker file, in the tables' directory. It holds the key at which verification resumes, or is
 /// empty to start from the beginning.
 const SUSPECT_FILE: &str = "suspect";
-/// An empty file whose modification time is that of the last unexplained failure.
-const LAST_FAILURE_FILE: &str = "failed";
-/// Two unexplained failures within this time are assumed to have the same cause.
-const REPEAT_FAILURE_WINDOW: Duration = Duration::from_secs(60 * 60);
 /// One in this many rows is also looked up by key, which reads blocks that a scan skips.
 const POINT_LOOKUP_INTERVAL: u64 = 64;
 
@@ -34,31 +25,6 @@ pub(super) fn mark(dir: &Path) {
         && let Err(error) = File::create(&marker)
     {
         tracing::warn!(%error, "cannot mark the tables for verification at the next start");
-    }
-}
-
-/// Records an unexplained failure, and marks the tables as suspect if there was another one
-/// recently. Call it at most once per process.
-pub(super) fn mark_if_repeated_failure(dir: &Path) {
-    // Keep an existing marker, which may hold the verification's progress.
-    if are_suspect(dir) {
-        return;
-    }
-    let failure_file = dir.join(LAST_FAILURE_FILE);
-    let previous_failure =
-        std::fs::metadata(&failure_file).and_then(|metadata| metadata.modified());
-    let result = File::create(&failure_file).and_then(|file| {
-        let now = file.metadata()?.modified()?;
-        let since = previous_failure
-            .ok()
-            .and_then(|previous_failure| now.duration_since(previous_failure).ok());
-        match since.is_some_and(|since| since < REPEAT_FAILURE_WINDOW) {
-            true => std::fs::rename(&failure_file, dir.join(SUSPECT_FILE)),
-            false => Ok(()),
-        }
-    });
-    if let Err(error) = result {
-        tracing::warn!(%error, "cannot record the failure of the tables for the next start");
     }
 }
 
@@ -119,31 +85,6 @@ mod tests {
     use crate::tables::{Batch, MemoryTables};
 
     #[test]
-    fn unexplained_failure_marks_tables_only_if_it_repeats_soon() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let path = dir.path();
-        mark_if_repeated_failure(path);
-        assert!(!are_suspect(path), "one failure may be a full disk");
-        let failure_file = File::options()
-            .write(true)
-            .open(path.join(LAST_FAILURE_FILE))
-            .expect("the failure is recorded");
-        let at = failure_file
-            .metadata()
-            .and_then(|metadata| metadata.modified())
-            .expect("it has a time");
-        failure_file.set_modified(at - REPEAT_FAILURE_WINDOW).expect("it is ours");
-        mark_if_repeated_failure(path);
-        assert!(!are_suspect(path), "the earlier failure is too old");
-        mark_if_repeated_failure(path);
-        assert!(are_suspect(path));
-
-        verify_suspect_tables(&MemoryTables::new(), path, || false).expect("they are intact");
-        mark_if_repeated_failure(path);
-        assert!(!are_suspect(path), "verification resets the failure history");
-    }
-
-    #[test]
     fn interrupted_verification_resumes_at_the_next_start() {
         let dir = tempfile::tempdir().expect("a directory");
         let tables = MemoryTables::new();
@@ -158,7 +99,7 @@ mod tests {
             verify_suspect_tables(&tables, dir.path(), is_out_of_time).expect("they are intact");
             assert_eq!(are_suspect(dir.path()), still_suspect);
             // Later failures do not reset the progress.
-            (0..2).for_each(|_| mark_if_repeated_failure(dir.path()));
+            mark(dir.path());
         }
     }
 }

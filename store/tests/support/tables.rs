@@ -38,7 +38,7 @@ impl EngineVariant {
             let ring = dir.join("keys");
             Arc::new(DataCipher::open(&ring, key, Box::new(SystemEntropy)).expect("a key ring"))
         });
-        let options = TablesOptions { cache_bytes: 2 << 20, memtable_bytes: 1 << 20, cipher };
+        let options = TablesOptions { cache_bytes: 2 << 20, write_buffer_bytes: 1 << 20, cipher };
         let mut result = open_tables(self.engine, dir.join("tables"), &options);
         let (_sender, pause) = channel::<()>();
         for _ in 0..LOCK_ATTEMPTS_MAX {
