@@ -158,6 +158,13 @@ async fn run_once(
     running.stop_tasks().await;
     raft.shutdown().await;
     opened.journal.close();
+    if result.is_ok() {
+        // Shortens the next start, and lets offline tools see every applied row.
+        let tables = Arc::clone(&running.tables);
+        if let Err(error) = blocking(move || tables.flush()).await {
+            tracing::warn!(%error, "cannot flush the tables; the next start replays the Raft log");
+        }
+    }
     result
 }
 
@@ -258,9 +265,7 @@ async fn load_push_services(push: &PushConfig) -> Result<PushServices, Error> {
 }
 
 fn raft_config(config: &Config) -> raft::Config {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let threads =
-        if config.runtime.raft_threads == 0 { cores } else { config.runtime.raft_threads };
+    let threads = config.runtime.raft_thread_count();
     let is_single_threaded = Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread;
     let threading = if is_single_threaded && threads == 1 {
         ThreadingMode::Shared

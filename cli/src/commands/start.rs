@@ -67,10 +67,7 @@ fn report_panics_to(queue: LogQueue) {
 fn serve(args: &StartArgs, config: Config, queue: &LogQueue) -> CommandResult {
     let set_log_filter = init_logging(&config.log, queue.clone())?;
     let reload = Arc::new(ConfigReloader::new(&args.config, &config, set_log_filter));
-    let threads = match config.runtime.plane_threads {
-        0 => std::thread::available_parallelism().map_or(1, usize::from),
-        threads => threads,
-    };
+    let threads = config.runtime.connection_thread_count();
     // With one thread, the node and its connections share it, so a message changes threads only to
     // reach its Raft group.
     let mut builder = match threads {

@@ -387,11 +387,31 @@ impl Default for SearchConfig {
 #[derive(Debug, Clone, Copy, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RuntimeConfig {
-    /// Number of threads that serve client and peer connections. 0 means one per CPU core.
+    /// Number of threads that serve client and peer connections. 0 means half of the CPU cores.
     pub plane_threads: usize,
-    /// Number of threads that run Raft groups; each group is pinned to one. 0 means one per CPU
-    /// core. If this and `plane_threads` are both 1, a single thread does both jobs.
+    /// Number of threads that run Raft groups; each group is pinned to one. 0 means half of the
+    /// CPU cores. If this and `plane_threads` are both 1, a single thread does both jobs.
     pub raft_threads: usize,
+}
+
+impl RuntimeConfig {
+    /// Returns the number of threads that serve connections, at least 1.
+    pub fn connection_thread_count(&self) -> usize {
+        or_half_of_the_cores(self.plane_threads)
+    }
+
+    /// Returns the number of threads that run Raft groups, at least 1.
+    pub fn raft_thread_count(&self) -> usize {
+        or_half_of_the_cores(self.raft_threads)
+    }
+}
+
+/// More threads than cores only add context switches (decision 0008).
+fn or_half_of_the_cores(configured: usize) -> usize {
+    match configured {
+        0 => std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1)),
+        threads => threads,
+    }
 }
 
 /// Log level and format.
