@@ -307,17 +307,6 @@ describe('connection', () => {
     expect(core.handle({ kind: 'tick' }, 5_600)).toContainEqual({ type: 'disconnect' })
   })
 
-  test('timeouts are suspended while the connection is throttled', () => {
-    const { core } = connected(outgoing('one', 1))
-    for (let now = 0; now < 30_000; now += 2_000) {
-      expect(core.handle({ kind: 'frame', frame: { type: 'throttled', for: 2_000 } }, now)).toEqual([])
-      core.handle({ kind: 'frame', frame: { type: 'other' } }, now + 1)
-      expect(core.wakeAt).toBe(now + 3_500)
-    }
-    expect(framesSent(core.handle({ kind: 'tick' }, 31_500))).toMatchObject([{ type: 'ping' }])
-    expect(core.handle({ kind: 'tick' }, 34_000)).toContainEqual({ type: 'disconnect' })
-  })
-
   test('timeouts grow after a connection times out', () => {
     const { core } = connected()
     core.handle({ kind: 'tick' }, 8_000)

@@ -95,8 +95,6 @@ const TIMEOUT_FACTOR_MAX = 16
 /** Silence before a ping is sent: with requests in flight, and without. */
 const BUSY_PING_INTERVAL_MS = 1_500
 const IDLE_PING_INTERVAL_MS = 8_000
-/** The longest throttle period honoured. A node repeats the notice every two seconds. */
-const THROTTLE_MS_MAX = 5_000
 const BACKOFF_INITIAL_MS = 250
 const BACKOFF_MS_MAX = 30_000
 /** Minimum interval between requests for the same history page. */
@@ -294,7 +292,7 @@ export class Core {
   }
 
   #onFrame(frame: ServerFrame, now: number): void {
-    this.#lastReceivedAt = Math.max(this.#lastReceivedAt, now)
+    this.#lastReceivedAt = now
     const pending = 'tag' in frame ? this.#inFlight.get(frame.tag) : undefined
     if ('tag' in frame) this.#inFlight.delete(frame.tag)
     switch (frame.type) {
@@ -328,15 +326,8 @@ export class Core {
         for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
         break
       case 'pong': if (pending && now - pending.at < PING_TIMEOUT_MS) this.#timeoutFactor = 1; break
-      case 'throttled': this.#onThrottled(now + Math.min(frame.for, THROTTLE_MS_MAX)); break
       case 'other': break
     }
-  }
-
-  /** Postpones all timeouts until throttling ends. A new connection would be throttled too. */
-  #onThrottled(until: number): void {
-    this.#lastReceivedAt = until
-    for (const pending of this.#inFlight.values()) pending.at = until
   }
 
   /** Dials another node. The old connection stays in use until the new one opens. */

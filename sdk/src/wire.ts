@@ -44,8 +44,6 @@ export type ServerFrame =
   /** The addresses of the other nodes changed. */
   | { type: 'nodes'; nodes: string[] }
   | { type: 'pong'; tag: number }
-  /** The user is throttled: the node will not read this connection for `for` milliseconds. */
-  | { type: 'throttled'; for: number }
   | { type: 'problem'; problem: Problem }
   /** A frame that needs no handling, or an unknown one from a newer node. */
   | { type: 'other' }
@@ -175,7 +173,6 @@ export function decode(bytes: Uint8Array): ServerFrame {
     case 'goAway': return { type: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }
     case 'nodes': return { type: 'nodes', nodes: frame.value.addresses }
     case 'pong': return { type: 'pong', tag: Number(frame.value.tag) }
-    case 'throttled': return { type: 'throttled', for: Number(frame.value.forMs) }
     case 'problem': return { type: 'problem', problem: problem(frame.value) }
     default: return { type: 'other' }
   }

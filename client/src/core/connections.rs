@@ -13,7 +13,7 @@ use super::action::Ticket;
 use super::limits::{
     CONNECT_TIMEOUT, DISCOVERED_NODES_MAX, FAILOVER_BACKOFF_MAX, FAILOVER_BACKOFF_MIN, PING_AFTER,
     PROGRESS_TIMEOUT, SILENCE_TIMEOUT, SLOW_LINK_GRACE_MAX, SLOW_LINK_GRACE_MIN, SLOW_LINK_WINDOW,
-    STALL_TIMEOUT, THROTTLE_MAX, WELCOME_TIMEOUT,
+    STALL_TIMEOUT, WELCOME_TIMEOUT,
 };
 
 /// Identifies a connection. Never reused.
@@ -54,7 +54,7 @@ pub(super) struct Connection {
     last_heard: Duration,
     /// Whether a ping has been sent since then.
     pinged: bool,
-    /// One side does not read until this time, so silence and missing responses before it do not
+    /// One side cannot read until this time, so silence and missing responses before it do not
     /// count against the node.
     grace_until: Duration,
     /// The grace period that this connection started with; zero for the first replacement of a
@@ -454,11 +454,6 @@ impl Connection {
     pub(super) fn mark_backpressured(&mut self, now: Duration) {
         self.mark_heard(now);
         self.grace_until = self.grace_until.max(now);
-    }
-
-    /// Suspends failure detection while the node throttles this user and does not read.
-    pub(super) fn mark_throttled(&mut self, now: Duration, duration: Duration) {
-        self.grace_until = now + duration.min(THROTTLE_MAX);
     }
 
     /// Returns the start of the silence that counts against the node.

@@ -102,16 +102,13 @@ impl Core {
     pub(crate) fn on_frame(&mut self, now: Duration, id: ConnectionId, frame: ServerFrame) {
         let Some(conn) = self.connections.get(id) else { return };
         conn.mark_heard(now);
-        if let ServerFrame::Throttled(held) = &frame {
-            conn.mark_throttled(now, Duration::from_millis(held.for_ms));
-        }
         self.actions.extend(self.connections.on_activity(id).into_iter().map(Action::Close));
         let is_active = self.connections.active_id() == Some(id);
         match frame {
             ServerFrame::Welcome(welcome) => self.on_welcome(now, id, welcome),
             ServerFrame::Sent(sent) => self.on_sent(now, id, sent),
             ServerFrame::Problem(problem) => self.on_connection_problem(now, id, problem),
-            ServerFrame::Pong(_) | ServerFrame::Throttled(_) => {}
+            ServerFrame::Pong(_) => {}
             // The remaining frames count only on the active connection. If one is lost, the next
             // connection repeats it.
             _ if !is_active => {}

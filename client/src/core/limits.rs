@@ -64,9 +64,6 @@ pub(super) const WELCOME_TIMEOUT: Duration = Duration::from_millis(100);
 /// If a responsive node leaves a request unanswered for this long, the client tries another node,
 /// because this one may be partitioned from its peers.
 pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The longest throttling period that the client accepts from one `Blocked` frame. A node repeats
-/// the frame every two seconds.
-pub(super) const THROTTLE_MAX: Duration = Duration::from_secs(5);
 /// Minimum time between two failovers away from a responsive node. It doubles while failovers do
 /// not help, so that they do not add load to a cluster that is merely slow.
 pub(super) const FAILOVER_BACKOFF_MIN: Duration = Duration::from_secs(1);

@@ -317,7 +317,6 @@ impl BinaryConnection {
                 server_frame::Frame::Deliver(_)
                 | server_frame::Frame::Status(_)
                 | server_frame::Frame::GoAway(_)
-                | server_frame::Frame::Throttled(_)
                 | server_frame::Frame::Left(_)
                 | server_frame::Frame::Nodes(_)
                 | server_frame::Frame::Changes(_)

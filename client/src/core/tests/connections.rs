@@ -52,23 +52,6 @@ fn failover_is_cancelled_when_the_connection_recovers() {
 }
 
 #[test]
-fn throttled_connection_is_not_pinged_or_replaced() {
-    for (for_ms, honoured_ms) in [(2_000, 2_000), (u64::MAX, 5_000)] {
-        let (mut harness, conn) = Harness::connected(3);
-        harness.send("a");
-        harness.take_sends(conn);
-        harness.receive(conn, ServerFrame::Throttled(frames::Throttled { for_ms }));
-        // A response to an earlier request may follow the throttling notice.
-        harness.receive(conn, ServerFrame::Pong(frames::Pong { tag: 0 }));
-        harness.advance(ms(honoured_ms + 99));
-        assert!(!harness.written.contains_key(&conn), "a ping would count against the fair share");
-        assert!(harness.dialled.is_empty(), "another connection would be throttled too");
-        harness.advance(ms(202));
-        assert_eq!(harness.dialled.len(), 1, "the node may have died meanwhile");
-    }
-}
-
-#[test]
 fn idle_connection_may_be_silent() {
     let (mut harness, conn) = Harness::connected(3);
     harness.advance(ms(60_000));

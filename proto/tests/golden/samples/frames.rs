@@ -262,7 +262,6 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
             }),
         ),
         ("pong", ServerFrame::Pong(frames::Pong { tag: 7 })),
-        ("held", ServerFrame::Throttled(frames::Throttled { for_ms: 500 })),
         (
             "left",
             ServerFrame::Left(frames::Left {

@@ -49,8 +49,6 @@ impl Device {
             }
             // The connection is about to close, and the next node is chosen at random anyway.
             ServerFrame::Problem(_) | ServerFrame::Pong(_) | ServerFrame::GoAway(_) => {}
-            // Ignored: a device that gives up too early is one more case to test.
-            ServerFrame::Throttled(_) => {}
             ServerFrame::Changed(changed) => self.on_changed(changed, ctx),
             ServerFrame::Changes(changes) => self.on_changes(&changes, ctx),
             // Simulated devices do not use change confirmation responses, conversation lists,
