@@ -231,13 +231,16 @@ impl RecentChanges {
     fn record_batch(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
         let shard = self.shards.lock().get(&group.0).cloned();
         let shard = shard.expect("a shard is registered before its first batch");
-        // Each conversation belongs to one shard, and every conversation in which this batch moved
-        // a cursor is in `conversations`.
-        let is_in_batch =
-            |advance: &mut CursorAdvance| conversations.contains(&advance.conversation);
+        let mut shard = shard.lock();
+        // Every conversation in which this batch moved a cursor is in `conversations`. So are those
+        // of other shards that it added to a list, whose advances their own shard must record.
+        let (slots, was_split) = (shard.slots.clone(), !shard.unpublished_splits.is_empty());
+        let is_in_batch = |advance: &mut CursorAdvance| {
+            conversations.contains(&advance.conversation)
+                && (was_split || slots.contains(&advance.conversation.slot()))
+        };
         let advances: Vec<CursorAdvance> =
             self.pending_advances.lock().extract_if(.., is_in_batch).collect();
-        let mut shard = shard.lock();
         conversations.iter().for_each(|id| shard.record_change(index, *id));
         for advance in advances {
             if let Some(record) = shard.records.peek_mut(&advance.conversation) {
