@@ -71,23 +71,27 @@ impl Driver {
         // Clone `initial_heads`: a second load may overtake the first.
         let (resume_from, initial_heads) = (self.resume_from.take(), self.initial_heads.clone());
         let (context, device) = (Arc::clone(&self.context), identity.clone());
-        let is_json = !self.binary;
+        let status_sent_through = (!self.binary).then(|| self.status_sent_through.clone());
         self.background.push(Box::pin(async move {
             // A reload follows dropped hints, and the end of the session may have been among them.
             let ended = if is_reload { setup::end_reason(&context, &device).await } else { None };
             if let Some(reason) = ended {
                 return Completion::SessionEnded(reason);
             }
-            let replica = Arc::clone(&context.replica);
             let load = async {
+                let (shared, identity) = (Arc::clone(&context), device.clone());
                 let loaded =
-                    setup::load_positions(context, device.clone(), resume_from, initial_heads)
-                        .await?;
-                let needs_resend = is_json && loaded.mode != LoadMode::Resumed;
-                let recent = if needs_resend { &loaded.recent[..] } else { &[] };
+                    setup::load_positions(shared, identity, resume_from, initial_heads).await?;
+                // The conversations in which a JSON client may have missed unknown status updates.
+                let is_new = !is_reload && matches!(loaded.mode, LoadMode::Full | LoadMode::Reset);
+                let mut unknown = loaded.recent.clone();
+                unknown.retain(|id| {
+                    let is_tracked = |since| context.recent_activity.covers(since, id.slot());
+                    status_sent_through.as_ref().is_some_and(|since| is_new || !is_tracked(since))
+                });
                 let confirmed =
-                    status_resend::find_newest_confirmed(&*replica, &device, recent).await?;
-                Ok((loaded, confirmed))
+                    status_resend::find_newest_confirmed(&*context.replica, &device, &unknown);
+                Ok((loaded, confirmed.await?))
             };
             Completion::PositionsLoaded(load.await)
         }));
