@@ -22,7 +22,7 @@ use super::extract::{self, ApiJson, JsonObject, PathParam, invalid_field};
 use super::messages::json_response;
 use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
-use crate::auth::rate_limits::Sender;
+use crate::auth::rate_limits::{SendPermits, Sender};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::PartialMessage;
 use crate::send::{
@@ -82,10 +82,7 @@ pub(super) async fn send(
     let sender = api_key.map_or_else(|| Sender::User(caller.user.clone()), Sender::ApiKey);
     let mut permits = state.limits.send_permits(sender);
     let result = if permits.try_acquire(received_at) {
-        let result = state.propose_message(proposal).await;
-        let now = Instant::now();
-        permits.release(now, result.is_ok().then(|| now - received_at));
-        result
+        state.propose_message(proposal, permits).await
     } else {
         Err(refuse_overloaded())
     };
@@ -219,11 +216,17 @@ impl ApiState {
         Ok(())
     }
 
-    async fn propose_message(&self, mut proposal: Proposal) -> Result<Outcome, ProposalError> {
+    /// Proposes an admitted message. `permits` holds its slot, which a failure frees by dropping it.
+    async fn propose_message(
+        &self,
+        mut proposal: Proposal,
+        mut permits: SendPermits,
+    ) -> Result<Outcome, ProposalError> {
         self.pipeline.prepare(&mut proposal).await.map_err(ProposalError::NotProposed)?;
-        let slot = proposal.conversation.slot();
+        let (slot, submitted_at) = (proposal.conversation.slot(), Instant::now());
         let routed = self.pipeline.submit(&CommandOrder::default(), proposal);
         let outcome = routed.await.map_err(ProposalError::Route)?;
+        permits.release(Instant::now(), Some(submitted_at.elapsed()));
         if matches!(outcome, Outcome::Duplicate(_)) {
             catch_up_for_duplicate(&self.router, slot).await.map_err(ProposalError::Route)?;
         }

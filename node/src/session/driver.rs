@@ -91,7 +91,7 @@ enum Completion {
 enum DriverEvent {
     Frame(Result<Option<Bytes>, TransportError>),
     Hints,
-    Outcome(Ticket, Result<Outcome, RouteError>),
+    Outcome(Ticket, Result<Outcome, RouteError>, Duration),
     Completed(Completion),
     Presence(Vec<(UserId, PresenceUpdate)>),
     Timer,
@@ -386,7 +386,9 @@ impl Driver {
             }
         };
         tokio::select! {
-            Some((ticket, result)) = self.outcomes.next() => DriverEvent::Outcome(ticket, result),
+            Some((ticket, result, latency)) = self.outcomes.next() => {
+                DriverEvent::Outcome(ticket, result, latency)
+            }
             _ = hints, if has_mailbox => DriverEvent::Hints,
             frame = reader.next(), if can_read => DriverEvent::Frame(frame),
             Some(completion) = self.background.next() => DriverEvent::Completed(completion),
@@ -400,8 +402,8 @@ impl Driver {
     fn handle_event(&mut self, event: DriverEvent) {
         match event {
             DriverEvent::Hints => self.handle_hints(),
-            DriverEvent::Outcome(ticket, result) => {
-                self.handle_outcome(ticket, result.map_err(ProposalError::Route));
+            DriverEvent::Outcome(ticket, result, latency) => {
+                self.handle_outcome(ticket, result.map_err(ProposalError::Route), Some(latency));
             }
             DriverEvent::Completed(completion) => self.handle_completion(completion),
             DriverEvent::Presence(updates) => self.session.handle_presence(updates),
@@ -416,8 +418,8 @@ impl Driver {
     /// Handles the outcomes and hints that are already ready, so that their output goes into the
     /// same write. While there is `more` to write, hints stay in the bounded mailbox.
     fn handle_ready(&mut self, more: bool) {
-        while let Some(Some((ticket, result))) = self.outcomes.next().now_or_never() {
-            self.handle_outcome(ticket, result.map_err(ProposalError::Route));
+        while let Some(Some((ticket, result, latency))) = self.outcomes.next().now_or_never() {
+            self.handle_outcome(ticket, result.map_err(ProposalError::Route), Some(latency));
         }
         if let Some(mailbox) = self.mailbox.as_ref().filter(|_| !more)
             && mailbox.receive(&mut self.hints, HINTS_PER_ITERATION).now_or_never().is_some()

@@ -29,7 +29,7 @@ pub(crate) use raft_router::RaftRouter;
 /// Why a command produced no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub(crate) enum RouteError {
-    /// The shard's proposal queue is full. Nothing was written.
+    /// The shard's proposal queue is full, or admission control refused it. Nothing was written.
     #[error("the shard is overloaded; retry in {retry_after:?}")]
     Overloaded {
         /// When to try again.

@@ -2,6 +2,7 @@
 //! returns each outcome to the session core under its [`Ticket`], the core's id for the proposal.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chat::{CanonicalId, Command, Outcome};
 use proto::Problem;
@@ -23,7 +24,7 @@ impl Driver {
             return;
         }
         if let Err(problem) = self.context.pipeline.check(&mut proposal).await {
-            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)));
+            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)), None);
         }
         if let Some(ready) = self.approval_queues.admit(QueuedProposal { ticket, proposal }) {
             self.approve_or_submit(ready);
@@ -63,7 +64,7 @@ impl Driver {
         match result {
             Ok(()) => self.submit(queued),
             Err(problem) => {
-                self.handle_outcome(queued.ticket, Err(ProposalError::NotProposed(problem)));
+                self.handle_outcome(queued.ticket, Err(ProposalError::NotProposed(problem)), None);
             }
         }
         while let Some(next) = self.approval_queues.next_or_unblock(id) {
@@ -74,18 +75,20 @@ impl Driver {
     }
 
     fn submit(&mut self, QueuedProposal { ticket, proposal }: QueuedProposal) {
-        let slot = proposal.conversation.slot();
+        let (slot, submitted_at) = (proposal.conversation.slot(), Instant::now());
         let routed = self.context.pipeline.submit(&self.proposal_order, proposal);
         // Binary clients get the status separately from the acknowledgement.
         let router = (!self.binary).then(|| self.context.router.clone());
-        self.outcomes.push(PendingProposal { ticket, slot, routed, router });
+        self.outcomes.push(PendingProposal { ticket, slot, submitted_at, routed, router });
     }
 
-    /// Handles the result of an admitted proposal.
+    /// Handles the result of an admitted proposal. `latency` is the time since it was submitted, if
+    /// it was. It excludes the approval, because a slow hook does not mean that the node is overloaded.
     pub(super) fn handle_outcome(
         &mut self,
         ticket: Ticket,
         result: Result<Outcome, ProposalError>,
+        latency: Option<Duration>,
     ) {
         let stored = match &result {
             Ok(Outcome::Accepted(commit)) => Some(commit.seq),
@@ -98,7 +101,7 @@ impl Driver {
         sends.increment(1);
         let now = Instant::now();
         if let Some(admission) = &mut self.admission {
-            admission.release(now, is_applied.then(|| now - since));
+            admission.release(now, latency.filter(|_| is_applied));
         }
         if let Some(seq) = stored {
             let (id, now_us) = (CanonicalId { conversation, seq }, self.context.clock.now_us());
