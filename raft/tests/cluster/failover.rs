@@ -135,9 +135,10 @@ async fn isolated_leader_acknowledges_nothing_and_majority_continues() {
     let old = cluster.leader(GROUP).await;
     let group = cluster.group(old, GROUP);
     cluster.isolate(old);
+    let before = group.status().last_index;
     let orphan = group.submit("orphan".into()).expect("it still considers itself the leader");
-    // The group runs on this thread; let it propose the first command.
-    tokio::task::yield_now().await;
+    eventually("the first command is appended", || async { group.status().last_index > before })
+        .await;
     let waiting = group.submit("waiting".into()).expect("it is queued behind the first");
     assert_eq!(orphan.await, Err(ProposeError::Unknown), "it was appended and not committed");
     assert_eq!(waiting.await, Err(ProposeError::Unavailable), "it was never appended");

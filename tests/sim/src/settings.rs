@@ -150,15 +150,7 @@ impl Settings {
         if SeededRng::new(plan.seed, "one command per entry").chance(150) {
             settings.entry_commands = 1;
         }
-        let mut faults = faults::draw_schedule(&settings, &mut SeededRng::new(plan.seed, "faults"));
-        faults
-            .extend(faults::draw_shard_splits(&settings, &mut SeededRng::new(plan.seed, "halves")));
-        let mut crash_rng = SeededRng::new(plan.seed, "damaged majority crash");
-        faults.extend(faults::draw_damaged_majority_crash(&settings, &faults, &mut crash_rng));
-        let is_included =
-            |(number, _): &(usize, ScheduledFault)| !plan.skipped_faults.contains(number);
-        settings.faults =
-            faults.into_iter().enumerate().filter(is_included).map(|(_, fault)| fault).collect();
+        settings.faults = settings.draw_faults(plan);
         if plan.devices > 0 {
             settings.devices = settings.devices.min(plan.devices);
         }
@@ -166,6 +158,17 @@ impl Settings {
             settings.fault_phase = settings.fault_phase.min(plan.fault_phase_ms * MS);
         }
         settings
+    }
+
+    /// Draws the fault schedule for these settings, without the faults that the plan skips.
+    fn draw_faults(&self, plan: &Plan) -> Vec<ScheduledFault> {
+        let mut faults = faults::draw_schedule(self, &mut SeededRng::new(plan.seed, "faults"));
+        faults.extend(faults::draw_shard_splits(self, &mut SeededRng::new(plan.seed, "halves")));
+        let mut crash_rng = SeededRng::new(plan.seed, "damaged majority crash");
+        faults.extend(faults::draw_damaged_majority_crash(self, &faults, &mut crash_rng));
+        let is_included =
+            |(number, _): &(usize, ScheduledFault)| !plan.skipped_faults.contains(number);
+        faults.into_iter().enumerate().filter(is_included).map(|(_, fault)| fault).collect()
     }
 
     /// Returns whether this conversation is end-to-end encrypted. In runs with encryption, that of

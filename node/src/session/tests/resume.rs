@@ -260,6 +260,8 @@ async fn resume_reads_do_not_depend_on_other_users_traffic() {
             let id = ConversationId::direct(&alice.user, &receiver);
             fake.send_in(id, &alice, Some(receiver), "hello");
         }
+        // Let the previous connection close, so that its reads are not counted.
+        tokio::time::sleep(TEST_TIMEOUT).await;
         fake.members_read.store(0, Ordering::Relaxed);
         let connected = connect_with_resume(&context, &bob, Some(&token)).await;
         assert!(!connected.reset);
