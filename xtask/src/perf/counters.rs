@@ -16,8 +16,6 @@ const SECTOR_BYTES: f64 = 512.0;
 pub(super) struct Counters {
     /// User and system time, including that of threads that have exited.
     pub(super) cpu_seconds: f64,
-    /// `write_bytes` of `/proc/PID/io`.
-    pub(super) written_bytes: f64,
     /// Bytes written by any process to the block device with the data, if there is such a device.
     pub(super) device_bytes: Option<f64>,
     /// The largest `VmRSS` of one node.
@@ -47,10 +45,9 @@ impl Counters {
         let mut total = Counters { device_bytes: device_bytes(dir), ..Counters::default() };
         for pid in pids {
             let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}"));
-            let (stat, status, io) = (read("stat")?, read("status")?, read("io")?);
+            let (stat, status) = (read("stat")?, read("status")?);
             let incomplete = || format!("/proc/{pid} is incomplete; the node may have exited");
             total.cpu_seconds += parse_thread(&stat, &status).ok_or_else(incomplete)?.cpu_seconds;
-            total.written_bytes += field(&io, "write_bytes").ok_or_else(incomplete)?;
             let bytes = |name| field(&status, name).map(|kib| kib * 1024.0).ok_or_else(incomplete);
             total.resident_bytes = total.resident_bytes.max(bytes("VmRSS")?);
             total.peak_resident_bytes = total.peak_resident_bytes.max(bytes("VmHWM")?);
@@ -69,7 +66,6 @@ impl Counters {
     pub(super) fn since(&self, before: &Counters) -> Counters {
         let mut used = self.clone();
         used.cpu_seconds -= before.cpu_seconds;
-        used.written_bytes -= before.written_bytes;
         used.device_bytes = self.device_bytes.zip(before.device_bytes).map(|(a, b)| a - b);
         used.metrics_before.clone_from(&before.metrics);
         for (id, earlier) in &before.threads {

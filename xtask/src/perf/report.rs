@@ -15,7 +15,7 @@ const STAGES: [(&str, &str, f64); 5] = [
     ("Applying one batch, ms", "raft_apply_seconds", 1e3),
     ("Commands per entry", "raft_entry_commands", 1.0),
 ];
-const COLUMNS: [&str; 12] = [
+const COLUMNS: [&str; 11] = [
     "Workload",
     "Acked/s",
     "Ack p50 / p99, ms",
@@ -24,7 +24,6 @@ const COLUMNS: [&str; 12] = [
     "Errors",
     "CPU, µs",
     "Context switches",
-    "Written, B",
     "Device, B",
     "Memory, MB",
     "Backlog",
@@ -156,7 +155,6 @@ fn row(title: &str, run: &Measurement) -> Vec<String> {
         number(run.number("/errors")),
         number(Some(run.used.cpu_seconds * 1e6 / run.acked())),
         number(Some(per_node(switches))),
-        number(Some(per_node(run.used.written_bytes))),
         number(run.used.device_bytes.map(per_node)),
         number(Some(run.used.resident_bytes / 1e6)),
         backlog.join(" / "),
@@ -220,11 +218,11 @@ mod tests {
             "delivered": 0, "deliver_ms": { "p50": 0.0, "p99": 0.0 }, "refused": 7, "errors": 0,
             "backlog": { "search_lag_seconds": 0.5, "push_backlog": null },
         });
-        let used = Counters { cpu_seconds: 0.25, written_bytes: 6e6, ..Counters::default() };
+        let used = Counters { cpu_seconds: 0.25, device_bytes: Some(6e6), ..Counters::default() };
         let cells = row("a", &Measurement { output, used });
         assert_eq!(cells.len(), COLUMNS.len());
         assert_eq!(cells[1..7], ["500", "1.50 / 20", "? / ?", "7", "0", "250"]);
-        assert_eq!(cells[8..], ["2,000", "?", "0", "0.50 / ? / ? / ?"]);
+        assert_eq!(cells[8..], ["2,000", "0", "0.50 / ? / ? / ?"]);
     }
 
     #[test]
