@@ -102,12 +102,12 @@ impl JsonCodec {
         update.affected.truncate(oldest.map_or(from, |oldest| Seq(oldest.seq.0 - 1)));
         let own = messages.iter().rev().filter(|message| message.sender == update.user);
         let (id, user) = (update.conversation, &update.user);
-        let view = match (own.clone().next(), oldest) {
-            (Some(_), _) => self.replica.view(id, &[user])?,
+        let view = match own.clone().next() {
+            Some(_) => self.replica.view(id, &[user])?,
             // The common case, true for every member but the sender.
-            (None, None) => return Ok(messages.len()),
+            None if oldest.is_none() || update.affected.is_empty() => return Ok(messages.len()),
             // The rest of a long range is skipped for a user who never sent a message.
-            (None, Some(_)) => {
+            None => {
                 let state = self.replica.conversation(id)?.filter(|state| state.sent_by(user) > 0);
                 state.map(|state| state.view([user]))
             }
