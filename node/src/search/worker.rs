@@ -2,7 +2,7 @@
 //!
 //! They run on the background runtime, and tantivy's threads inherit its low priority. None of them
 //! pauses while it has work: the kernel gives them the idle CPU time, and a fixed share of a busy
-//! core. A long merge or a slow disk does not delay indexing, which they lock out only briefly.
+//! core. Merging and persisting hold the index lock only briefly, so they do not delay indexing.
 
 use std::sync::Arc;
 use std::time::Duration;

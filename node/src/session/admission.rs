@@ -32,7 +32,7 @@ impl SendAdmission {
         Self { permits, awaited: BTreeMap::new(), drops_refused: false }
     }
 
-    /// Takes a slot for a message. Returns `false` if it must be refused as `overloaded`.
+    /// Takes a permit for a message. Returns `false` if it must be refused as `overloaded`.
     pub(super) fn admit(
         &mut self,
         now: Instant,
@@ -61,7 +61,7 @@ impl SendAdmission {
         is_admitted
     }
 
-    /// Frees the slot of an admitted message; see [`SendPermits::release`].
+    /// Frees the permit of an admitted message; see [`SendPermits::release`].
     pub(super) fn release(&mut self, now: Instant, latency: Option<Duration>) {
         self.permits.release(now, latency);
     }
@@ -91,7 +91,7 @@ mod tests {
             self.admission.admit(self.now, conversation, &MessageId::parse(id).expect("valid"))
         }
 
-        /// Sends a message while another connection holds all of the user's slots.
+        /// Sends a message while another connection holds all of the user's permits.
         fn send_while_overloaded(&mut self, to: &str, id: &str) {
             let mut other = self.limits.send_permits(Sender::User(user("alice")));
             while other.try_acquire(self.now) {}

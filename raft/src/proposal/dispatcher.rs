@@ -12,7 +12,7 @@ use tokio::{runtime::Handle, sync::mpsc, time::Instant};
 
 use super::queue::{ProposalQueue, ScheduleFn};
 
-/// A turn of the runtime that is shorter than this ran next to no other task.
+/// If a turn of the runtime takes less than this, the thread counts as idle.
 const IDLE_TURN: Duration = Duration::from_micros(30);
 /// The most turns that a ready entry waits for on a thread that is never idle.
 const TURNS_MAX: usize = 8;

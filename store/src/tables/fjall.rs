@@ -43,8 +43,8 @@ const SST_FILE_BYTES: u64 = 16 << 20;
 /// Files in level 0 that start a compaction. More would mean fewer rewrites of level 1, but that
 /// compaction must fit into half of the smallest disk reserve.
 const LEVEL_0_FILES: u8 = 4;
-/// Writers wait while level 0 is this large. A major compaction keeps it from being merged, so the
-/// bound leaves room for many minutes of ordinary load.
+/// Writers wait while level 0 is this large. It cannot be compacted during a major compaction, so it
+/// must hold many minutes of ordinary load.
 const LEVEL_0_BYTES_MAX: u64 = 512 << 20;
 /// Writers also wait while level 0 has this many runs. The tree's manifest can list 255.
 const LEVEL_0_RUNS_MAX: usize = 200;
@@ -249,7 +249,7 @@ fn verify_manifest(path: &Path) -> io::Result<()> {
 fn to_store_error(dir: &TablesDir, error: lsm_tree::Error) -> StoreError {
     match error {
         lsm_tree::Error::Io(error) if !is_corruption(&error) => StoreError::io(dir.path(), error),
-        // The marker file has vouched for the format, so an unknown version is damage too.
+        // The format version was checked at open, so an unknown one means corruption.
         error => StoreError::corrupt(dir.path(), 0, error.to_string()),
     }
 }
@@ -270,6 +270,7 @@ fn to_bytes(slice: &Slice) -> Bytes {
 fn sorted_changes(batch: Batch) -> Vec<RowChange> {
     let mut changes = batch.into_changes();
     if !changes.is_sorted_by(|one, next| one.key < next.key) {
+        // Reversed, so that the stable sort and the deduplication keep the last change.
         changes.reverse();
         changes.sort_by(|one, other| one.key.cmp(&other.key));
         changes.dedup_by(|earlier, later| earlier.key == later.key);
@@ -358,7 +359,7 @@ impl Tables for FjallTables {
             }
             std::thread::sleep(VIEW_CHECK_INTERVAL);
         }
-        let message = "compaction stalled: a backup or snapshot transfer still reads the old rows";
+        let message = "cannot delete the old files: a backup or snapshot transfer still reads them";
         Err(StoreError::Engine { engine: "fjall", message: message.to_owned() })
     }
 }

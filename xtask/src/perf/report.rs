@@ -10,7 +10,7 @@ use super::plot::Point;
 /// The histograms that time the stages of a message, and the factor from their unit to the title's.
 const STAGES: [(&str, &str, f64); 5] = [
     ("Frame received to acknowledgement, ms", "synod_ack_seconds", 1e3),
-    ("Entry submitted to applied, ms", "raft_commit_seconds", 1e3),
+    ("Entry proposed to applied, ms", "raft_commit_seconds", 1e3),
     ("One fdatasync, ms", "synod_disk_sync_seconds", 1e3),
     ("Applying one batch, ms", "raft_apply_seconds", 1e3),
     ("Commands per entry", "raft_entry_commands", 1.0),

@@ -6,7 +6,7 @@
 //! the node has seen, so a distant quorum or a slow disk does not count. The node then limits the
 //! messages in flight to what it completes within the target delay (Little's law).
 //!
-//! **Who.** A sender may hold as many of those slots as are still free (the dynamic threshold of
+//! **Who.** A sender may hold as many of those permits as are still free (the dynamic threshold of
 //! Choudhury and Hahne), or an equal share if that is more. The heaviest sender reaches that first,
 //! and one with nothing in flight never does.
 
@@ -31,7 +31,7 @@ const LIMIT_MIN: usize = 2 * QUEUE_MIN;
 const LIMIT_MAX: usize = 16_384;
 /// With this many messages in flight, even a sender that has none is refused. Bounds memory.
 const IN_FLIGHT_MAX: usize = 2 * LIMIT_MAX;
-/// A lowered limit grows by its own size in this time, until a queue is standing again.
+/// A lowered limit grows linearly and has doubled after this time, unless the delay returns.
 const LIMIT_GROWTH_TIME: Duration = Duration::from_secs(2);
 /// A lowered limit ends after this long without a standing queue.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(5);
@@ -70,7 +70,7 @@ struct NodeLoad {
 }
 
 impl NodeLoad {
-    /// Returns the number of slots that the senders share.
+    /// Returns the number of permits that the senders share.
     fn limit(&self, now: Instant) -> usize {
         let Some((lowered_at, limit)) = self.lowered_limit else { return LIMIT_MAX };
         let age = now.saturating_duration_since(lowered_at);
@@ -86,14 +86,14 @@ impl NodeLoad {
         let limit = self.limit(now);
         let free = limit.saturating_sub(self.in_flight);
         // Just after the limit was lowered nothing is free, and only the equal share tells light
-        // senders from heavy ones. It cannot use up the slots that are kept for first messages.
+        // senders from heavy ones. It cannot use up the permits that are kept for first messages.
         let is_within_share =
             self.in_flight < LIMIT_MAX && held <= limit / (self.active_senders + 1);
         self.in_flight < IN_FLIGHT_MAX && (held <= free || is_within_share)
     }
 
-    /// Frees `count` slots of the sender with the counter `sender_in_flight`.
-    fn free_slots(&mut self, sender_in_flight: &AtomicUsize, count: usize) {
+    /// Frees `count` permits of the sender with the counter `sender_in_flight`.
+    fn release_permits(&mut self, sender_in_flight: &AtomicUsize, count: usize) {
         self.in_flight -= count;
         let held = sender_in_flight.fetch_sub(count, Ordering::Relaxed);
         self.active_senders -= usize::from(held == count);
@@ -147,7 +147,7 @@ impl Admission {
     }
 }
 
-/// The slots of the messages that one connection or request has in flight. Dropping it frees them.
+/// The permits of the messages that one connection or request has in flight. Dropping it frees them.
 pub(crate) struct SendPermits {
     load: Arc<Mutex<NodeLoad>>,
     /// Shared with the sender's other connections and requests. Changed only while `load` is locked.
@@ -156,7 +156,7 @@ pub(crate) struct SendPermits {
 }
 
 impl SendPermits {
-    /// Takes a slot for one message. Returns `false` if the message must be refused as `overloaded`.
+    /// Takes a permit for one message. Returns `false` if the message must be refused as `overloaded`.
     #[must_use]
     pub(crate) fn try_acquire(&mut self, now: Instant) -> bool {
         let mut load = self.load.lock();
@@ -171,12 +171,12 @@ impl SendPermits {
         true
     }
 
-    /// Frees the slot of an answered message. `latency` is `None` unless a shard has applied the
+    /// Frees the permit of an answered message. `latency` is `None` unless a shard has applied the
     /// message, because the time to a failure says nothing about capacity.
     pub(crate) fn release(&mut self, now: Instant, latency: Option<Duration>) {
         self.held = self.held.checked_sub(1).expect("only an admitted message is released");
         let mut load = self.load.lock();
-        load.free_slots(&self.sender_in_flight, 1);
+        load.release_permits(&self.sender_in_flight, 1);
         if let Some(latency) = latency {
             load.record_latency(now, latency);
         }
@@ -186,7 +186,7 @@ impl SendPermits {
 impl Drop for SendPermits {
     fn drop(&mut self) {
         if self.held > 0 {
-            self.load.lock().free_slots(&self.sender_in_flight, self.held);
+            self.load.lock().release_permits(&self.sender_in_flight, self.held);
         }
     }
 }
@@ -213,7 +213,7 @@ mod tests {
             node
         }
 
-        /// Lets a sender take up to `count` more slots.
+        /// Lets a sender take up to `count` more permits.
         fn take(&self, name: &str, count: usize) -> SendPermits {
             let mut permits = self.admission.permits(Sender::ApiKey(name.to_owned()));
             while permits.held < count && permits.try_acquire(self.now) {}
