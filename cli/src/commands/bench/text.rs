@@ -2,7 +2,7 @@
 //! search indexing cost what they would in production.
 //!
 //! Words come from a fixed vocabulary, with frequencies that follow the Zipf-Mandelbrot law. Every
-//! text is drawn anew: slices of a precomputed text would repeat, which a compressor exploits.
+//! text is generated separately, because slices of one long text would compress too well.
 
 use std::sync::LazyLock;
 
