@@ -77,8 +77,13 @@ fn data(events: &[Value], kind: &str, name: &str) -> Vec<Value> {
     matching.map(|event| event["data"][name].clone()).collect()
 }
 
-/// Answers one request with `status`, after verifying its signature. Returns its id and events.
-async fn receive(listener: &TcpListener, secret: &str, status: u16) -> (String, Vec<Value>) {
+/// Verifies the signature of one request, and answers 204 if `accepts` its id, or else 500. Returns
+/// its id and events.
+async fn receive(
+    listener: &TcpListener,
+    secret: &str,
+    accepts: impl FnOnce(&str) -> bool,
+) -> (String, Vec<Value>) {
     let accepted = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a request arrives");
     let mut lines = BufReader::new(accepted.expect("a connection").0).lines();
     let mut headers = BTreeMap::new();
@@ -96,10 +101,34 @@ async fn receive(listener: &TcpListener, secret: &str, status: u16) -> (String, 
     let mac =
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), &[signed.as_bytes(), &body].concat());
     assert_eq!(headers["webhook-signature"], format!("v1,{}", STANDARD.encode(mac)));
+    let status = if accepts(&headers["webhook-id"]) { 204 } else { 500 };
     let head = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
     stream.write_all(head.as_bytes()).await.expect("the node listens");
     let body: Value = serde_json::from_slice(&body).expect("JSON");
     (headers["webhook-id"].clone(), body["events"].as_array().expect("events").clone())
+}
+
+/// Refuses each batch once, and returns the events of the first that is retried with the same id.
+///
+/// A new leader may cut its batches differently, and leadership can move back to a restarted node
+/// at any time. So a few ids may never be repeated.
+async fn receive_retry(listener: &TcpListener, secret: &str) -> Vec<Value> {
+    let mut refused = BTreeMap::new();
+    while refused.len() < 4 {
+        let (id, events) = receive(listener, secret, |id| refused.contains_key(id)).await;
+        if let Some(first_attempt) = refused.insert(id, events.clone()) {
+            assert_eq!(events, first_attempt);
+            return events;
+        }
+    }
+    panic!("no retry has the id of a refused request: {:?}", refused.keys());
+}
+
+/// Accepts the batches that a new leader repeats because their delivery was not yet replicated.
+async fn accept_repeats(listener: &TcpListener, secret: &str) -> ! {
+    loop {
+        receive(listener, secret, |_| true).await;
+    }
 }
 
 /// Waits until `field` of the webhook `id` is set, and returns the webhook.
@@ -193,16 +222,17 @@ fn consumer_and_webhook_miss_nothing_across_a_leader_kill_and_a_split() {
         // The endpoint comes up. A retry has the same id, and the other webhook does not matter.
         let listener = TcpListener::bind(endpoint).await.expect("the port is free");
         let secret = webhook["secret"].as_str().expect("a secret");
-        let (refused_id, refused) = receive(&listener, secret, 500).await;
-        let (id, mut delivered) = receive(&listener, secret, 204).await;
-        assert_eq!((id, delivered.len()), (refused_id, refused.len()));
+        let mut delivered = receive_retry(&listener, secret).await;
         while delivered.len() < ids.len() {
-            let (_, batch) = receive(&listener, secret, 204).await;
+            let (_, batch) = receive(&listener, secret, |_| true).await;
             let is_new = |event: &Value| delivered.iter().all(|old| old["id"] != event["id"]);
             delivered.extend(batch.into_iter().filter(is_new).collect::<Vec<_>>());
         }
         assert_eq!(data(&delivered, "message.created", "messageId"), ids);
-        let status = wait_for_field(live, key, &webhook["id"], "lastSuccessAt").await;
+        let status = tokio::select! {
+            status = wait_for_field(live, key, &webhook["id"], "lastSuccessAt") => status,
+            never = accept_repeats(&listener, secret) => never,
+        };
         assert!(status["lostEventsAt"].is_null() && status["secret"].is_null(), "{status}");
         let delete = format!("DELETE {WEBHOOKS}/{}", webhook["id"].as_str().expect("an id"));
         assert_eq!(live.call(&delete, key, json!({})).await.0, 204);
