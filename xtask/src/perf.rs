@@ -186,7 +186,7 @@ fn fill(binary: &Path, options: &PerfOptions) -> Result<String> {
 fn conditions(cluster: &Cluster, options: &PerfOptions) -> Result<String> {
     let (version, cores) = (cluster.version()?, std::thread::available_parallelism()?);
     let PerfOptions { seconds, retention, .. } = options;
-    Ok(format!("`{version}`, {cores} cores, {seconds} s per row, retention period {retention} s."))
+    Ok(format!("{version}, {cores} cores, {seconds} s per row, retention period {retention} s."))
 }
 
 fn update_page(section: &str, text: &str) -> Result<()> {
