@@ -23,13 +23,13 @@ pub(super) struct SendAdmission {
     permits: SendPermits,
     /// For each conversation that waits for a resend, the refused message and when the wait ends.
     awaited: BTreeMap<ConversationId, (MessageId, Instant)>,
-    /// The client has dropped a refused message, so waiting for resends would only delay it.
-    drops_refused: bool,
+    /// The client once did not resend a refused message, so waiting for resends would only delay it.
+    client_skips_resends: bool,
 }
 
 impl SendAdmission {
     pub(super) fn new(permits: SendPermits) -> Self {
-        Self { permits, awaited: BTreeMap::new(), drops_refused: false }
+        Self { permits, awaited: BTreeMap::new(), client_skips_resends: false }
     }
 
     /// Takes a permit for a message. Returns `false` if it must be refused as `overloaded`.
@@ -44,7 +44,7 @@ impl SendAdmission {
                 if now < *until {
                     return false;
                 }
-                self.drops_refused = true;
+                self.client_skips_resends = true;
             }
             self.awaited.remove(&conversation);
         } else if self.awaited.len() == CONVERSATIONS_MAX {
@@ -52,10 +52,10 @@ impl SendAdmission {
             if self.awaited.len() == CONVERSATIONS_MAX {
                 return false;
             }
-            self.drops_refused = true;
+            self.client_skips_resends = true;
         }
         let is_admitted = self.permits.try_acquire(now);
-        if !is_admitted && !self.drops_refused {
+        if !is_admitted && !self.client_skips_resends {
             self.awaited.insert(conversation, (message_id.clone(), now + RESEND_TIMEOUT));
         }
         is_admitted

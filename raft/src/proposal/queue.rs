@@ -416,7 +416,7 @@ impl ProposalQueue {
         state.stalled = entry_overdue || blank_entry_overdue;
         if state.stalled {
             abandoned.extend(state.reject_queued(ProposeError::Unavailable));
-        } else if state.backlog_age() > self.limits.commit_timeout / 2 {
+        } else if state.oldest_wait_at_last_proposal() > self.limits.commit_timeout / 2 {
             // The younger commands fail too, so that none of them overtakes a rejected one.
             let error = ProposeError::Overloaded { retry_after: OVERLOAD_RETRY_DELAY };
             abandoned.extend(state.reject_queued(error));
@@ -433,7 +433,7 @@ impl QueueState {
 
     /// Returns how long the oldest queued command had waited when the entry in flight was proposed
     /// without it. This is zero while every entry empties the queue, however slowly it commits.
-    fn backlog_age(&self) -> Duration {
+    fn oldest_wait_at_last_proposal(&self) -> Duration {
         let (Some(flight), Some(oldest)) = (&self.in_flight, self.queued.front()) else {
             return Duration::ZERO;
         };

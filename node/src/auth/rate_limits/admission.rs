@@ -22,11 +22,11 @@ use tokio::time::Instant;
 use super::KEYS_MAX;
 
 /// How long every message must exceed the target delay before the node lowers its limit.
-const INTERVAL: Duration = Duration::from_millis(200);
+const STANDING_QUEUE_DURATION_MIN: Duration = Duration::from_millis(200);
 /// With fewer messages in flight, a high latency has another cause than this node's senders.
-const QUEUE_MIN: usize = 256;
-/// The lowest limit. No message is refused while at most [`QUEUE_MIN`] are in flight.
-const LIMIT_MIN: usize = 2 * QUEUE_MIN;
+const STANDING_QUEUE_LENGTH_MIN: usize = 256;
+/// The lowest limit. No message is refused with at most [`STANDING_QUEUE_LENGTH_MIN`] in flight.
+const LIMIT_MIN: usize = 2 * STANDING_QUEUE_LENGTH_MIN;
 /// The limit of a node without a standing queue.
 const LIMIT_MAX: usize = 16_384;
 /// With this many messages in flight, even a sender that has none is refused. Bounds memory.
@@ -102,13 +102,13 @@ impl NodeLoad {
     fn record_latency(&mut self, now: Instant, latency: Duration) {
         self.base_latency = self.base_latency.min(latency);
         let target_latency = self.base_latency + self.target_delay;
-        if latency <= target_latency || self.in_flight < QUEUE_MIN {
+        if latency <= target_latency || self.in_flight < STANDING_QUEUE_LENGTH_MIN {
             self.slow_period = None;
             return;
         }
         let (since, completed) = self.slow_period.unwrap_or((now, 0));
         let elapsed = now.saturating_duration_since(since);
-        if elapsed < INTERVAL {
+        if elapsed < STANDING_QUEUE_DURATION_MIN {
             self.slow_period = Some((since, completed + 1));
             return;
         }
@@ -282,7 +282,7 @@ mod tests {
     #[tokio::test]
     async fn high_latency_with_few_messages_in_flight_is_not_overload() {
         let mut node = TestNode::new(MS);
-        let _held = node.take("heavy", QUEUE_MIN - 1);
+        let _held = node.take("heavy", STANDING_QUEUE_LENGTH_MIN - 1);
         node.complete(1000, SLOW);
         assert_eq!(node.limit(), LIMIT_MAX);
     }
