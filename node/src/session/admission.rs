@@ -3,6 +3,9 @@
 //! A client that pipelines has sent further messages by the time it learns of a refusal. Storing
 //! one of those would put it before the refused message. The connection therefore refuses that
 //! conversation's messages until the refused one arrives again, as in the go-back-N protocol.
+//!
+//! It does the same when a shard refuses a message as overloaded. Messages that it admitted before
+//! it learned of that refusal are not recalled, and the shard may still store them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,19 +13,28 @@ use std::time::Duration;
 use chat::{ConversationId, MessageId};
 use tokio::time::Instant;
 
+use super::protocol::Ticket;
 use super::sends::SENDS_IN_FLIGHT_MAX;
 use crate::auth::rate_limits::{OVERLOAD_RETRY_AFTER, SendPermits};
 
 /// A client that sends another message this long after a refusal has dropped the refused one.
 const RESEND_TIMEOUT: Duration = OVERLOAD_RETRY_AFTER.saturating_add(Duration::from_secs(1));
-/// Limit on the conversations that wait for a resend. At the limit, all others are refused too.
+/// Limit on the conversations that wait for a resend. At the limit, all others are refused too,
+/// so only the messages already in flight can add further ones.
 const CONVERSATIONS_MAX: usize = SENDS_IN_FLIGHT_MAX;
+
+/// The earliest refused message of a conversation, which the client must resend first.
+struct AwaitedResend {
+    /// The ticket of the refused attempt. Tickets increase in order of arrival.
+    ticket: Ticket,
+    message_id: MessageId,
+    until: Instant,
+}
 
 /// The admission state of one connection.
 pub(super) struct SendAdmission {
     permits: SendPermits,
-    /// For each conversation that waits for a resend, the refused message and when the wait ends.
-    awaited: BTreeMap<ConversationId, (MessageId, Instant)>,
+    awaited: BTreeMap<ConversationId, AwaitedResend>,
     /// The client once did not resend a refused message, so waiting for resends would only delay it.
     client_skips_resends: bool,
 }
@@ -36,29 +48,47 @@ impl SendAdmission {
     pub(super) fn admit(
         &mut self,
         now: Instant,
+        ticket: Ticket,
         conversation: ConversationId,
         message_id: &MessageId,
     ) -> bool {
-        if let Some((awaited, until)) = self.awaited.get(&conversation) {
-            if awaited != message_id {
-                if now < *until {
+        if let Some(awaited) = self.awaited.get(&conversation) {
+            if awaited.message_id != *message_id {
+                if now < awaited.until {
                     return false;
                 }
                 self.client_skips_resends = true;
             }
             self.awaited.remove(&conversation);
-        } else if self.awaited.len() == CONVERSATIONS_MAX {
-            self.awaited.retain(|_, (_, until)| now < *until);
-            if self.awaited.len() == CONVERSATIONS_MAX {
+        } else if self.awaited.len() >= CONVERSATIONS_MAX {
+            self.awaited.retain(|_, awaited| now < awaited.until);
+            if self.awaited.len() >= CONVERSATIONS_MAX {
                 return false;
             }
             self.client_skips_resends = true;
         }
         let is_admitted = self.permits.try_acquire(now);
-        if !is_admitted && !self.client_skips_resends {
-            self.awaited.insert(conversation, (message_id.clone(), now + RESEND_TIMEOUT));
+        if !is_admitted {
+            self.await_resend(now, ticket, conversation, message_id);
         }
         is_admitted
+    }
+
+    /// Refuses the conversation's further messages until this refused one is resent, unless an
+    /// earlier one is already awaited. A shard's refusals can arrive in any order.
+    pub(super) fn await_resend(
+        &mut self,
+        now: Instant,
+        ticket: Ticket,
+        conversation: ConversationId,
+        message_id: &MessageId,
+    ) {
+        let awaits_earlier =
+            self.awaited.get(&conversation).is_some_and(|awaited| awaited.ticket < ticket);
+        if !awaits_earlier && !self.client_skips_resends {
+            let (message_id, until) = (message_id.clone(), now + RESEND_TIMEOUT);
+            self.awaited.insert(conversation, AwaitedResend { ticket, message_id, until });
+        }
     }
 
     /// Frees the permit of an admitted message; see [`SendPermits::release`].
@@ -77,18 +107,21 @@ mod tests {
         limits: RateLimits,
         admission: SendAdmission,
         now: Instant,
+        last_ticket: Ticket,
     }
 
     impl TestConnection {
         fn new() -> Self {
             let limits = RateLimits::default();
             let admission = SendAdmission::new(limits.send_permits(Sender::User(user("alice"))));
-            Self { limits, admission, now: Instant::now() }
+            Self { limits, admission, now: Instant::now(), last_ticket: 0 }
         }
 
         fn send(&mut self, to: &str, id: &str) -> bool {
             let conversation = ConversationId::direct(&user("alice"), &user(to));
-            self.admission.admit(self.now, conversation, &MessageId::parse(id).expect("valid"))
+            let message_id = MessageId::parse(id).expect("valid");
+            self.last_ticket += 1;
+            self.admission.admit(self.now, self.last_ticket, conversation, &message_id)
         }
 
         /// Sends a message while another connection holds all of the user's permits.
@@ -108,6 +141,20 @@ mod tests {
         conn.now += 2 * RESEND_TIMEOUT;
         conn.send_while_overloaded("bob", "m1");
         assert!(!conn.send("bob", "m2"), "the wait starts again if the resend is refused");
+        assert!(conn.send("bob", "m1") && conn.send("bob", "m2"));
+    }
+
+    #[tokio::test]
+    async fn earliest_refused_message_is_awaited_whatever_the_order_of_refusals() {
+        let mut conn = TestConnection::new();
+        assert!(["m1", "m2", "m3"].into_iter().all(|id| conn.send("bob", id)));
+        conn.send_while_overloaded("bob", "m4");
+        let conversation = ConversationId::direct(&user("alice"), &user("bob"));
+        for (ticket, id) in [(2, "m2"), (1, "m1"), (3, "m3")] {
+            let message_id = MessageId::parse(id).expect("valid");
+            conn.admission.await_resend(conn.now, ticket, conversation, &message_id);
+        }
+        assert!(["m4", "m3", "m2"].into_iter().all(|id| !conn.send("bob", id)));
         assert!(conn.send("bob", "m1") && conn.send("bob", "m2"));
     }
 

@@ -48,6 +48,10 @@ impl PendingSends {
         self.in_flight.contains_key(&ticket)
     }
 
+    pub(crate) fn get(&self, ticket: Ticket) -> Option<&PendingSend> {
+        self.in_flight.get(&ticket)
+    }
+
     /// Removes and returns a message whose result has arrived. If `definite` is false, it may still
     /// be committed and is remembered as unknown.
     pub(crate) fn complete(&mut self, ticket: Ticket, definite: bool) -> Option<PendingSend> {

@@ -20,6 +20,8 @@ const UNAVAILABLE: RouteError = RouteError::Unavailable { retry_after: Duration:
 pub(crate) enum InjectedFault {
     /// The command is unaffected, so that the next fault hits a later one.
     Skip,
+    /// The command is refused, because the shard's proposal queue is full.
+    QueueFull,
     /// The command is applied, but its response is lost.
     ResponseLost,
     /// The response is lost, and the given command is applied before the retry.
@@ -36,6 +38,9 @@ impl RouterBackend for FakeCluster {
         let result = match fault {
             _ if self.partitioned.load(Ordering::Relaxed) => Err(UNAVAILABLE),
             None | Some(InjectedFault::Skip) => Ok(self.apply_encoded(&command)),
+            Some(InjectedFault::QueueFull) => {
+                Err(RouteError::Overloaded { retry_after: Duration::from_millis(20) })
+            }
             Some(InjectedFault::AppliedLate(id, other)) => {
                 let other = proto::encode_conversation_command(id, &other);
                 self.unapplied.lock().extend([other, command]);

@@ -108,6 +108,11 @@ impl Session {
         }
     }
 
+    /// Returns the unanswered message with this ticket, or `None` for any other proposal.
+    pub(crate) fn pending_send(&self, ticket: Ticket) -> Option<&PendingSend> {
+        self.sends.get(ticket)
+    }
+
     /// Handles the result of [`Action::Propose`]. For a message, returns when its request arrived
     /// and its conversation.
     pub(crate) fn handle_outcome(

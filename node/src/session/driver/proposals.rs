@@ -14,10 +14,11 @@ use crate::send::{Proposal, ProposalError, record_stored, refuse_overloaded, sen
 use crate::session::admission::SendAdmission;
 use crate::session::approval_queue::QueuedProposal;
 use crate::session::protocol::Ticket;
+use crate::shard::router::RouteError;
 
 impl Driver {
     pub(super) async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
-        if !self.admit(&proposal) {
+        if !self.admit(ticket, &proposal) {
             let result = Err(refuse_overloaded());
             send_counter(&result).increment(1);
             self.session.handle_outcome(ticket, result);
@@ -32,13 +33,13 @@ impl Driver {
     }
 
     /// Returns whether the node has capacity for `proposal`. Only messages are ever refused.
-    fn admit(&mut self, proposal: &Proposal) -> bool {
+    fn admit(&mut self, ticket: Ticket, proposal: &Proposal) -> bool {
         let Command::Send(message) = &proposal.command else { return true };
         let admission = self.admission.get_or_insert_with(|| {
             let permits = self.context.limits.send_permits(Sender::User(message.sender.clone()));
             Box::new(SendAdmission::new(permits))
         });
-        admission.admit(Instant::now(), proposal.conversation, &message.message_id)
+        admission.admit(Instant::now(), ticket, proposal.conversation, &message.message_id)
     }
 
     /// Submits a proposal that no earlier one holds back, or starts its approval. Returns whether
@@ -90,6 +91,12 @@ impl Driver {
         result: Result<Outcome, ProposalError>,
         latency: Option<Duration>,
     ) {
+        if matches!(result, Err(ProposalError::Route(RouteError::Overloaded { .. })))
+            && let Some(send) = self.session.pending_send(ticket)
+            && let Some(admission) = &mut self.admission
+        {
+            admission.await_resend(Instant::now(), ticket, send.conversation, &send.message_id);
+        }
         let stored = match &result {
             Ok(Outcome::Accepted(commit)) => Some(commit.seq),
             _ => None,

@@ -138,3 +138,31 @@ async fn distant_cluster_with_spare_capacity_refuses_nothing() {
     let (refusals, _) = run_clients(Duration::from_millis(800), &[(4, 600); 3]).await;
     assert_eq!(refusals, [0; 3]);
 }
+
+/// Sends a message to Bob. Returns its seq, or the code of its refusal.
+async fn send_to_bob(conn: &mut TestClient, tag: u64, id: &str) -> Result<u64, String> {
+    conn.send(tag, "bob", id).await;
+    loop {
+        if let ServerFrame::Sent(sent) = conn.next_frame().await {
+            return match sent.result.expect("a result") {
+                frames::sent::Result::Stored(stored) => Ok(stored.seq),
+                frames::sent::Result::Problem(problem) => Err(problem.code),
+            };
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn connection_waits_for_the_resend_of_a_message_that_the_shard_refused() {
+    let (fake, context, alice, _bob) = setup();
+    let (mut conn, _) = connect_caught_up(&context, &alice).await;
+    assert_eq!(send_to_bob(&mut conn, 1, "m1").await, Ok(1));
+    // Lets the writes of the connection setup complete, so that the fault hits the next message.
+    sleep(Duration::from_millis(100)).await;
+    fake.faults.lock().push_back(InjectedFault::QueueFull);
+    let overloaded = Err("overloaded".to_owned());
+    assert_eq!(send_to_bob(&mut conn, 2, "m2").await, overloaded);
+    assert_eq!(send_to_bob(&mut conn, 3, "m3").await, overloaded, "although the shard has room");
+    assert_eq!(send_to_bob(&mut conn, 4, "m2").await, Ok(2));
+    assert_eq!(send_to_bob(&mut conn, 5, "m3").await, Ok(3));
+}
