@@ -12,10 +12,9 @@ use hyper::{
     body::{Body as _, Incoming},
     header::EXPECT,
 };
-use proto::problem::{Problem, ProblemCode};
 use tokio::time::timeout;
 
-use super::websocket_upgrade::problem_response;
+use super::websocket_upgrade::overloaded_response;
 use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
 
 /// The most of a request body that is in memory at once, and so the largest JSON body.
@@ -50,5 +49,5 @@ pub(super) async fn reject_overloaded(request: Request<Incoming>) -> Response {
         let _ = timeout(DRAIN_TIMEOUT, drain).await;
     }
     let detail = "too many large requests are in flight; wait for their responses and retry";
-    problem_response(&Problem::new(ProblemCode::Overloaded, detail))
+    overloaded_response(detail)
 }

@@ -11,9 +11,8 @@ use std::{
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
 use hyper::body::{Body as _, Frame, SizeHint};
-use proto::problem::{Problem, ProblemCode};
 
-use super::websocket_upgrade::problem_response;
+use super::websocket_upgrade::overloaded_response;
 use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
 
 /// Bytes handed to hyper at a time; it takes no more until they are written. Responses up to this
@@ -35,7 +34,7 @@ pub(super) fn charge_response(response: Response, mut reservation: MemoryReserva
     // Cancel out the uncounted allowance: one HTTP/2 connection can have many responses in flight.
     if !reservation.try_resize(bytes + UNCOUNTED_BYTES) {
         let detail = "too many large responses are waiting to be read; read them and retry";
-        return problem_response(&Problem::new(ProblemCode::Overloaded, detail));
+        return overloaded_response(detail);
     }
     response.map(|body| {
         Body::new(ReservedBody {

@@ -5,7 +5,7 @@
 //! extension or subprotocol is ever negotiated, so compression stays off. Authentication is left to
 //! the connection handler.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -14,8 +14,8 @@ use axum::{
     http::{
         HeaderMap, HeaderValue, Method, StatusCode, Version,
         header::{
-            AUTHORIZATION, CONNECTION, CONTENT_TYPE, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY,
-            SEC_WEBSOCKET_VERSION, UPGRADE,
+            AUTHORIZATION, CONNECTION, CONTENT_TYPE, RETRY_AFTER, SEC_WEBSOCKET_ACCEPT,
+            SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_VERSION, UPGRADE,
         },
     },
     response::Response,
@@ -90,7 +90,7 @@ async fn upgrade(State(state): State<Arc<ListenerState>>, mut request: Request) 
     if is_dedicated && !connection.permit.reassign(client.ip()) {
         count_refusal("address");
         let detail = "this address has too many connections; close one and try again";
-        return problem_response(&Problem::new(ProblemCode::Overloaded, detail));
+        return overloaded_response(detail);
     }
     let params = UpgradeParams::from_headers(request.headers(), encoding, client);
     let upgrade = hyper::upgrade::on(&mut request);
@@ -266,5 +266,15 @@ pub(super) fn problem_response(problem: &Problem) -> Response {
     *response.status_mut() = StatusCode::from_u16(problem.code.status())
         .expect("the list of problem codes holds valid statuses");
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(Problem::MEDIA_TYPE));
+    response
+}
+
+/// Returns an `overloaded` response that asks the client to retry after a second, the shortest
+/// delay that `Retry-After` can express.
+pub(super) fn overloaded_response(detail: &str) -> Response {
+    let delay = Duration::from_secs(1);
+    let problem = Problem::new(ProblemCode::Overloaded, detail).with_retry_after(delay);
+    let mut response = problem_response(&problem);
+    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(delay.as_secs()));
     response
 }

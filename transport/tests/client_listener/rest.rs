@@ -106,6 +106,7 @@ async fn unread_responses_hold_the_memory_budget_until_disconnect() {
         assert_eq!(refused.status, 503);
         let problem: Value = serde_json::from_slice(&refused.body).unwrap();
         assert_eq!(problem["code"], "overloaded");
+        assert_eq!(problem["retry_after_ms"], 1000);
         drop(idle);
         let response = wait_for("the budget to be released", async {
             loop {
@@ -143,6 +144,7 @@ async fn large_requests_in_flight_hold_the_per_address_memory_budget() {
     let refused = wait_for("a refusal", retry_until(503)).await;
     let problem: Value = serde_json::from_slice(&refused).unwrap();
     assert_eq!(problem["code"], "overloaded");
+    assert_eq!(problem["retry_after_ms"], 1000);
     drop(slow);
     wait_for("the budget to be released", retry_until(201)).await;
 }
