@@ -35,7 +35,7 @@ struct AwaitedResend {
 pub(super) struct SendAdmission {
     permits: SendPermits,
     awaited: BTreeMap<ConversationId, AwaitedResend>,
-    /// The client once did not resend a refused message, so waiting for resends would only delay it.
+    /// The client has failed to resend a refused message, so waiting would only delay it.
     client_skips_resends: bool,
 }
 
