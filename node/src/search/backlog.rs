@@ -128,7 +128,7 @@ impl IndexBacklog {
         self.add(|pending| conversations.iter().for_each(|id| pending.mark_dirty(*id)));
     }
 
-    /// Schedules a scan of all conversations, restarting one that is in progress.
+    /// Schedules a scan of all conversations. It starts after one that is in progress.
     pub(super) fn mark_all_dirty(&self) {
         self.add(|pending| pending.needs_scan = true);
     }
@@ -144,6 +144,13 @@ impl IndexBacklog {
         let pending = std::mem::take(&mut state.pending);
         state.taken_since = state.taken_since.or(pending.since);
         (pending, state.version)
+    }
+
+    /// Puts the scan request of the taken `work` back, so that it still counts towards the lag.
+    pub(super) fn defer_scan(&self, work: &PendingWork) {
+        let mut state = self.state.lock();
+        state.pending.needs_scan = true;
+        state.pending.since = work.since;
     }
 
     /// Records that all taken work is indexed. `committed` is given if queries can see it, too.

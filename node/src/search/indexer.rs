@@ -3,7 +3,7 @@
 //! A *round* takes all pending work, and the next slots if a scan is running. A new message that
 //! directly follows the indexed part of its conversation is indexed from the backlog, without a
 //! read. Everything else is read from the current state of the tables, so processing a conversation
-//! again is harmless.
+//! again is harmless. A scan always runs to its end; one that is requested meanwhile follows it.
 //!
 //! A commit creates a segment that has to be merged later, so the indexer commits only for a waiting
 //! caller, at the end of a scan, and to bound memory.
@@ -22,7 +22,7 @@ use crate::shard::history::{Direction, MessageRange, Replica};
 /// Messages and conversations per step. The index is locked during a step.
 pub(super) const DOCUMENTS_MAX: usize = 2_000;
 /// Slots that a scan covers in one round. New messages are indexed between two rounds.
-const SLOTS_MAX: u16 = 256;
+pub(super) const SLOTS_MAX: u16 = 256;
 /// Messages or changes per read.
 const PAGE_SIZE: usize = 256;
 /// Indexing stalls while this many bytes of the index exist only in memory.
@@ -55,8 +55,16 @@ impl From<IndexError> for StepError {
 #[derive(Default)]
 pub(super) struct Indexer {
     round: Option<Round>,
-    /// The first slot that the running scan has not given to a round.
-    scan_from: Option<u16>,
+    scan: Option<Scan>,
+}
+
+/// A running scan of all conversations.
+#[derive(Clone, Copy)]
+struct Scan {
+    /// The first slot that the scan has not given to a round.
+    next_slot: u16,
+    /// The state of the backlog when the scan started.
+    start_watermark: Watermark,
 }
 
 struct Round {
@@ -78,7 +86,7 @@ struct Step<'a> {
 impl Indexer {
     /// Whether a round or a scan is unfinished.
     pub(super) fn is_busy(&self) -> bool {
-        self.round.is_some() || self.scan_from.is_some()
+        self.round.is_some() || self.scan.is_some()
     }
 
     /// Continues the current round, or starts one. Returns whether it committed. Blocks.
@@ -102,7 +110,7 @@ impl Indexer {
         let mut committed = index.commit_if_full()?;
         if is_finished {
             committed |= round.needs_commit && index.commit()?;
-            if self.scan_from.is_none() {
+            if self.scan.is_none() {
                 search.backlog().finish((!index.has_uncommitted()).then_some(round.watermark));
             }
             self.round = None;
@@ -114,14 +122,24 @@ impl Indexer {
         let indexed_through = Some(search.0.clock.now());
         let (work, version) = search.backlog().take();
         let (mut slots, mut needs_commit) = (VecDeque::new(), work.needs_commit);
-        if let Some(from) = work.needs_scan.then_some(0).or(self.scan_from) {
-            let end = (from + SLOTS_MAX).min(SLOTS);
-            slots = replica.occupied_slots(from..end).into();
-            self.scan_from = (end < SLOTS).then_some(end);
+        let mut watermark = Watermark { version, indexed_through };
+        if work.needs_scan {
+            if let Some(scan) = self.scan {
+                // Under sustained load, a scan that restarted would never reach the last slots. This
+                // one may miss changes made since its start, so it does not report them as indexed.
+                search.backlog().defer_scan(&work);
+                watermark = scan.start_watermark;
+            } else {
+                self.scan = Some(Scan { next_slot: 0, start_watermark: watermark });
+            }
+        }
+        if let Some(scan) = self.scan {
+            let end = (scan.next_slot + SLOTS_MAX).min(SLOTS);
+            slots = replica.occupied_slots(scan.next_slot..end).into();
+            self.scan = (end < SLOTS).then_some(Scan { next_slot: end, ..scan });
             // Callers that began to wait during the scan are still waiting.
             needs_commit |= end == SLOTS;
         }
-        let watermark = Watermark { version, indexed_through };
         Round {
             messages: work.messages.into_iter(),
             dirty: work.dirty,

@@ -1,10 +1,12 @@
 //! Tests of the search index over a fake replica: results must match the stored messages.
 
-use chat::{ChangeMessage, Command, ConversationId, MessageId, MessageOp, Outcome, Retention, Seq};
+use chat::{
+    ChangeMessage, Command, ConversationId, MessageId, MessageOp, Outcome, Retention, SLOTS, Seq,
+};
 use store::{ExecutionMode, MemoryDisk, SingleBlobDir};
 
 use super::backlog::NewMessage;
-use super::indexer::{DOCUMENTS_MAX, Indexer};
+use super::indexer::{DOCUMENTS_MAX, Indexer, SLOTS_MAX};
 use super::*;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
@@ -394,6 +396,26 @@ fn no_progress_is_reported_while_work_remains() {
     }
     assert!(search.indexed_until().is_some());
     assert_eq!(search.0.searcher.read().document_count(), DOCUMENTS_MAX as u64 + 1);
+}
+
+#[test]
+fn scan_requested_during_a_scan_follows_it_instead_of_restarting_it() {
+    let fixture = with_messages(&["red one"]);
+    let (search, mut indexer) = (fixture.reopen(), Indexer::default());
+    let version_at_start = search.backlog().version();
+    indexer.step(&search, &*fixture.fake).expect("memory");
+    for _ in 1..SLOTS.div_ceil(SLOTS_MAX) {
+        search.backlog().mark_all_dirty();
+        indexer.step(&search, &*fixture.fake).expect("memory");
+    }
+    assert!(!indexer.is_busy(), "the first scan has finished");
+    assert_eq!(find(&search, fixture.id, "red"), [1]);
+    assert_eq!(search.backlog().watermark().version, version_at_start);
+    // This message is not in the backlog, so only the second scan finds it.
+    fixture.fake.send_direct(&fixture.alice, "bob", "red two");
+    search.run_indexer(&*fixture.fake);
+    assert_eq!(find(&search, fixture.id, "red"), [2, 1]);
+    assert_eq!(search.backlog().watermark().version, search.backlog().version());
 }
 
 #[tokio::test]
