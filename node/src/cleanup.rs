@@ -26,7 +26,7 @@ use crate::runtime::clock::Clock;
 use crate::shard::history::Replica;
 use crate::shard::router::Router;
 use crate::shard::state::{ShardEvent, ShardListener};
-use crate::shard::work_queue::{DirtySet, DueQueue, LedSlots, LedSlotsSource};
+use crate::shard::work_queue::{DirtySet, DueQueue, LeaderSlots, LeaderSlotsSource};
 
 /// How often the worker collects its hints.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -61,7 +61,7 @@ impl ShardListener for CleanupHints {
 /// The per-node task that cleans up after the users of the shards that this node leads.
 pub(crate) struct CleanupWorker {
     pub(crate) hints: CleanupHints,
-    pub(crate) led_slots: LedSlotsSource,
+    pub(crate) get_leader_slots: LeaderSlotsSource,
     pub(crate) replica: Arc<dyn Replica>,
     pub(crate) router: Router,
     pub(crate) assets: AssetService,
@@ -78,12 +78,12 @@ impl CleanupWorker {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut queue = DueQueue::new("cleanup", USERS_MAX, Instant::now());
-        let mut led = LedSlots::default();
+        let mut leader_slots = LeaderSlots::default();
         let (for_devices, for_deletions) = (Semaphore::new(PASSES_MAX), Semaphore::new(PASSES_MAX));
         let (mut started, mut passes) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
             let (now, has_room) = (Instant::now(), started.len() < STARTED_MAX);
-            if has_room && let Some(user) = queue.pop_due(now, &led) {
+            if has_room && let Some(user) = queue.pop_due(now, &leader_slots) {
                 match self.pending_account(&user) {
                     Some(account) if !pass::is_due(&account.cleanup, self.clock.now()) => {
                         queue.insert(user, now + RECHECK_INTERVAL);
@@ -104,11 +104,11 @@ impl CleanupWorker {
                 biased;
                 _ = ticks.tick() => {
                     let now = Instant::now();
-                    led = (self.led_slots)();
+                    leader_slots = (self.get_leader_slots)();
                     for user in queue.take_dirty(&self.hints.0, now) {
                         queue.insert(user, now);
                     }
-                    queue.start_pass(now, &led);
+                    queue.start_scan(now, &leader_slots);
                 }
                 Some(user) = passes.next() => {
                     started.remove(&user);

@@ -44,7 +44,7 @@ use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::meta::MetaClient;
 use crate::shard::router::Router;
 use crate::shard::state::ShardReader;
-use crate::shard::work_queue::{LedSlots, LedSlotsSource};
+use crate::shard::work_queue::{LeaderSlots, LeaderSlotsSource};
 use crate::systemd::SystemdNotifier;
 
 /// How often to re-evaluate whether connections should move away. Disk space and peer liveness
@@ -240,11 +240,11 @@ impl RunningNode {
             self.spawn_background("search", indexer);
         }
         let is_leader = self.slot_leader_check(config_rx.clone());
-        let led_slots = self.led_slots_source(config_rx.clone());
-        self.start_pusher(&api_state, Arc::clone(&is_leader), Arc::clone(&led_slots));
-        self.start_cleanup(&api_state, Arc::clone(&led_slots));
+        let get_leader_slots = self.leader_slots_source(config_rx.clone());
+        self.start_pusher(&api_state, Arc::clone(&is_leader), Arc::clone(&get_leader_slots));
+        self.start_cleanup(&api_state, Arc::clone(&get_leader_slots));
         self.start_feed_tasks(&api_state.feed, &is_leader);
-        self.start_retention(&api_state, led_slots);
+        self.start_retention(&api_state, get_leader_slots);
         self.start_presence(&context);
         let (drain_period, stop) = (Arc::clone(&self.drain_period), self.stop.clone());
         self.tasks.spawn_finite(
@@ -425,14 +425,14 @@ impl RunningNode {
     }
 
     /// Returns a function that lists the slots of the shards that this node leads.
-    fn led_slots_source(&self, config_rx: ClusterConfigWatch) -> LedSlotsSource {
+    fn leader_slots_source(&self, config_rx: ClusterConfigWatch) -> LeaderSlotsSource {
         let raft = self.node.raft.clone();
         Arc::new(move || {
             let config = config_rx.borrow().clone();
             let shards = config.iter().flat_map(|config| &config.shards);
-            let led = shards
+            let as_leader = shards
                 .filter(|(id, _)| raft.group(**id).is_some_and(|group| group.status().is_leader));
-            LedSlots(led.map(|(_, shard)| shard.slots.clone()).collect())
+            LeaderSlots(as_leader.map(|(_, shard)| shard.slots.clone()).collect())
         })
     }
 
@@ -441,13 +441,13 @@ impl RunningNode {
         &mut self,
         api_state: &ApiState,
         is_leader: push::IsSlotLeader,
-        led_slots: LedSlotsSource,
+        get_leader_slots: LeaderSlotsSource,
     ) {
         let cluster_settings = Arc::clone(&api_state.settings);
         let pusher = Pusher::new(push::PusherDeps {
             hints: self.node.push_hints.clone(),
             is_leader,
-            led_slots,
+            get_leader_slots,
             replica: Arc::clone(&api_state.replica),
             router: api_state.router.clone(),
             presence: api_state.presence.clone(),
@@ -495,10 +495,10 @@ impl RunningNode {
     }
 
     /// Starts cleaning up after deleted users and ended devices in the shards that this node leads.
-    fn start_cleanup(&mut self, api_state: &ApiState, led_slots: LedSlotsSource) {
+    fn start_cleanup(&mut self, api_state: &ApiState, get_leader_slots: LeaderSlotsSource) {
         let worker = CleanupWorker {
             hints: self.node.cleanup_hints.clone(),
-            led_slots,
+            get_leader_slots,
             replica: Arc::clone(&api_state.replica),
             router: api_state.router.clone(),
             assets: api_state.assets.clone(),
@@ -508,13 +508,13 @@ impl RunningNode {
     }
 
     /// Starts erasing expired messages in the shards that this node leads.
-    fn start_retention(&mut self, context: &ApiState, led_slots: LedSlotsSource) {
+    fn start_retention(&mut self, context: &ApiState, get_leader_slots: LeaderSlotsSource) {
         let (replica, router) = (Arc::clone(&context.replica), context.router.clone());
         let worker = retention::RetentionWorker {
             hints: self.node.retention_hints.clone(),
             checker: retention::RetentionChecker::new(replica, router),
             settings: Arc::clone(&context.settings),
-            led_slots,
+            get_leader_slots,
             clock: Arc::clone(&self.clock),
         };
         self.spawn_background("retention", worker.run(self.stop.clone()));

@@ -25,8 +25,8 @@ pub(super) const DOCUMENTS_MAX: usize = 2_000;
 pub(super) const SLOTS_MAX: u16 = 256;
 /// Messages or changes per read.
 const PAGE_SIZE: usize = 256;
-/// Indexing stalls while this many bytes of the index exist only in memory.
-const UNPERSISTED_BYTES_STALL: usize = 128 << 20;
+/// Indexing pauses while this many bytes of the index exist only in memory.
+const MEMORY_BYTES_MAX: usize = 128 << 20;
 
 /// Why a step failed.
 #[derive(Debug)]
@@ -35,8 +35,8 @@ pub(super) enum StepError {
     Tables(StoreError),
     /// The index failed and has to be rebuilt.
     Index(IndexError),
-    /// Too much of the index could not be persisted.
-    Stalled,
+    /// Too much of the index exists only in memory. Indexing resumes once it is written to disk.
+    MemoryLimitReached,
 }
 
 impl From<StoreError> for StepError {
@@ -96,8 +96,8 @@ impl Indexer {
         replica: &dyn Replica,
     ) -> Result<bool, StepError> {
         let mut index = search.0.index.lock();
-        if index.unpersisted_bytes() >= UNPERSISTED_BYTES_STALL {
-            return Err(StepError::Stalled);
+        if index.unpersisted_bytes() >= MEMORY_BYTES_MAX {
+            return Err(StepError::MemoryLimitReached);
         }
         let round = match self.round.take() {
             Some(round) => round,

@@ -101,7 +101,7 @@ impl IndexWorker {
             StepError::Tables(error) => {
                 tracing::error!(%error, "cannot read messages for search indexing");
             }
-            StepError::Stalled => {
+            StepError::MemoryLimitReached => {
                 tracing::warn!("search indexing is paused until the index can be written to disk");
             }
             StepError::Index(error) => {

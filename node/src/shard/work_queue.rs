@@ -18,18 +18,18 @@ use super::history::Replica;
 
 /// Maximum number of keys in a [`DirtySet`]. Workers empty it several times a second.
 const DIRTY_KEYS_MAX: usize = 1 << 15;
-/// Maximum number of slots that a scan probes for rows without yielding.
-const SLOTS_PER_PROBE: usize = 128;
+/// Maximum number of slots that a scan checks for rows without yielding.
+const SLOTS_PER_CHECK: usize = 128;
 
 /// The slots of the shards that this node led at some moment. A stale value only delays or repeats
 /// work.
 #[derive(Default)]
-pub(crate) struct LedSlots(pub(crate) Vec<Range<u16>>);
+pub(crate) struct LeaderSlots(pub(crate) Vec<Range<u16>>);
 
 /// Returns the slots that this node leads now.
-pub(crate) type LedSlotsSource = Arc<dyn Fn() -> LedSlots + Send + Sync>;
+pub(crate) type LeaderSlotsSource = Arc<dyn Fn() -> LeaderSlots + Send + Sync>;
 
-impl LedSlots {
+impl LeaderSlots {
     /// Returns all slots.
     #[cfg(test)]
     pub(crate) fn all() -> Self {
@@ -108,11 +108,11 @@ pub(crate) struct DueQueue<K, T> {
     by_time: BTreeSet<(T, K)>,
     by_key: BTreeMap<K, T>,
     /// When to scan each slot that may have work which is not in the queue.
-    scans: BTreeMap<u16, T>,
-    /// The slots that the current pass has yet to probe for rows.
-    unprobed: VecDeque<Range<u16>>,
-    /// The slots with rows that the current pass has yet to return.
-    occupied: VecDeque<u16>,
+    scan_requests: BTreeMap<u16, T>,
+    /// The slot ranges that the running scan has yet to check for rows.
+    unchecked_ranges: VecDeque<Range<u16>>,
+    /// The slots with rows that the running scan has found and has yet to return.
+    non_empty_slots: VecDeque<u16>,
 }
 
 impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
@@ -123,9 +123,9 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
             capacity,
             by_time: BTreeSet::new(),
             by_key: BTreeMap::new(),
-            scans: (0..SLOTS).map(|slot| (slot, now)).collect(),
-            unprobed: VecDeque::new(),
-            occupied: VecDeque::new(),
+            scan_requests: (0..SLOTS).map(|slot| (slot, now)).collect(),
+            unchecked_ranges: VecDeque::new(),
+            non_empty_slots: VecDeque::new(),
         }
     }
 
@@ -152,7 +152,7 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
     /// Makes `slots` due for a scan no later than `at`.
     pub(crate) fn request_scan(&mut self, slots: impl IntoIterator<Item = u16>, at: T) {
         for slot in slots {
-            self.scans.entry(slot).and_modify(|due| *due = at.min(*due)).or_insert(at);
+            self.scan_requests.entry(slot).and_modify(|due| *due = at.min(*due)).or_insert(at);
         }
     }
 
@@ -182,13 +182,13 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         self.by_time.iter().take_while(|(at, _)| *at <= now).count()
     }
 
-    /// Removes and returns the first due key of a slot in `led`. Due keys of other slots are left to
+    /// Removes and returns the first due key in `leader_slots`. Due keys of other slots are left to
     /// a scan, in case this node becomes their leader.
-    pub(crate) fn pop_due(&mut self, now: T, led: &LedSlots) -> Option<K> {
+    pub(crate) fn pop_due(&mut self, now: T, leader_slots: &LeaderSlots) -> Option<K> {
         while self.next_at()? <= now {
             let (at, key) = self.by_time.pop_first()?;
             self.by_key.remove(&key);
-            if led.contains(key.slot()) {
+            if leader_slots.contains(key.slot()) {
                 return Some(key);
             }
             self.request_scan([key.slot()], at);
@@ -196,33 +196,34 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         None
     }
 
-    /// Starts a pass over the slots in `led` that are due for a scan, unless one is in progress. A
-    /// slot that is requested again during a pass waits for the next, so none starves.
-    pub(crate) fn start_pass(&mut self, now: T, led: &LedSlots) {
+    /// Starts a scan of those `leader_slots` that are due for one, unless a scan is running. A slot
+    /// that is requested again during a scan waits for the next, so none starves.
+    pub(crate) fn start_scan(&mut self, now: T, leader_slots: &LeaderSlots) {
         if self.is_scanning() {
             return;
         }
-        for slots in &led.0 {
-            let due = self.scans.extract_if(slots.clone(), |_, at| *at <= now);
+        for slots in &leader_slots.0 {
+            let due = self.scan_requests.extract_if(slots.clone(), |_, at| *at <= now);
             let due: Vec<u16> = due.map(|(slot, _)| slot).collect();
             let adjacent = due.chunk_by(|slot, next| slot + 1 == *next);
-            let runs = adjacent.flat_map(|run| run.chunks(SLOTS_PER_PROBE));
-            self.unprobed.extend(runs.map(|run| run[0]..run[run.len() - 1] + 1));
+            let runs = adjacent.flat_map(|run| run.chunks(SLOTS_PER_CHECK));
+            self.unchecked_ranges.extend(runs.map(|run| run[0]..run[run.len() - 1] + 1));
         }
     }
 
-    /// Returns whether the current pass has slots left.
+    /// Returns whether the running scan has slots left.
     pub(crate) fn is_scanning(&self) -> bool {
-        !self.occupied.is_empty() || !self.unprobed.is_empty()
+        !self.non_empty_slots.is_empty() || !self.unchecked_ranges.is_empty()
     }
 
-    /// Returns the next slot of the pass, which the caller must scan. Each call does bounded work,
-    /// so it may return `None` before the pass has ended.
+    /// Returns the next slot of the running scan, which the caller must read. Each call does bounded
+    /// work, so it may return `None` before the scan has ended.
     pub(crate) fn next_slot(&mut self, replica: &dyn Replica) -> Option<u16> {
-        if self.occupied.is_empty() {
-            self.occupied = replica.occupied_slots(self.unprobed.pop_front()?).into();
+        if self.non_empty_slots.is_empty() {
+            self.non_empty_slots =
+                replica.occupied_slots(self.unchecked_ranges.pop_front()?).into();
         }
-        self.occupied.pop_front()
+        self.non_empty_slots.pop_front()
     }
 }
 
@@ -231,42 +232,46 @@ mod tests {
     use super::*;
     use crate::api::fake::{fake_node, user};
 
-    /// Runs a pass at `now` and returns its slots.
-    fn pass(queue: &mut DueQueue<UserId, u64>, now: u64, led: &LedSlots) -> Vec<u16> {
+    /// Runs a scan at `now` and returns its slots.
+    fn run_scan(
+        queue: &mut DueQueue<UserId, u64>,
+        now: u64,
+        leader_slots: &LeaderSlots,
+    ) -> Vec<u16> {
         let (fake, _) = fake_node();
-        queue.start_pass(now, led);
+        queue.start_scan(now, leader_slots);
         std::iter::from_fn(|| queue.next_slot(&*fake)).collect()
     }
 
     /// Returns a queue that has finished its initial scan.
     fn scanned_queue(capacity: usize) -> DueQueue<UserId, u64> {
         let mut queue = DueQueue::new("test", capacity, 0);
-        assert!(pass(&mut queue, 0, &LedSlots::all()).into_iter().eq(0..SLOTS));
+        assert!(run_scan(&mut queue, 0, &LeaderSlots::all()).into_iter().eq(0..SLOTS));
         queue
     }
 
     #[tokio::test]
     async fn full_queue_keeps_the_soonest_keys_and_scans_for_the_others_when_they_are_due() {
-        let (mut queue, led) = (scanned_queue(2), LedSlots::all());
+        let (mut queue, leader_slots) = (scanned_queue(2), LeaderSlots::all());
         for (name, at) in [("late", 30), ("second", 40), ("second", 20), ("first", 10)] {
             queue.insert(user(name), at);
         }
         queue.insert(user("first"), 50);
-        assert_eq!((queue.pop_due(9, &led), queue.due_count(20)), (None, 2));
-        let due: Vec<UserId> = std::iter::from_fn(|| queue.pop_due(99, &led)).collect();
+        assert_eq!((queue.pop_due(9, &leader_slots), queue.due_count(20)), (None, 2));
+        let due: Vec<UserId> = std::iter::from_fn(|| queue.pop_due(99, &leader_slots)).collect();
         assert_eq!(due, [user("first"), user("second")]);
-        assert!(pass(&mut queue, 29, &led).is_empty());
-        assert_eq!(pass(&mut queue, 30, &led), [user("late").slot()]);
-        assert!(pass(&mut queue, 99, &led).is_empty());
+        assert!(run_scan(&mut queue, 29, &leader_slots).is_empty());
+        assert_eq!(run_scan(&mut queue, 30, &leader_slots), [user("late").slot()]);
+        assert!(run_scan(&mut queue, 99, &leader_slots).is_empty());
     }
 
     #[tokio::test]
     async fn key_of_a_slot_led_elsewhere_is_scanned_for_once_this_node_leads() {
-        let (mut queue, none) = (scanned_queue(2), LedSlots::default());
+        let (mut queue, none) = (scanned_queue(2), LeaderSlots::default());
         queue.insert(user("anna"), 1);
         assert_eq!(queue.pop_due(1, &none), None);
-        assert!(pass(&mut queue, 1, &none).is_empty());
-        assert_eq!(pass(&mut queue, 1, &LedSlots::all()), [user("anna").slot()]);
+        assert!(run_scan(&mut queue, 1, &none).is_empty());
+        assert_eq!(run_scan(&mut queue, 1, &LeaderSlots::all()), [user("anna").slot()]);
     }
 
     #[tokio::test]
@@ -275,6 +280,6 @@ mod tests {
         (0..DIRTY_KEYS_MAX).for_each(|number| dirty.insert(user(&format!("u{number}"))));
         dirty.insert(user("extra"));
         assert_eq!(queue.take_dirty(&dirty, 1).len(), DIRTY_KEYS_MAX);
-        assert_eq!(pass(&mut queue, 1, &LedSlots::all()), [user("extra").slot()]);
+        assert_eq!(run_scan(&mut queue, 1, &LeaderSlots::all()), [user("extra").slot()]);
     }
 }

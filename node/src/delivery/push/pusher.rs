@@ -25,7 +25,7 @@ use crate::runtime::config::PushConfig;
 use crate::runtime::pool::yield_periodically;
 use crate::shard::history::Replica;
 use crate::shard::router::Router;
-use crate::shard::work_queue::{DueQueue, LedSlots, LedSlotsSource};
+use crate::shard::work_queue::{DueQueue, LeaderSlots, LeaderSlotsSource};
 
 /// Maximum number of concurrent jobs for due timers. A job mostly waits for external servers.
 pub(super) const JOBS_MAX: usize = 512;
@@ -52,7 +52,7 @@ pub(crate) struct PusherDeps {
     /// Whether this node leads a slot's shard.
     pub(crate) is_leader: IsSlotLeader,
     /// The same for all slots at once.
-    pub(crate) led_slots: LedSlotsSource,
+    pub(crate) get_leader_slots: LeaderSlotsSource,
     /// Applied state on this node.
     pub(crate) replica: Arc<dyn Replica>,
     /// Routes commands to the shard leaders.
@@ -93,9 +93,9 @@ pub(super) struct JobContext {
 pub(crate) struct Pusher {
     hints: PushHints,
     context: Arc<JobContext>,
-    led_slots: LedSlotsSource,
+    get_leader_slots: LeaderSlotsSource,
     /// The slots that this node led at the last tick.
-    led: LedSlots,
+    leader_slots: LeaderSlots,
     timers: DueQueue<Timer, Instant>,
     retries: BTreeMap<UserId, UserRetries>,
     /// The slots in which a user with a registration was seen. Any other slot has none, or awaits a
@@ -105,9 +105,20 @@ pub(crate) struct Pusher {
     scanned: Vec<UserId>,
     jobs: JoinSet<JobResult>,
     scan_jobs: JoinSet<JobResult>,
-    /// The users with a running job. The value is `Some(grace_elapsed)` if another job became due
-    /// meanwhile; it runs right afterwards.
-    running: HashMap<UserId, Option<bool>>,
+    /// The users with a running job, and the job that runs right after it.
+    running: HashMap<UserId, DeferredJob>,
+}
+
+/// The job that became due for a user while another was running. If several did, the greatest
+/// variant replaces the others.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum DeferredJob {
+    /// No job became due.
+    None,
+    /// A job that starts a grace period if it finds pending messages.
+    BeforeGracePeriod,
+    /// A job that may push pending messages at once.
+    AfterGracePeriod,
 }
 
 impl Pusher {
@@ -139,8 +150,8 @@ impl Pusher {
         Self {
             hints,
             context: Arc::new(context),
-            led_slots: deps.led_slots,
-            led: LedSlots::default(),
+            get_leader_slots: deps.get_leader_slots,
+            leader_slots: LeaderSlots::default(),
             timers: DueQueue::new("push", TIMERS_MAX, Instant::now()),
             retries: BTreeMap::new(),
             registered_slots: BTreeSet::new(),
@@ -184,7 +195,7 @@ impl Pusher {
 
     /// Reads the leadership, and starts the grace period of every hinted user. Reads no rows.
     async fn tick(&mut self) {
-        self.led = (self.led_slots)();
+        self.leader_slots = (self.get_leader_slots)();
         self.start_due_jobs();
         metrics::gauge!("synod_push_backlog").set(self.backlog() as f64);
         let now = Instant::now();
@@ -206,7 +217,7 @@ impl Pusher {
                 count += 1;
             }
         }
-        self.timers.start_pass(now, &self.led);
+        self.timers.start_scan(now, &self.leader_slots);
     }
 
     /// Returns how many checks are known to be due and have not started.
@@ -221,7 +232,7 @@ impl Pusher {
 
     fn handle_hint(&mut self, user: &UserId, grace: NextRun) {
         let slot = user.slot();
-        match (self.registered_slots.contains(&slot), self.led.contains(slot)) {
+        match (self.registered_slots.contains(&slot), self.leader_slots.contains(slot)) {
             (false, _) => {}
             (true, true) => self.set_timer(user.clone(), grace),
             (true, false) => self.timers.request_scan([slot], Instant::now()),
@@ -236,8 +247,11 @@ impl Pusher {
     fn handle_job_result(&mut self, result: Result<JobResult, JoinError>) {
         let JobResult { user, retries, next } =
             result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
-        let deferred = self.running.remove(&user).flatten();
-        let deferred = deferred.map(|grace_elapsed| NextRun { at: Instant::now(), grace_elapsed });
+        let deferred = self.running.remove(&user).filter(|job| *job != DeferredJob::None);
+        let deferred = deferred.map(|job| NextRun {
+            at: Instant::now(),
+            grace_elapsed: job == DeferredJob::AfterGracePeriod,
+        });
         for next in next.into_iter().chain(deferred) {
             self.set_timer(user.clone(), next);
         }
@@ -255,10 +269,14 @@ impl Pusher {
     /// Returns the job for `timer`, or defers it if the user has one running.
     fn prepare_job(&mut self, Timer { user, grace_elapsed }: Timer) -> Option<PushJob> {
         if let Some(deferred) = self.running.get_mut(&user) {
-            *deferred = Some(grace_elapsed || *deferred == Some(true));
+            let job = match grace_elapsed {
+                true => DeferredJob::AfterGracePeriod,
+                false => DeferredJob::BeforeGracePeriod,
+            };
+            *deferred = job.max(*deferred);
             return None;
         }
-        self.running.insert(user.clone(), None);
+        self.running.insert(user.clone(), DeferredJob::None);
         let retries = self.retries.remove(&user).unwrap_or_default();
         Some(PushJob { context: Arc::clone(&self.context), user, grace_elapsed, retries })
     }
@@ -266,7 +284,7 @@ impl Pusher {
     fn start_due_jobs(&mut self) {
         let now = Instant::now();
         while self.jobs.len() < JOBS_MAX
-            && let Some(timer) = self.timers.pop_due(now, &self.led)
+            && let Some(timer) = self.timers.pop_due(now, &self.leader_slots)
         {
             if let Some(job) = self.prepare_job(timer) {
                 self.jobs.spawn(job.run());

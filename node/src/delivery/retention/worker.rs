@@ -15,7 +15,7 @@ use super::hints::RetentionHints;
 use crate::runtime::clock::Clock;
 use crate::runtime::pool::yield_periodically;
 use crate::shard::config_watch::SettingsSource;
-use crate::shard::work_queue::{DueQueue, LedSlots, LedSlotsSource};
+use crate::shard::work_queue::{DueQueue, LeaderSlots, LeaderSlotsSource};
 
 /// How often the worker reads the clock and its hints. The messages of a conversation that expire
 /// between two ticks share a command.
@@ -34,7 +34,7 @@ pub(crate) struct RetentionWorker {
     pub(crate) checker: RetentionChecker,
     /// The cluster settings, for the period that applies to all conversations.
     pub(crate) settings: SettingsSource,
-    pub(crate) led_slots: LedSlotsSource,
+    pub(crate) get_leader_slots: LeaderSlotsSource,
     /// Wall time.
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct RetentionWorker {
 /// when the clock is stepped forward.
 struct Schedule {
     now: Timestamp,
-    led: LedSlots,
+    leader_slots: LeaderSlots,
     cluster_retention: Option<Retention>,
     queue: DueQueue<ConversationId, Timestamp>,
     /// The unchecked conversations of the slot that is being scanned.
@@ -58,7 +58,7 @@ impl Schedule {
     fn new(capacity: usize, now: Timestamp) -> Self {
         Self {
             now,
-            led: LedSlots::default(),
+            leader_slots: LeaderSlots::default(),
             cluster_retention: None,
             queue: DueQueue::new("retention", capacity, now),
             scanned: Vec::new(),
@@ -114,7 +114,7 @@ impl RetentionWorker {
             yield_periodically(iteration).await;
             let (now, cluster_retention) = (schedule.now, schedule.cluster_retention);
             while due_checks.len() < CHECKS_MAX
-                && let Some(id) = schedule.queue.pop_due(now, &schedule.led)
+                && let Some(id) = schedule.queue.pop_due(now, &schedule.leader_slots)
             {
                 if schedule.start_check(id) {
                     due_checks.push(self.check(id, now, cluster_retention));
@@ -150,11 +150,11 @@ impl RetentionWorker {
             schedule.queue.request_scan(0..SLOTS, now);
         }
         (schedule.now, schedule.cluster_retention) = (now, cluster_retention);
-        schedule.led = (self.led_slots)();
+        schedule.leader_slots = (self.get_leader_slots)();
         for id in schedule.queue.take_dirty(&self.hints.0, now) {
             schedule.queue.insert(id, now);
         }
-        schedule.queue.start_pass(now, &schedule.led);
+        schedule.queue.start_scan(now, &schedule.leader_slots);
     }
 
     /// Returns the next conversation that the scan has found, reading at most one slot for it.
@@ -162,7 +162,7 @@ impl RetentionWorker {
         let replica = &*self.checker.replica;
         if schedule.scanned.is_empty() {
             let slot = schedule.queue.next_slot(replica)?;
-            if !schedule.led.contains(slot) {
+            if !schedule.leader_slots.contains(slot) {
                 schedule.queue.request_scan([slot], schedule.now);
                 return None;
             }

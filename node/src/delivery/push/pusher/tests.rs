@@ -46,7 +46,7 @@ fn new_pusher(fake: &Arc<FakeCluster>, state: &ApiState, servers: &Arc<FakeServe
     Pusher::new(PusherDeps {
         hints: PushHints::default(),
         is_leader: Arc::new(|_| true),
-        led_slots: Arc::new(LedSlots::all),
+        get_leader_slots: Arc::new(LeaderSlots::all),
         replica: Arc::clone(fake) as _,
         router: state.router.clone(),
         presence: state.presence.clone(),
@@ -277,9 +277,9 @@ async fn messages_from_before_a_leader_change_or_in_a_snapshot_are_pushed() {
     let mut pusher = new_pusher(&fake, &state, &servers);
     let (is_leader, hints) = (Arc::new(AtomicBool::new(true)), pusher.hints.clone());
     let flag = Arc::clone(&is_leader);
-    pusher.led_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
-        true => LedSlots::all(),
-        false => LedSlots::default(),
+    pusher.get_leader_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
+        true => LeaderSlots::all(),
+        false => LeaderSlots::default(),
     });
     add_users(&fake, 1);
     let running = tokio::spawn(pusher.run(CancellationToken::new()));

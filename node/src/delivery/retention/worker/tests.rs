@@ -44,7 +44,7 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
         hints: RetentionHints::default(),
         checker: RetentionChecker::new(Arc::clone(&fake) as _, Router::new(Arc::clone(&fake) as _)),
         settings: Arc::new(move || cluster.settings.lock().clone()),
-        led_slots: Arc::new(LedSlots::all),
+        get_leader_slots: Arc::new(LeaderSlots::all),
         clock: Arc::clone(&fake.clock) as _,
     };
     (fake, worker, id)
@@ -110,9 +110,9 @@ async fn only_the_leader_erases_and_a_new_leader_needs_no_event() {
     let (fake, mut worker, id) = setup(100);
     let is_leader = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_leader);
-    worker.led_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
-        true => LedSlots::all(),
-        false => LedSlots::default(),
+    worker.get_leader_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
+        true => LeaderSlots::all(),
+        false => LeaderSlots::default(),
     });
     let running = tokio::spawn(worker.run(CancellationToken::new()));
     for (leads, expired) in [(false, 0), (true, 42), (false, 42), (true, 44)] {
@@ -194,7 +194,7 @@ async fn change_during_a_check_triggers_another_check() {
     let mut schedule = Schedule::new(9, now);
     assert!(schedule.start_check(id) && !schedule.start_check(id));
     schedule.finish_check(id, &CheckResult::default());
-    assert_eq!(schedule.queue.pop_due(now, &LedSlots::all()), Some(id));
+    assert_eq!(schedule.queue.pop_due(now, &LeaderSlots::all()), Some(id));
     assert!(schedule.start_check(id));
     schedule.finish_check(id, &CheckResult::default());
     assert_eq!(schedule.queue.next_at(), None);
@@ -206,7 +206,7 @@ async fn lag_covers_waiting_and_failing_checks_and_returns_to_zero() {
     let mut schedule = Schedule::new(9, now);
     schedule.queue.insert(id, Timestamp(9000));
     assert_eq!(schedule.lag(), Duration::from_secs(1));
-    schedule.queue.pop_due(now, &LedSlots::all());
+    schedule.queue.pop_due(now, &LeaderSlots::all());
     let (next, overdue_since) = (Some(Timestamp(12_000)), Some(Timestamp(3000)));
     schedule.finish_check(id, &CheckResult { next, overdue_since });
     assert_eq!(schedule.lag(), Duration::from_secs(7));
