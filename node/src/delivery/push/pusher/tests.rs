@@ -301,6 +301,30 @@ async fn messages_from_before_a_leader_change_or_in_a_snapshot_are_pushed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() {
+    let (fake, state) = fake_node();
+    let servers = Arc::new(FakeServers::default());
+    let pusher = new_pusher(&fake, &state, &servers);
+    add_users(&fake, 1);
+    let (ben, hints) = (user("ben0"), pusher.hints.clone());
+    let running = tokio::spawn(pusher.run(CancellationToken::new()));
+    sleep(SETTLE).await;
+    send_with_hint(&fake, &hints, "anna", "ben0", "hello");
+    // The fake lists the conversation at once. Undo that, as if the outbox were delayed.
+    let conversation = chat::ConversationId::direct(&user("anna"), &ben);
+    fake.apply_user(&ben, &UserCommand::Unlink { conversation, left: chat::ChangeNumber(0) });
+    sleep(SETTLE).await;
+    assert!(servers.0.lock().is_empty());
+    let (to, joined) = (chat::LinkTarget::Peer(user("anna")), chat::ChangeNumber(0));
+    fake.apply_user(&ben, &UserCommand::Link { conversation, to, joined });
+    // The user's shard publishes this event when it applies the link.
+    hints.on_events(&[ShardEvent::PushStateChanged(ben)]);
+    sleep(SETTLE).await;
+    assert_eq!(servers.0.lock().len(), 1);
+    running.abort();
+}
+
+#[tokio::test(start_paused = true)]
 async fn notification_that_could_not_be_committed_is_retried_without_a_hint() {
     let (fake, state) = fake_node();
     let servers = Arc::new(FakeServers::default());
