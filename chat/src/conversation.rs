@@ -38,7 +38,7 @@ pub use encryption::EncryptionState;
 pub use progress::{LowestTwo, ReceiptFloors, UserProgress};
 pub use retention::{Retention, RetentionSpan};
 pub use usage::{Usage, UsageReport};
-pub use view::{ConversationView, ReceiptSummary, SCANNED_MEMBERS_MAX, SeqHistogram};
+pub use view::{ConversationView, MEMBERS_WITHOUT_SUMMARY_MAX, ReceiptSummary, SeqHistogram};
 
 /// The state of one conversation.
 ///

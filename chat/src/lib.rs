@@ -60,8 +60,8 @@ pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
     Blocks, CleanupCommand, Conversation, ConversationHead, ConversationKind, ConversationView,
     Cursor, Departure, EncryptionState, EndedDevices, HistoryVisibility, InvitationId, LowestTwo,
-    Member, Producer, ReceiptFloors, ReceiptSummary, Retention, RetentionSpan, Role,
-    SCANNED_MEMBERS_MAX, SeqHistogram, Usage, UsageReport, UserProgress, apply,
+    MEMBERS_WITHOUT_SUMMARY_MAX, Member, Producer, ReceiptFloors, ReceiptSummary, Retention,
+    RetentionSpan, Role, SeqHistogram, Usage, UsageReport, UserProgress, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{

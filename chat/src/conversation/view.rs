@@ -13,7 +13,7 @@ use crate::number::Seq;
 
 /// Conversations with up to this many members store no summary. Their rows are few enough to scan,
 /// and a confirmation writes only its cursor.
-pub const SCANNED_MEMBERS_MAX: usize = 16;
+pub const MEMBERS_WITHOUT_SUMMARY_MAX: usize = 16;
 
 /// The number of members at each seq, in ascending order of seq.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,8 @@ impl SeqHistogram {
         Self(positions.chunk_by(Seq::eq).map(|run| (run[0], run.len() as u64)).collect())
     }
 
-    fn count_from(&self, seq: Seq) -> u64 {
+    /// Returns the number of members whose position is `seq` or higher.
+    fn count_at_or_above(&self, seq: Seq) -> u64 {
         self.0.iter().rev().take_while(|(at, _)| *at >= seq).map(|(_, count)| count).sum()
     }
 }
@@ -33,11 +34,12 @@ impl SeqHistogram {
 /// How far the members of a conversation have received and read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReceiptSummary {
-    /// For each member, the last seq that the history visibility hides from them.
-    pub hidden: SeqHistogram,
-    /// Each member's delivered position, but at least their entry in `hidden`.
+    /// For each member, the seq after which they may see messages: the last seq when they joined,
+    /// or 0 if the whole history is visible.
+    pub visible_after: SeqHistogram,
+    /// Each member's delivered position, but at least their entry in `visible_after`.
     pub delivered: SeqHistogram,
-    /// Each member's public read position, but at least their entry in `hidden`.
+    /// Each member's public read position, but at least their entry in `visible_after`.
     pub read: SeqHistogram,
     /// The members who are furthest behind in delivery.
     pub delivered_floor: LowestTwo,
@@ -61,12 +63,12 @@ pub struct ConversationView {
 impl Conversation {
     /// Returns whether the conversation stores its [`ReceiptSummary`] and its members' progress.
     pub fn stores_receipts(&self) -> bool {
-        self.members.len() > SCANNED_MEMBERS_MAX
+        self.members.len() > MEMBERS_WITHOUT_SUMMARY_MAX
     }
 
     /// Summarises the members' progress, in one pass over them.
     pub fn receipt_summary(&self) -> ReceiptSummary {
-        let [mut hidden, mut delivered, mut read] =
+        let [mut visible_after, mut delivered, mut read] =
             [(); 3].map(|()| Vec::with_capacity(self.members.len()));
         // Both maps are sorted by user, so a merge replaces one lookup per member.
         let mut users = self.progress.users().iter().peekable();
@@ -74,14 +76,14 @@ impl Conversation {
             while users.next_if(|(other, _)| *other < user).is_some() {}
             let progress = users.next_if(|(other, _)| *other == user);
             let progress = progress.map(|(_, progress)| *progress).unwrap_or_default();
-            let last_hidden = Seq(self.head.history_start(member).0 - 1);
-            hidden.push(last_hidden);
-            delivered.push(progress.delivered.max(last_hidden));
-            read.push(progress.public_read.max(last_hidden));
+            let last_invisible = Seq(self.head.history_start(member).0 - 1);
+            visible_after.push(last_invisible);
+            delivered.push(progress.delivered.max(last_invisible));
+            read.push(progress.public_read.max(last_invisible));
         }
         let floors = self.floors();
         ReceiptSummary {
-            hidden: SeqHistogram::from_positions(hidden),
+            visible_after: SeqHistogram::from_positions(visible_after),
             delivered: SeqHistogram::from_positions(delivered),
             read: SeqHistogram::from_positions(read),
             delivered_floor: floors.delivered,
@@ -102,7 +104,7 @@ impl Conversation {
 impl ConversationView {
     /// Returns the number of members of the conversation.
     pub fn member_count(&self) -> usize {
-        self.receipts.hidden.count_from(Seq(0)) as usize
+        self.receipts.visible_after.count_at_or_above(Seq(0)) as usize
     }
 
     /// Returns the first seq that `user` may see, or `None` for a non-member.
@@ -131,10 +133,12 @@ impl ConversationView {
         if seq <= self.head.expired {
             return (0, 0);
         }
-        let hidden = self.receipts.hidden.count_from(seq);
+        // Members who may not see the message are at or above it in every histogram.
+        let joined_later = self.receipts.visible_after.count_at_or_above(seq);
         let is_visible = self.visible_from(except).is_some_and(|first| first <= seq);
         let count = |all: &SeqHistogram, own: Seq| {
-            all.count_from(seq).saturating_sub(hidden + u64::from(is_visible && own >= seq))
+            let excluded = joined_later + u64::from(is_visible && own >= seq);
+            all.count_at_or_above(seq).saturating_sub(excluded)
         };
         let (receipts, own) = (&self.receipts, self.user_progress(except));
         (count(&receipts.delivered, own.delivered), count(&receipts.read, own.public_read))

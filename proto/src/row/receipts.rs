@@ -9,7 +9,7 @@ use crate::{DecodeError, convert, rows};
 /// Encodes a group's receipt summary.
 pub fn encode_receipts(summary: &ReceiptSummary) -> Bytes {
     let row = rows::ReceiptSummary {
-        hidden: Some(histogram_to_wire(&summary.hidden)),
+        visible_after: Some(histogram_to_wire(&summary.visible_after)),
         delivered: Some(histogram_to_wire(&summary.delivered)),
         read: Some(histogram_to_wire(&summary.read)),
         delivered_floor: floor_to_wire(&summary.delivered_floor),
@@ -25,7 +25,7 @@ pub fn encode_receipts(summary: &ReceiptSummary) -> Bytes {
 pub fn decode_receipts(bytes: &[u8]) -> Result<ReceiptSummary, DecodeError> {
     let row = rows::ReceiptSummary::decode(bytes).map_err(DecodeError::for_field("receipts"))?;
     Ok(ReceiptSummary {
-        hidden: histogram_from_wire("receipts.hidden", row.hidden)?,
+        visible_after: histogram_from_wire("receipts.visible_after", row.visible_after)?,
         delivered: histogram_from_wire("receipts.delivered", row.delivered)?,
         read: histogram_from_wire("receipts.read", row.read)?,
         delivered_floor: floor_from_wire("receipts.delivered_floor", &row.delivered_floor)?,

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::{
     ApplyResult, Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, Conversation,
-    ConversationId, Departure, DeviceId, Event, ExpiryWriteSet, Message, MessageWithOverlay,
-    OutboxOp, Overlay, PushId, PushRegistration, PushWriteSet, SCANNED_MEMBERS_MAX,
+    ConversationId, Departure, DeviceId, Event, ExpiryWriteSet, MEMBERS_WITHOUT_SUMMARY_MAX,
+    Message, MessageWithOverlay, OutboxOp, Overlay, PushId, PushRegistration, PushWriteSet,
     SendDedupRecord, Seq, Usage, User, UserId, UserWriteSet, WriteSet,
 };
 use proto::row::Account;
@@ -179,7 +179,7 @@ impl PendingBatch {
         applied: &ApplyResult,
     ) {
         let (stored_before, stores) =
-            (members_before > SCANNED_MEMBERS_MAX, state.stores_receipts());
+            (members_before > MEMBERS_WITHOUT_SUMMARY_MAX, state.stores_receipts());
         if stored_before != stores {
             self.members.extend(state.members.keys().map(|user| (id, user.clone())));
         }

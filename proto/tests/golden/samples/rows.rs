@@ -364,7 +364,7 @@ fn settings() -> Bytes {
 fn receipts() -> chat::ReceiptSummary {
     let lowest = Some((Seq(3), user("bob")));
     chat::ReceiptSummary {
-        hidden: chat::SeqHistogram(vec![(Seq(0), 20)]),
+        visible_after: chat::SeqHistogram(vec![(Seq(0), 20)]),
         delivered: chat::SeqHistogram(vec![(Seq(3), 1), (Seq(300), 19)]),
         read: chat::SeqHistogram(vec![(Seq(3), 2), (Seq(290), 18)]),
         delivered_floor: chat::LowestTwo {

@@ -373,7 +373,7 @@ fn list_entry_reads_do_not_depend_on_group_size() {
 #[test]
 fn only_confirmations_in_large_groups_write_receipt_rows() {
     // The cursor and the applied state; in a large group also the member and the summary.
-    for (others, rows) in [(chat::SCANNED_MEMBERS_MAX as u64 - 1, 2), (100, 4)] {
+    for (others, rows) in [(chat::MEMBERS_WITHOUT_SUMMARY_MAX as u64 - 1, 2), (100, 4)] {
         let (mut shard, tables) = confirmed_group(others);
         shard.run(&[send_in_team("alice", 1, "second")]);
         assert_eq!(tables.take_counts().2.len(), 6, "a message among {others} others");
@@ -384,7 +384,8 @@ fn only_confirmations_in_large_groups_write_receipt_rows() {
 
 #[test]
 fn stored_receipts_match_the_whole_conversation_in_any_batching() {
-    let names: Vec<String> = (0..=chat::SCANNED_MEMBERS_MAX).map(|n| format!("m{n}")).collect();
+    let names: Vec<String> =
+        (0..=chat::MEMBERS_WITHOUT_SUMMARY_MAX).map(|n| format!("m{n}")).collect();
     let users: Vec<UserId> = names.iter().map(|name| user(name)).collect();
     let mut summarised = [0; 2];
     for seed in 1..=4 {
