@@ -126,6 +126,27 @@ impl ConversationView {
         }
     }
 
+    /// Like [`Conversation::delivered_to`], among the users for whom the view was read.
+    pub fn delivered_to(&self, seq: Seq) -> Vec<&UserId> {
+        self.members_at_or_past(seq, |progress| progress.delivered)
+    }
+
+    /// Like [`Conversation::read_by`], among the users for whom the view was read.
+    pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
+        self.members_at_or_past(seq, |progress| progress.public_read)
+    }
+
+    fn members_at_or_past(
+        &self,
+        seq: Seq,
+        position: impl Fn(&UserProgress) -> Seq,
+    ) -> Vec<&UserId> {
+        let reached = self.members.iter().filter(|(_, (member, progress))| {
+            self.head.first_visible_seq(member) <= seq && position(progress) >= seq
+        });
+        reached.map(|(user, _)| user).collect()
+    }
+
     /// Returns how many members other than `except` have received message `seq`, and how many have
     /// publicly read it. They are those of [`Conversation::delivered_to`] and
     /// [`Conversation::read_by`].

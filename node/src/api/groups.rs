@@ -112,19 +112,21 @@ pub(super) async fn show(
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
     state.history.catch_up(id, Consistency::Linearizable).await?;
-    let conversation =
-        state.replica.conversation(id).map_err(|error| problems::from_store(&error))?;
-    let conversation =
-        conversation.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
-    conversation.check_member(&caller.user).map_err(Problem::from)?;
-    let ConversationKind::Group { name, history, .. } = &conversation.head.kind else {
+    let store_error = |error| problems::from_store(&error);
+    let head = state.replica.head(id).map_err(store_error)?.filter(|head| !head.deleted);
+    let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+    let ConversationKind::Group { name, history, .. } = &head.kind else {
         return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
     };
-    let members = conversation
-        .members
+    let custom = state.replica.group_custom(id).map_err(store_error)?;
+    // Read last, so that nothing in the response postdates the caller's removal.
+    let members = state.replica.members(id).map_err(store_error)?;
+    if !members.contains_key(&caller.user) {
+        return Err(Problem::from(chat::Refusal::NotAMember).into());
+    }
+    let members = members
         .iter()
         .map(|(user, member)| Member { user_id: user.into(), role: member.role.into() });
-    let custom = state.replica.group_custom(id).map_err(|error| problems::from_store(&error))?;
     Ok(Json(Group {
         group_id: (&group).into(),
         conversation_id: id.into(),
@@ -132,8 +134,8 @@ pub(super) async fn show(
         custom: custom.as_ref().map(Into::into),
         history: (*history).into(),
         members: members.collect(),
-        created_at: conversation.head.created_at.into(),
-        retention: conversation.head.retention.map(Into::into),
+        created_at: head.created_at.into(),
+        retention: head.retention.map(Into::into),
     }))
 }
 

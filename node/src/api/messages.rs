@@ -188,14 +188,14 @@ pub(super) async fn show(
     let span = MessageRange::single(id.seq);
     let message = state.replica.messages(id.conversation, span).map_err(store_error)?.pop();
     let message = message.ok_or_else(not_found)?;
-    let conversation = state.replica.conversation(id.conversation).map_err(store_error)?;
+    let conversation = state.replica.view_of_all_members(id.conversation).map_err(store_error)?;
     let conversation = conversation.ok_or_else(not_found)?;
     let to = Destination::for_sender(&readable.kind, &message.sender);
     let receipts = matches!(to, Destination::Group(_)).then(|| {
         let delivered_to = without_sender(conversation.delivered_to(message.seq), &message);
         (delivered_to, without_sender(conversation.read_by(message.seq), &message))
     });
-    let statuses = DeliveryStatuses::new(Some(conversation.view([&message.sender])));
+    let statuses = DeliveryStatuses::new(Some(conversation.clone()));
     let status = statuses.status_of(&message);
     let overlays = state.history.overlays(&readable, std::slice::from_ref(&message))?;
     let overlay = overlays.get(&message.seq);

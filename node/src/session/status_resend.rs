@@ -34,7 +34,7 @@ pub(super) async fn find_newest_confirmed(
 ) -> Result<NewestConfirmed, StoreError> {
     let mut found = NewestConfirmed::new();
     for id in conversations {
-        if !replica.has_sent(*id, *device)? {
+        if replica.producer(*id, *device)?.is_none() {
             continue;
         }
         let Some(floors) = replica.view(*id, &[])?.map(|view| view.floors()) else { continue };

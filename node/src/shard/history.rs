@@ -10,6 +10,7 @@ mod delivery_status;
 mod lookup;
 mod moderation;
 mod replica;
+mod send_counters;
 mod seq_ranges;
 mod unread;
 mod user_content;
@@ -35,6 +36,7 @@ pub(crate) use replica::{
 pub(crate) use delivery_status::DeliveryStatuses;
 pub(crate) use lookup::{SESSION_STALENESS_MAX, catch_up, check_session, find_account};
 pub(crate) use moderation::ModerationReplica;
+pub(crate) use send_counters::SendCounters;
 pub(crate) use seq_ranges::SeqRanges;
 pub(crate) use unread::{delivered_up_to, unread_count};
 pub(crate) use user_content::{SentMessages, conversations_ever_joined, current_conversation};

@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId, Fence,
-    Member, Message, MessageId, NameClaim, Overlay, PushId, PushRegistration, Seq, StorageUsage,
-    UserId,
+    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId,
+    EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer, PushId,
+    PushRegistration, Seq, StorageUsage, UserId,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
@@ -31,6 +31,15 @@ impl Replica for FakeCluster {
         Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
     }
 
+    fn view_of_all_members(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<ConversationView>, StoreError> {
+        Ok(self
+            .conversation(id)?
+            .map(|conversation| conversation.view(conversation.members.keys())))
+    }
+
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
         self.heads_read.fetch_add(1, Ordering::Relaxed);
         Ok(self.state.lock().conversations.get(&id).map(|stored| stored.head.clone()))
@@ -49,12 +58,22 @@ impl Replica for FakeCluster {
         Ok(state.conversations.get(&id).and_then(|stored| stored.cursors.get(&device).cloned()))
     }
 
-    fn has_sent(&self, id: ConversationId, device: DeviceId) -> Result<bool, StoreError> {
+    fn producer(
+        &self,
+        id: ConversationId,
+        device: DeviceId,
+    ) -> Result<Option<Producer>, StoreError> {
         let state = self.state.lock();
-        Ok(state
-            .conversations
-            .get(&id)
-            .is_some_and(|stored| stored.producers.contains_key(&device)))
+        Ok(state.conversations.get(&id).and_then(|stored| stored.producers.get(&device).cloned()))
+    }
+
+    fn ended_devices(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<EndedDevices>, StoreError> {
+        let state = self.state.lock();
+        Ok(state.conversations.get(&id).and_then(|stored| stored.ended_devices.get(user).copied()))
     }
 
     fn messages(&self, id: ConversationId, span: MessageRange) -> Result<Vec<Message>, StoreError> {

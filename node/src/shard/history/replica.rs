@@ -7,8 +7,8 @@ use std::ops::Range;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
     ConversationId, ConversationKind, ConversationListEntry, ConversationView, Cursor, Device,
-    DeviceId, Fence, HistoryVisibility, Member, Message, MessageId, NameClaim, Overlay, PushId,
-    PushRegistration, Seq, StorageUsage, UserId,
+    DeviceId, EndedDevices, Fence, HistoryVisibility, Member, Message, MessageId, NameClaim,
+    Overlay, Producer, PushId, PushRegistration, Seq, StorageUsage, UserId,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
@@ -64,14 +64,29 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
         id: ConversationId,
         users: &[&UserId],
     ) -> Result<Option<ConversationView>, StoreError>;
+    /// Like [`Replica::view`], for all members. In a large group it reads no row of a device.
+    fn view_of_all_members(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<ConversationView>, StoreError>;
     /// Returns a conversation's head: the part of its state that every message updates.
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError>;
     /// Returns one user's membership.
     fn member(&self, id: ConversationId, user: &UserId) -> Result<Option<Member>, StoreError>;
     /// Returns one device's cursor.
     fn cursor(&self, id: ConversationId, device: DeviceId) -> Result<Option<Cursor>, StoreError>;
-    /// Returns whether the device has sent a message in the conversation.
-    fn has_sent(&self, id: ConversationId, device: DeviceId) -> Result<bool, StoreError>;
+    /// Returns a device's send state, or `None` if it has sent no message in the conversation.
+    fn producer(
+        &self,
+        id: ConversationId,
+        device: DeviceId,
+    ) -> Result<Option<Producer>, StoreError>;
+    /// Returns what a conversation keeps of a user's removed devices.
+    fn ended_devices(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<EndedDevices>, StoreError>;
     /// Returns the messages in `range`, in its order.
     fn messages(&self, id: ConversationId, range: MessageRange)
     -> Result<Vec<Message>, StoreError>;
@@ -217,6 +232,13 @@ impl Replica for ShardReader {
         Self::view(self, id, users)
     }
 
+    fn view_of_all_members(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<ConversationView>, StoreError> {
+        Self::view_of_all_members(self, id)
+    }
+
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
         Self::head(self, id)
     }
@@ -229,8 +251,20 @@ impl Replica for ShardReader {
         Self::cursor(self, id, device)
     }
 
-    fn has_sent(&self, id: ConversationId, device: DeviceId) -> Result<bool, StoreError> {
-        Self::has_sent(self, id, device)
+    fn producer(
+        &self,
+        id: ConversationId,
+        device: DeviceId,
+    ) -> Result<Option<Producer>, StoreError> {
+        Self::producer(self, id, device)
+    }
+
+    fn ended_devices(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<EndedDevices>, StoreError> {
+        Self::ended_devices(self, id, user)
     }
 
     fn messages(

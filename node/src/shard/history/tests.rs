@@ -267,6 +267,18 @@ async fn removing_a_device_leaves_a_long_unread_count_unchanged() {
 }
 
 #[tokio::test]
+async fn long_unread_count_excludes_messages_of_a_device_that_awaits_cleanup() {
+    let (fake, _, alice) = direct_chat(1200);
+    let bob = Identity { user: user("bob"), device: DeviceId(2) };
+    let id = ConversationId::direct(&alice.user, &bob.user);
+    fake.send_direct(&bob, "alice", "reply");
+    fake.apply_user(&alice.user, &chat::UserCommand::EndSession { device: alice.device });
+    assert!(fake.devices(&alice.user).expect("memory").is_empty());
+    let view = fake.view(id, &[&alice.user]).expect("memory").expect("it exists");
+    assert_eq!(unread_count(&*fake, id, &view, &alice.user).expect("memory"), 1);
+}
+
+#[tokio::test]
 async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let (fake, _, _) = direct_chat(3);
     let bob = Identity { user: user("bob"), device: DeviceId(2) };

@@ -6,10 +6,10 @@
 //! device's send counter when it is long. Deleted messages do not count either, nor do
 //! handshakes among the newest [`SCAN_MAX`] messages.
 
-use chat::{Conversation, ConversationId, ConversationView, Message, Seq, UserId};
+use chat::{ConversationId, ConversationView, Message, Seq, UserId};
 use store::StoreError;
 
-use super::{Direction, MessageRange, Replica};
+use super::{Direction, MessageRange, Replica, SendCounters};
 
 /// Maximum number of messages scanned for the user's own, on each side of the cursor.
 const SCAN_MAX: usize = 1000;
@@ -34,8 +34,7 @@ pub(crate) fn unread_count(
     let read_up_to = view.user_progress(user).read.max(Seq(visible_from.0 - 1));
     let last = view.head.last_seq;
     if last.0 - read_up_to.0 >= SCAN_MAX as u64 {
-        let Some(conversation) = replica.conversation(id)? else { return Ok(0) };
-        return long_unread_count(replica, id, &conversation, user);
+        return long_unread_count(replica, id, user);
     }
     // Later messages are not part of `view` as it was read.
     let unread = newest_messages(replica, id, read_up_to, last.next())?;
@@ -47,22 +46,25 @@ pub(crate) fn unread_count(
 fn long_unread_count(
     replica: &dyn Replica,
     id: ConversationId,
-    conversation: &Conversation,
     user: &UserId,
 ) -> Result<u64, StoreError> {
-    let Some(visible_from) = conversation.visible_from(user) else { return Ok(0) };
-    let read_up_to = conversation.user_progress(user).read.max(Seq(visible_from.0 - 1));
-    // Later messages are not part of `conversation` as it was read.
-    let newest = newest_messages(replica, id, read_up_to, conversation.head.last_seq.next())?;
-    let own = count_own_after(replica, id, conversation, (user, read_up_to), &newest)?;
+    let Some((view, counters)) = SendCounters::read_with_view(replica, id, user)? else {
+        return Ok(0);
+    };
+    let Some(visible_from) = view.visible_from(user) else { return Ok(0) };
+    let read_up_to = view.user_progress(user).read.max(Seq(visible_from.0 - 1));
+    let last = view.head.last_seq;
+    // Later messages are not part of `view` as it was read.
+    let newest = newest_messages(replica, id, read_up_to, last.next())?;
+    let own = count_own_after(replica, id, &counters, (user, read_up_to), &newest)?;
     let empty = newest.iter().filter(|message| message.sender != *user && !message.has_content());
     let deleted_earlier = match newest.get(SCAN_MAX - 1) {
-        Some(oldest) if conversation.head.last_change.0 > 0 => {
+        Some(oldest) if view.head.last_change.0 > 0 => {
             count_deleted(replica, id, user, read_up_to, oldest.seq)?
         }
         _ => 0,
     };
-    Ok(conversation.unread(user, own + empty.count() as u64 + deleted_earlier))
+    Ok((last.0 - read_up_to.0).saturating_sub(own + empty.count() as u64 + deleted_earlier))
 }
 
 /// Counts the deleted messages of other users between `after` and `before`, both exclusive. Reads
@@ -114,9 +116,11 @@ pub(crate) fn delivered_up_to(
             if newest.len() < SCAN_MAX {
                 return Ok(last);
             }
-            let Some(conversation) = replica.conversation(id)? else { return Ok(last) };
-            count_own_after(replica, id, &conversation, (user, delivered), &newest)?
-                < conversation.head.last_seq.0 - delivered.0
+            let Some((view, counters)) = SendCounters::read_with_view(replica, id, user)? else {
+                return Ok(last);
+            };
+            count_own_after(replica, id, &counters, (user, delivered), &newest)?
+                < view.head.last_seq.0 - delivered.0
         }
         first => first.is_some(),
     };
@@ -132,28 +136,27 @@ pub(crate) fn delivered_up_to(
 fn count_own_after(
     replica: &dyn Replica,
     id: ConversationId,
-    conversation: &Conversation,
+    counters: &SendCounters,
     (user, cursor): (&UserId, Seq),
     newest: &[Message],
 ) -> Result<u64, StoreError> {
     if newest.len() < SCAN_MAX {
         return Ok(newest.iter().filter(|message| message.sender == *user).count() as u64);
     }
-    let ended_up_to = conversation.ended_devices.get(user).map_or(Seq(0), |ended| ended.sent_up_to);
+    let ended_up_to = counters.ended.sent_up_to;
     if cursor.0 < SCAN_MAX as u64 {
-        return Ok(conversation.sent_by(user) - count_own(replica, id, user, Seq(0), cursor)?);
+        return Ok(counters.total().saturating_sub(count_own(replica, id, user, Seq(0), cursor)?));
     }
     // The counters only cover what was sent after the last device was removed.
     let scan_end = ended_up_to.min(Seq(cursor.0 + ENDED_SCAN_MAX));
     let counted = count_own(replica, id, user, cursor, scan_end)?;
     let cursor = cursor.max(ended_up_to);
     let before = self::newest_messages(replica, id, Seq(0), cursor.next())?;
-    let own = conversation.producers.iter().filter(|(_, producer)| producer.user == *user);
-    let sent = own.map(|(device, producer)| {
+    let sent = counters.last_orders.iter().map(|(device, last_order)| {
         let is_later = |message: &&Message| message.device == *device && message.seq > cursor;
         let last = before.iter().find(|message| message.device == *device);
         // A device id that returned after its removal has started a new counter.
-        let by_counter = last.map_or(0, |last| producer.last_order.0.saturating_sub(last.order.0));
+        let by_counter = last.map_or(0, |last| last_order.0.saturating_sub(last.order.0));
         by_counter.max(newest.iter().filter(is_later).count() as u64)
     });
     Ok(counted + sent.sum::<u64>())

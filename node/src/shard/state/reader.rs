@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId, Fence,
-    Member, Message, MessageId, NameClaim, Overlay, PushId, PushRegistration, SendDedupRecord, Seq,
-    StorageUsage, UserId,
+    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId,
+    EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer, PushId,
+    PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId, UserProgress,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -52,29 +52,45 @@ impl ShardReader {
         id: ConversationId,
         users: &[&UserId],
     ) -> Result<Option<ConversationView>, StoreError> {
-        if self.tables.get(&keys::receipts(id))?.is_some()
-            && let Some(view) = self.stored_view(id, &users.iter().copied().collect())?
-        {
-            return Ok(Some(view));
-        }
-        Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
-    }
-
-    /// Reads a view from a group's receipt summary. Returns `None` if there is none, or if the row
-    /// of one of `users` changed meanwhile, because it may then disagree with the other rows.
-    fn stored_view(
-        &self,
-        id: ConversationId,
-        users: &BTreeSet<&UserId>,
-    ) -> Result<Option<ConversationView>, StoreError> {
         let read_members = || {
             let mut members = BTreeMap::new();
-            for user in users.iter().copied() {
+            for user in users.iter().copied().collect::<BTreeSet<_>>() {
                 let member = self.read_row(&keys::member(id, user), row::decode_member_progress)?;
                 members.extend(member.map(|member| (user.clone(), member)));
             }
             Ok::<_, StoreError>(members)
         };
+        if let Some(view) = self.stored_view(id, read_members)? {
+            return Ok(Some(view));
+        }
+        Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
+    }
+
+    /// Returns a conversation's view for all its members. A large group costs three rows and two
+    /// for each member. Any other conversation is scanned.
+    pub(crate) fn view_of_all_members(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<ConversationView>, StoreError> {
+        if let Some(view) =
+            self.stored_view(id, || self.member_rows(id, row::decode_member_progress))?
+        {
+            return Ok(Some(view));
+        }
+        let conversation = self.conversation(id)?;
+        Ok(conversation.map(|conversation| conversation.view(conversation.members.keys())))
+    }
+
+    /// Reads a view from a group's receipt summary. Returns `None` if there is none, or if one of
+    /// the rows of `read_members` changed meanwhile, because it may then disagree with the others.
+    fn stored_view(
+        &self,
+        id: ConversationId,
+        read_members: impl Fn() -> Result<BTreeMap<UserId, (Member, UserProgress)>, StoreError>,
+    ) -> Result<Option<ConversationView>, StoreError> {
+        if self.tables.get(&keys::receipts(id))?.is_none() {
+            return Ok(None);
+        }
         let members = read_members()?;
         let head = self.head(id)?;
         let receipts = self.read_row(&keys::receipts(id), row::decode_receipts)?;
@@ -109,13 +125,22 @@ impl ShardReader {
         self.read_row(&keys::cursor(id, device), row::decode_cursor)
     }
 
-    /// Returns whether the device has sent a message in the conversation.
-    pub(crate) fn has_sent(
+    /// Returns a device's send state, or `None` if it has sent no message in the conversation.
+    pub(crate) fn producer(
         &self,
         id: ConversationId,
         device: DeviceId,
-    ) -> Result<bool, StoreError> {
-        Ok(self.read_row(&keys::producer(id, device), row::decode_producer)?.is_some())
+    ) -> Result<Option<Producer>, StoreError> {
+        self.read_row(&keys::producer(id, device), row::decode_producer)
+    }
+
+    /// Returns what a conversation keeps of a user's removed devices.
+    pub(crate) fn ended_devices(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<EndedDevices>, StoreError> {
+        self.read_row(&keys::ended_devices(id, user), row::decode_ended_devices)
     }
 
     /// Returns up to `limit` messages with `after < seq < before`; without `before` there is no
@@ -219,11 +244,19 @@ impl ShardReader {
         &self,
         id: ConversationId,
     ) -> Result<BTreeMap<UserId, Member>, StoreError> {
+        self.member_rows(id, row::decode_member)
+    }
+
+    fn member_rows<T>(
+        &self,
+        id: ConversationId,
+        decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<BTreeMap<UserId, T>, StoreError> {
         let rows = load::scan_all(&*self.tables, keys::member_range(id))?;
         rows.iter()
             .map(|(key, value)| {
                 let (_, user) = keys::decode_member(key).map_err(corrupt_row)?;
-                Ok((user, row::decode_member(value).map_err(corrupt_row)?))
+                Ok((user, decode(value).map_err(corrupt_row)?))
             })
             .collect()
     }

@@ -16,7 +16,7 @@ use store::StoreError;
 use super::{JsonCodec, push_payload};
 use crate::session::codec::FrameBuffer;
 use crate::session::protocol::StatusUpdate;
-use crate::shard::history::{DeliveryStatuses, Direction, MessageRange, SeqRanges};
+use crate::shard::history::{DeliveryStatuses, Direction, MessageRange, SendCounters, SeqRanges};
 
 /// Messages, from any sender, read per iteration. Bounds both memory use and the time for which the
 /// connection does nothing else.
@@ -107,10 +107,9 @@ impl JsonCodec {
             // The common case, true for every member but the sender.
             None if oldest.is_none() || update.affected.is_empty() => return Ok(messages.len()),
             // The rest of a long range is skipped for a user who never sent a message.
-            None => {
-                let state = self.replica.conversation(id)?.filter(|state| state.sent_by(user) > 0);
-                state.map(|state| state.view([user]))
-            }
+            None => SendCounters::read_with_view(&*self.replica, id, user)?
+                .filter(|(_, counters)| counters.total() > 0)
+                .map(|(view, _)| view),
         };
         let visible_from = view.as_ref().and_then(|view| view.visible_from(user));
         let visible = |seq: Seq| visible_from.is_some_and(|first| first <= seq);

@@ -9,6 +9,7 @@ use store::tables::{Batch, RowView};
 use super::*;
 use crate::api::ApiState;
 use crate::api::fake::fake_node;
+use crate::shard::history::{self, SendCounters};
 
 /// Tables that count reads and record written keys.
 #[derive(Default)]
@@ -370,6 +371,58 @@ fn list_entry_reads_do_not_depend_on_group_size() {
     assert_eq!(rows_read, [13, 13]);
 }
 
+/// Like [`confirmed_group`], after alice's backend device has sent 1,000 more messages and each of
+/// the others one.
+fn busy_group(others: u64) -> (TestShard, Arc<CountingTables>) {
+    let (mut shard, tables) = confirmed_group(others);
+    let backend = DeviceId::backend(&user("alice")).0;
+    let own = (0..1000).map(|number| send_in_team("alice", backend, &format!("a{number}")));
+    let replies = (0..others).map(|number| send_in_team(&format!("m{number}"), 2 + number, "hi"));
+    shard.run(&own.chain(replies).collect::<Vec<_>>());
+    tables.take_rows_read();
+    (shard, tables)
+}
+
+#[test]
+fn long_unread_count_reads_do_not_depend_on_group_size() {
+    let rows_read = [20, 200].map(|others| {
+        let (mut shard, tables) = busy_group(others);
+        let (reader, alice) = (shard.reader(), user("alice"));
+        shard.run(&[confirm_in_team("alice", 1, 1000, (true, false))]);
+        let backend = DeviceId::backend(&alice).0;
+        let later = |number| send_in_team("m0", 2, &format!("b{number}"));
+        shard.run(&(0..1000).map(later).collect::<Vec<_>>());
+        shard.run(&[send_in_team("alice", backend, "last")]);
+        let view = reader.view(team(), &[&alice]).expect("no error").expect("it exists");
+        tables.take_rows_read();
+        let unread = history::unread_count(&reader, team(), &view, &alice).expect("no error");
+        assert_eq!(unread, others + 1000);
+        tables.take_rows_read()
+    });
+    // A view of five rows; twice the account, one producer and the ended devices; and 1,000
+    // messages on each side of the cursor.
+    assert_eq!(rows_read, [2011, 2011]);
+}
+
+#[test]
+fn send_counter_reads_do_not_depend_on_group_size() {
+    for others in [20, 200] {
+        let (shard, tables) = busy_group(others);
+        let read = SendCounters::read_with_view(&shard.reader(), team(), &user("m0"));
+        assert!(read.expect("no error").is_some());
+        assert_eq!(tables.take_rows_read(), 11, "among {others} others");
+    }
+}
+
+#[test]
+fn view_of_all_members_reads_no_device_rows() {
+    let (shard, tables) = confirmed_group(100);
+    let view = shard.reader().view_of_all_members(team()).expect("no error").expect("it exists");
+    assert_eq!(view.delivered_to(Seq(1)).len(), 100);
+    // The head, and twice the summary and the member rows.
+    assert_eq!(tables.take_rows_read(), 1 + 2 * (1 + 101));
+}
+
 #[test]
 fn only_confirmations_in_large_groups_write_receipt_rows() {
     // The cursor and the applied state; in a large group also the member and the summary.
@@ -414,12 +467,15 @@ fn stored_receipts_match_the_whole_conversation_in_any_batching() {
             let whole = reader.conversation(team()).expect("no error").expect("it exists");
             let view = reader.view(team(), &users.iter().collect::<Vec<_>>()).expect("no error");
             assert_eq!(view, Some(whole.view(&users)), "seed {seed}");
-            let view = whole.view(&users);
+            let view = reader.view_of_all_members(team()).expect("no error").expect("it exists");
+            assert_eq!(view, whole.view(whole.members.keys()), "seed {seed}");
             let sender = &users[random.below(users.len() as u64) as usize];
             let others = |all: Vec<&UserId>| all.into_iter().filter(|one| *one != sender).count();
             for seq in (1..=whole.head.last_seq.0).map(Seq) {
                 let (delivered, read) =
                     (others(whole.delivered_to(seq)), others(whole.read_by(seq)));
+                assert_eq!(view.delivered_to(seq), whole.delivered_to(seq));
+                assert_eq!(view.read_by(seq), whole.read_by(seq));
                 assert_eq!(view.receipt_counts(seq, sender), (delivered as u64, read as u64));
             }
             summarised[usize::from(whole.stores_receipts())] += 1;

@@ -1,0 +1,72 @@
+//! Reads how many messages one user has sent in a conversation, without the rows of other users.
+//!
+//! Producer rows are keyed by device, so the user's own shard supplies the devices to look up: those
+//! with a session, those that ended and await cleanup, and the backend's. A device is missed while
+//! this node's replica of that shard has not applied its sign-in.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chat::{ConversationId, ConversationView, DeviceId, EndedDevices, Order, Producer, UserId};
+use store::StoreError;
+
+use super::Replica;
+
+/// The number of messages that one user has sent in a conversation, by device.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SendCounters {
+    /// The order of each device's last message.
+    pub(super) last_orders: BTreeMap<DeviceId, Order>,
+    /// The totals of the devices whose rows were removed.
+    pub(super) ended: EndedDevices,
+}
+
+impl SendCounters {
+    /// Returns the conversation's view for `user`, and their counters as of that view. Loads the
+    /// whole conversation only if the counters change during the read.
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub(crate) fn read_with_view(
+        replica: &dyn Replica,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<(ConversationView, Self)>, StoreError> {
+        let counters = Self::read(replica, id, user)?;
+        let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
+        if Self::read(replica, id, user)? == counters {
+            return Ok(Some((view, counters)));
+        }
+        let Some(conversation) = replica.conversation(id)? else { return Ok(None) };
+        let view = conversation.view([user]);
+        let ended = conversation.ended_devices.get(user).copied();
+        Ok(Some((view, Self::from_rows(user, conversation.producers, ended))))
+    }
+
+    /// Returns the number of messages that the user has ever sent, from any device.
+    pub(crate) fn total(&self) -> u64 {
+        self.ended.sent + self.last_orders.values().map(|order| order.0).sum::<u64>()
+    }
+
+    fn read(replica: &dyn Replica, id: ConversationId, user: &UserId) -> Result<Self, StoreError> {
+        let mut devices = BTreeSet::from([DeviceId::backend(user)]);
+        devices.extend(replica.devices(user)?.into_iter().map(|(device, _)| device));
+        if let Some(account) = replica.user(user)? {
+            devices.extend(account.cleanup.ended.into_keys());
+        }
+        let mut producers = BTreeMap::new();
+        for device in devices {
+            producers.extend(replica.producer(id, device)?.map(|producer| (device, producer)));
+        }
+        Ok(Self::from_rows(user, producers, replica.ended_devices(id, user)?))
+    }
+
+    fn from_rows(
+        user: &UserId,
+        producers: BTreeMap<DeviceId, Producer>,
+        ended: Option<EndedDevices>,
+    ) -> Self {
+        let own = producers.into_iter().filter(|(_, producer)| producer.user == *user);
+        let last_orders = own.map(|(device, producer)| (device, producer.last_order)).collect();
+        Self { last_orders, ended: ended.unwrap_or_default() }
+    }
+}
