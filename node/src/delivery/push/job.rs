@@ -13,7 +13,7 @@ use proto::row::Account;
 use store::StoreError;
 use tokio::time::Instant;
 
-use super::pending::{self, PendingItems, PendingScan};
+use super::pending::{self, PendingBatch, PendingScan};
 use super::pusher::JobContext;
 use super::schedule::{NextRun, RetryState, UserRetries};
 use super::sender::{PushDelivery, PushResult};
@@ -78,14 +78,14 @@ impl PushJob {
             next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
             return Ok((UserRetries::new(), next));
         }
-        let mut scan = PendingScan::new(replica, &self.user);
-        let batches = find_pending_batches(&mut scan, &pushes).await?;
-        if !batches.is_empty() {
+        let mut scan = PendingScan::new(replica, &self.user, &pushes)?;
+        if scan.has_pending().await? {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
             } else if self.context.presence.is_online(&self.user).await {
                 next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
             } else {
+                let batches = scan.into_batches().await?;
                 if !self.commit_notifications(batches, &pushes).await? {
                     next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
                 }
@@ -293,28 +293,6 @@ impl PushJob {
     fn next_or_retry(&self, recorded: bool, next: Option<NextRun>) -> Option<NextRun> {
         if recorded { next } else { self.run_after(COMMIT_FAILURE_DELAY, false) }
     }
-}
-
-/// Finds the pending messages of each registration that has no outstanding notifications.
-async fn find_pending_batches(
-    scan: &mut PendingScan<'_>,
-    pushes: &BTreeMap<PushId, PushRegistration>,
-) -> Result<Vec<PendingBatch>, StoreError> {
-    let idle = pushes.iter().filter(|(_, push)| push.outstanding() == 0);
-    let (ids, idle): (Vec<PushId>, Vec<&PushRegistration>) =
-        idle.map(|(id, push)| (*id, push)).unzip();
-    let all = ids.into_iter().zip(scan.find_pending(&idle).await?);
-    let non_empty = all.filter(|(_, items)| !items.is_empty());
-    Ok(non_empty
-        .map(|(push, items)| PendingBatch { push, after: pushes[&push].last, items })
-        .collect())
-}
-
-/// The notifications to commit for one registration.
-struct PendingBatch {
-    push: PushId,
-    after: u64,
-    items: PendingItems,
 }
 
 /// A registration's progress within one job, as notification numbers: `accepted` by the target, and

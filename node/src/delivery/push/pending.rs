@@ -1,8 +1,12 @@
 //! Finds the messages that a user needs to be notified of. It reads only applied state and does the
 //! cheap checks first.
 
+use std::collections::BTreeMap;
+
 use chat::limits::NOTIFICATIONS_OUTSTANDING_MAX;
-use chat::{ConversationId, DeviceId, PushNotification, PushRegistration, Seq, Timestamp, UserId};
+use chat::{
+    ConversationId, DeviceId, PushId, PushNotification, PushRegistration, Seq, Timestamp, UserId,
+};
 use store::StoreError;
 
 use crate::shard::history::{self, Direction, MessageRange, Replica};
@@ -13,74 +17,115 @@ const SCAN_MESSAGES_MAX: usize = 1000;
 /// Rows read between two yields to other tasks.
 const ROWS_PER_YIELD: usize = 256;
 
-/// For one registration, the newest message of each conversation that it has not been notified of.
-pub(super) type PendingItems = Vec<(ConversationId, Seq)>;
+/// The notifications to commit for one registration.
+pub(super) struct PendingBatch {
+    pub(super) push: PushId,
+    /// The number of the registration's last notification.
+    pub(super) after: u64,
+    /// The newest message of each conversation that the registration has not been notified of.
+    pub(super) items: Vec<(ConversationId, Seq)>,
+}
 
-/// Finds one user's pending messages and counts the rows that it reads.
+impl PendingBatch {
+    fn is_full(&self) -> bool {
+        self.items.len() as u64 >= NOTIFICATIONS_OUTSTANDING_MAX
+    }
+}
+
+/// Finds one user's pending messages, for the registrations without outstanding notifications.
+///
+/// It reads no further in the user's conversation list than its caller needs, and reads each
+/// conversation once, however many registrations there are.
 pub(super) struct PendingScan<'a> {
     replica: &'a dyn Replica,
     user: &'a UserId,
-    /// Rows read so far, to yield at regular intervals.
+    devices: Vec<DeviceId>,
+    /// The unmuted conversations that have not been read yet.
+    remaining: std::vec::IntoIter<ConversationId>,
+    batches: Vec<(&'a PushRegistration, PendingBatch)>,
+    /// Rows read since the last yield to other tasks.
     rows: usize,
 }
 
 impl<'a> PendingScan<'a> {
-    pub(super) fn new(replica: &'a dyn Replica, user: &'a UserId) -> Self {
-        Self { replica, user, rows: 0 }
+    /// Reads the user's devices and conversation list, unless no registration can be notified.
+    pub(super) fn new(
+        replica: &'a dyn Replica,
+        user: &'a UserId,
+        pushes: &'a BTreeMap<PushId, PushRegistration>,
+    ) -> Result<Self, StoreError> {
+        let idle = pushes.iter().filter(|(_, push)| push.outstanding() == 0);
+        let batches: Vec<_> = idle
+            .map(|(id, push)| {
+                (push, PendingBatch { push: *id, after: push.last, items: Vec::new() })
+            })
+            .collect();
+        let (mut devices, mut unmuted) = (Vec::new(), Vec::new());
+        if !batches.is_empty() {
+            devices.extend(replica.devices(user)?.into_iter().map(|(id, _)| id));
+            let links = replica.links(user)?.into_iter();
+            unmuted.extend(links.filter(|(_, link)| !link.muted).map(|(id, _)| id));
+        }
+        Ok(Self { replica, user, devices, remaining: unmuted.into_iter(), batches, rows: 0 })
     }
 
-    /// Returns the pending items of each of `pushes`, in the same order. Items beyond a
-    /// registration's limit of outstanding notifications are left for later. Each conversation is
-    /// read once, however many registrations there are.
-    pub(super) async fn find_pending(
-        &mut self,
-        pushes: &[&PushRegistration],
-    ) -> Result<Vec<PendingItems>, StoreError> {
-        let mut results = vec![PendingItems::new(); pushes.len()];
-        if pushes.is_empty() {
-            return Ok(results);
+    /// Returns whether any message is pending. Stops reading at the first.
+    pub(super) async fn has_pending(&mut self) -> Result<bool, StoreError> {
+        while self.batches.iter().all(|(_, batch)| batch.items.is_empty()) {
+            let Some(id) = self.remaining.next() else { return Ok(false) };
+            self.read_conversation(id).await?;
         }
-        let devices = self.replica.devices(self.user)?;
-        let devices: Vec<DeviceId> = devices.into_iter().map(|(id, _)| id).collect();
-        let mut next_yield = ROWS_PER_YIELD;
-        for (id, _) in self.replica.links(self.user)?.into_iter().filter(|(_, link)| !link.muted) {
-            if self.rows >= next_yield {
-                next_yield = self.rows + ROWS_PER_YIELD;
-                tokio::task::yield_now().await;
-            }
-            self.rows += 1;
-            let Some(head) = self.replica.head(id)? else { continue };
-            let notified_seq =
-                |push: &PushRegistration| push.notified_seqs.get(&id).copied().unwrap_or_default();
-            let is_new = |push: &PushRegistration, seq, at| {
-                seq > notified_seq(push) && at >= push.created_at
-            };
-            let behind = pushes.iter().filter(|push| is_new(push, head.last_seq, head.last_at));
-            let Some(oldest) = behind.map(|push| notified_seq(push)).min() else { continue };
-            let covered_seq = oldest.max(self.delivered_seq(id, &devices)?);
-            if head.last_seq <= covered_seq {
-                continue;
-            }
-            let Some((seq, at)) = self.newest_from_others(id, covered_seq)? else { continue };
-            for (push, items) in pushes.iter().zip(&mut results) {
-                let has_capacity =
-                    push.outstanding() + (items.len() as u64) < NOTIFICATIONS_OUTSTANDING_MAX;
-                if has_capacity && is_new(push, seq, at) {
-                    items.push((id, seq));
-                }
-            }
-        }
-        Ok(results)
+        Ok(true)
     }
 
-    /// Returns the highest seq in a conversation that any of `devices` has received.
-    fn delivered_seq(
-        &mut self,
-        id: ConversationId,
-        devices: &[DeviceId],
-    ) -> Result<Seq, StoreError> {
-        self.rows += devices.len();
-        devices.iter().try_fold(Seq(0), |delivered, device| {
+    /// Returns the batches that are not empty. Stops reading once all are full; the other pending
+    /// messages are left for a later scan.
+    pub(super) async fn into_batches(mut self) -> Result<Vec<PendingBatch>, StoreError> {
+        while self.batches.iter().any(|(_, batch)| !batch.is_full()) {
+            let Some(id) = self.remaining.next() else { break };
+            self.read_conversation(id).await?;
+        }
+        let batches = self.batches.into_iter().map(|(_, batch)| batch);
+        Ok(batches.filter(|batch| !batch.items.is_empty()).collect())
+    }
+
+    /// Adds a conversation's newest pending message to each batch that needs it and is not full.
+    async fn read_conversation(&mut self, id: ConversationId) -> Result<(), StoreError> {
+        if self.rows >= ROWS_PER_YIELD {
+            self.rows = 0;
+            tokio::task::yield_now().await;
+        }
+        self.rows += 1;
+        let Some(head) = self.replica.head(id)? else { return Ok(()) };
+        let notified_seq =
+            |push: &PushRegistration| push.notified_seqs.get(&id).copied().unwrap_or_default();
+        let needs = |push: &PushRegistration, batch: &PendingBatch, seq: Seq, at: Timestamp| {
+            !batch.is_full() && seq > notified_seq(push) && at >= push.created_at
+        };
+        let oldest = self
+            .batches
+            .iter()
+            .filter(|(push, batch)| needs(push, batch, head.last_seq, head.last_at))
+            .map(|(push, _)| notified_seq(push))
+            .min();
+        let Some(oldest) = oldest else { return Ok(()) };
+        let covered_seq = oldest.max(self.delivered_seq(id)?);
+        if head.last_seq <= covered_seq {
+            return Ok(());
+        }
+        let Some((seq, at)) = self.newest_from_others(id, covered_seq)? else { return Ok(()) };
+        for (push, batch) in &mut self.batches {
+            if needs(push, batch, seq, at) {
+                batch.items.push((id, seq));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the highest seq in a conversation that any of the user's devices has received.
+    fn delivered_seq(&mut self, id: ConversationId) -> Result<Seq, StoreError> {
+        self.rows += self.devices.len();
+        self.devices.iter().try_fold(Seq(0), |delivered, device| {
             let cursor = self.replica.cursor(id, *device)?;
             Ok(cursor.map_or(delivered, |cursor| cursor.delivered.max(delivered)))
         })
@@ -144,22 +189,42 @@ pub(super) fn unread_count(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::Ordering;
+
     use super::*;
     use crate::api::fake::{fake_node, user};
+
+    fn one_registration() -> BTreeMap<PushId, PushRegistration> {
+        let target = chat::PushTarget::Fcm { token: "t".to_owned() };
+        [(PushId(1), PushRegistration::new(DeviceId(1), target, Timestamp(0)))].into()
+    }
+
+    #[tokio::test]
+    async fn scan_stops_at_the_first_pending_message_and_then_at_a_full_batch() {
+        let (fake, _) = fake_node();
+        let (bob, pushes) = (fake.create_user("bob", 2), one_registration());
+        for number in 0..2 * NOTIFICATIONS_OUTSTANDING_MAX {
+            fake.send_direct(&fake.create_user(&format!("anna{number}"), 1), "bob", "hello");
+        }
+        fake.heads_read.store(0, Ordering::Relaxed);
+        let mut scan = PendingScan::new(&*fake, &bob.user, &pushes).expect("memory");
+        assert!(scan.has_pending().await.expect("memory"));
+        assert_eq!(fake.heads_read.load(Ordering::Relaxed), 1);
+        let batches = scan.into_batches().await.expect("memory");
+        assert_eq!(batches[0].items.len() as u64, NOTIFICATIONS_OUTSTANDING_MAX);
+        assert_eq!(fake.heads_read.load(Ordering::Relaxed), NOTIFICATIONS_OUTSTANDING_MAX);
+    }
 
     #[tokio::test]
     async fn handshakes_do_not_trigger_notifications() {
         let (fake, _) = fake_node();
         let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
         let id = ConversationId::direct(&alice.user, &bob.user);
-        let target = chat::PushTarget::Fcm { token: "t".to_owned() };
-        let push = PushRegistration::new(chat::DeviceId(1), target, chat::Timestamp(0));
+        let pushes = one_registration();
         let pending_items = async || {
-            PendingScan::new(&*fake, &bob.user)
-                .find_pending(&[&push])
-                .await
-                .expect("the fake replica cannot fail")
-                .remove(0)
+            let scan = PendingScan::new(&*fake, &bob.user, &pushes).expect("memory");
+            let batches = scan.into_batches().await.expect("memory");
+            batches.into_iter().flat_map(|batch| batch.items).collect::<Vec<_>>()
         };
         fake.rekey(id, &alice, Some(user("bob")), 0);
         assert_eq!(pending_items().await, []);
