@@ -28,11 +28,9 @@ fn a_burst_is_indexed_without_a_query_and_with_few_commits_and_reads() {
         let (status, item) = runtime.block_on(api.call("POST /v1/messages", &token, body));
         assert!(matches!(status, 200 | 201), "{item}");
     };
-    // A conversation's first message is read from the tables.
-    send(0);
-    let reads = || metric("synod_search_messages_read_total");
-    eventually("the first message is indexed", || reads() == Some(1.0));
-    (1..=MESSAGES).for_each(send);
+    // The scan after a start would read the messages that it finds.
+    eventually("the scan has finished", || metric("synod_search_lag_seconds") == Some(0.0));
+    (0..=MESSAGES).for_each(send);
     let mut last = MESSAGES;
     eventually("entries wait for the next archive segment", || {
         last += 1;
@@ -46,7 +44,8 @@ fn a_burst_is_indexed_without_a_query_and_with_few_commits_and_reads() {
         let (_, page) = runtime.block_on(api.call(&search, &token, json!({})));
         page["messages"][0]["payload"][0]["messageId"] == format!("m{last}")
     });
-    assert_eq!(reads(), Some(1.0));
+    let reads = metric("synod_search_messages_read_total");
+    assert!(reads < Some(1.0), "{reads:?} messages were read from the tables");
     let commits = metric("synod_search_commits_total").expect("a commit");
     assert!(commits <= f64::from(MESSAGES / 10), "{commits} commits");
 }

@@ -7,7 +7,7 @@
 //! accurate after a crash.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -97,8 +97,9 @@ struct Position {
     progress: IndexProgress,
     /// What the conversation's progress document holds.
     saved: IndexProgress,
-    /// Whether all messages were indexed when the tables were last read. If so, every edit of a
-    /// later message has a number above `progress.change`, and its original text may be indexed.
+    /// Whether all messages were indexed when the tables were last read, or there was no progress
+    /// to load. If so, every edit of a later message has a number above `progress.change`, and its
+    /// original text may be indexed.
     is_current: bool,
 }
 
@@ -206,15 +207,21 @@ impl SearchIndex {
 
     /// Adds a message with its original text if it is the next one of its conversation, and ignores
     /// it if it is already indexed. Returns `false` if the conversation has to be read instead.
-    pub(super) fn append_message(&mut self, hit: SearchHit, text: &str) -> bool {
-        let position = self.positions.get_mut(&hit.conversation);
-        let Some(position) = position.filter(|position| position.is_current) else { return false };
+    pub(super) fn append_message(
+        &mut self,
+        hit: SearchHit,
+        text: &str,
+    ) -> Result<bool, IndexError> {
+        let position = self.position(hit.conversation)?;
+        if !position.is_current {
+            return Ok(false);
+        }
         if hit.seq != position.progress.seq.next() {
-            return hit.seq <= position.progress.seq;
+            return Ok(hit.seq <= position.progress.seq);
         }
         position.progress.seq = hit.seq;
         self.add_message(hit, text);
-        true
+        Ok(true)
     }
 
     /// Adds a message. To replace its text, call [`SearchIndex::delete_messages`] first.
@@ -266,12 +273,19 @@ impl SearchIndex {
 
     /// Returns how far a conversation is indexed.
     pub(super) fn progress(&mut self, id: ConversationId) -> Result<IndexProgress, IndexError> {
-        if let Some(position) = self.positions.get(&id) {
-            return Ok(position.progress);
-        }
-        let saved = self.searcher.saved_progress(id)?;
-        self.positions.insert(id, Position { progress: saved, saved, is_current: false });
-        Ok(saved)
+        Ok(self.position(id)?.progress)
+    }
+
+    /// Returns a conversation's progress in memory, loading it from the index if necessary.
+    fn position(&mut self, id: ConversationId) -> Result<&mut Position, IndexError> {
+        Ok(match self.positions.entry(id) {
+            hash_map::Entry::Occupied(known) => known.into_mut(),
+            hash_map::Entry::Vacant(unknown) => {
+                let saved = self.searcher.saved_progress(id)?;
+                let is_current = saved == IndexProgress::default();
+                unknown.insert(Position { progress: saved, saved, is_current })
+            }
+        })
     }
 
     /// Records how far a conversation is indexed, and whether that is up to its last message.

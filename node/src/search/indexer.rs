@@ -155,7 +155,7 @@ impl Step<'_> {
     fn run(&mut self, round: &mut Round) -> Result<bool, StepError> {
         while self.documents_left > 0 {
             if let Some(message) = round.messages.next() {
-                if !self.index.append_message(message.hit, &message.text) {
+                if !self.index.append_message(message.hit, &message.text)? {
                     round.dirty.insert(message.hit.conversation);
                 }
             } else if let Some(&id) = round.dirty.first() {

@@ -359,6 +359,24 @@ fn next_message_is_indexed_without_reading_the_tables() {
 }
 
 #[test]
+fn first_message_is_indexed_without_reading_the_tables() {
+    let fixture = with_messages(&[]);
+    fixture.queue(1, "first");
+    fixture.index_pending();
+    assert_eq!(fixture.find("first"), [1]);
+}
+
+#[test]
+fn first_message_replayed_after_a_restart_is_not_indexed_again() {
+    let fixture = with_messages(&["red one"]);
+    fixture.search.persist().expect("memory");
+    let fixture = Fixture { search: fixture.reopen(), ..fixture };
+    fixture.queue(1, "replayed");
+    fixture.index_pending();
+    assert_eq!((fixture.find("red"), fixture.find("replayed")), (vec![1], vec![]));
+}
+
+#[test]
 fn queued_text_does_not_replace_an_edit_that_was_read_first() {
     let fixture = with_messages(&["red one"]);
     fixture.fake.send_direct(&fixture.alice, "bob", "secret");
