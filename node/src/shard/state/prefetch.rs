@@ -75,7 +75,10 @@ pub(super) fn for_send(
         state.producers.contains_key(&message.device)
             || state.ended_devices.contains_key(&message.sender)
     });
-    if has_sent && cached.max_dedup_key.0.is_none() {
+    if state.is_none_or(|state| state.head.last_seq == Seq(0)) {
+        // A conversation without messages has no keys, which saves the scan at its second message.
+        cached.max_dedup_key.0 = Some(Vec::new());
+    } else if has_sent && cached.max_dedup_key.0.is_none() {
         cached.max_dedup_key.0 = Some(load_max_dedup_key(tables, pending, id)?);
     }
     let is_new_max = cached.max_dedup_key.advance(&key);

@@ -104,7 +104,7 @@ fn message_in_cached_conversation_reads_at_most_one_row_and_writes_six() {
     );
     shard.run(&[send(1, "m2")]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans), (0, 1), "one scan for the greatest deduplication key");
+    assert_eq!((gets, scans), (0, 0), "the first message set the greatest deduplication key");
     assert_eq!(
         written.len(),
         6,
@@ -114,6 +114,10 @@ fn message_in_cached_conversation_reads_at_most_one_row_and_writes_six() {
     assert_eq!(tables.take_counts().0, 0, "an id above the greatest key needs no lookup");
     shard.run(&[send(1, "k"), send(1, "m2"), send(2, "m9"), send(2, "m8"), send(1, "m9")]);
     assert_eq!(tables.take_counts().0, 4, "every other id needs one lookup");
+    shard.machine.shrink_caches(0);
+    shard.run(&[send(1, "n1")]);
+    let (gets, scans, _) = tables.take_counts();
+    assert_eq!((gets, scans), (0, 2), "after an eviction, the state and the greatest key");
 }
 
 #[test]
@@ -179,7 +183,7 @@ fn change_adds_no_cost_to_other_messages() {
     );
     shard.run(&[send("m2")]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans, written.len()), (0, 1, 6), "the same cost as without any change");
+    assert_eq!((gets, scans, written.len()), (0, 0, 6), "the same cost as without any change");
     shard.run(&[change("c2", MessageOp::Delete)]);
     let (_, _, written) = tables.take_counts();
     assert_eq!(written.len(), 10, "also the erased message, its deduplication record and its edit");
