@@ -13,6 +13,9 @@ use std::time::Duration;
 
 pub use code::ProblemCode;
 
+/// The retry delay of an `overloaded` or `rate_limited` problem whose sender has no better estimate.
+const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
+
 /// An error for a client, independent of the protocol that carries it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
@@ -30,9 +33,12 @@ pub struct Problem {
 }
 
 impl Problem {
-    /// Creates a problem with the given detail.
+    /// Creates a problem with the given detail. An `overloaded` or `rate_limited` problem always
+    /// has a retry delay: one second, unless [`Problem::with_retry_after`] sets another.
     pub fn new(code: ProblemCode, detail: impl Into<String>) -> Problem {
-        Problem { code, detail: detail.into(), retry_after: None, expected: None, field: None }
+        let retry_after = matches!(code, ProblemCode::Overloaded | ProblemCode::RateLimited)
+            .then_some(DEFAULT_RETRY_AFTER);
+        Problem { code, detail: detail.into(), retry_after, expected: None, field: None }
     }
 
     /// Creates a problem whose detail is the title of its code.

@@ -230,7 +230,9 @@ impl Harness {
 
     fn reply_problem(&mut self, conn: ConnectionId, send: &frames::Send, code: ProblemCode) {
         let problem = proto::Problem::from_code(code).with_expected(1);
-        self.reply(conn, send, sent::Result::Problem(problem.into()));
+        // Without a retry delay, only the client's own backoff applies.
+        let problem = frames::Problem { retry_after_ms: 0, ..problem.into() };
+        self.reply(conn, send, sent::Result::Problem(problem));
     }
 
     fn reply(&mut self, conn: ConnectionId, send: &frames::Send, result: sent::Result) {

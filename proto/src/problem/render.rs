@@ -90,6 +90,17 @@ mod tests {
     }
 
     #[test]
+    fn overloaded_and_rate_limited_always_have_a_retry_delay() {
+        for code in [ProblemCode::Overloaded, ProblemCode::RateLimited] {
+            for problem in [Problem::new(code, "why"), Problem::from_code(code)] {
+                assert_eq!(problem.to_error_object()["retry_after_ms"], 1000, "{code}");
+                assert_eq!(frames::Problem::from(&problem).retry_after_ms, 1000, "{code}");
+            }
+        }
+        assert_eq!(Problem::from_code(ProblemCode::NotAllowed).retry_after, None);
+    }
+
+    #[test]
     fn retry_delay_is_rounded_up() {
         let problem = Problem::from_code(ProblemCode::Overloaded)
             .with_retry_after(Duration::from_micros(1_200));

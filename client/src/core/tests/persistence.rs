@@ -412,7 +412,11 @@ impl<'a> Simulation<'a> {
         let count = queues.len().max(1);
         let Some((from, queue)) = queues.into_iter().nth(at % count) else { return };
         let ((run, conn), send) = (*from, queue.pop_front().expect("not empty"));
-        let problem = |code| sent::Result::Problem(proto::Problem::from_code(code).into());
+        // Without a retry delay, only the client's own backoff applies.
+        let problem = |code| {
+            let problem = proto::Problem::from_code(code);
+            sent::Result::Problem(frames::Problem { retry_after_ms: 0, ..problem.into() })
+        };
         let known = self.cluster.log.iter().any(|message| message.message_id == send.message_id);
         let previous_len = self.cluster.log.len();
         let result = match behaviour {

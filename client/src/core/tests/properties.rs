@@ -11,7 +11,9 @@ use super::cluster::FakeCluster;
 use super::*;
 
 fn problem(code: ProblemCode) -> sent::Result {
-    sent::Result::Problem(proto::Problem::from_code(code).into())
+    // Without a retry delay, only the client's own backoff applies.
+    let problem = proto::Problem::from_code(code).with_retry_after(std::time::Duration::ZERO);
+    sent::Result::Problem(problem.into())
 }
 
 /// One event of a test run.

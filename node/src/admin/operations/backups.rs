@@ -8,9 +8,11 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use cluster_config::Command;
+use proto::{Problem, ProblemCode};
 
 use super::{OperationsState, problem};
 use crate::api::caller::Backend;
+use crate::api::problems::ApiError;
 use crate::backup::Error;
 
 /// `GET /backups`.
@@ -40,7 +42,8 @@ pub(super) async fn start(
             (StatusCode::ACCEPTED, Json(body)).into_response()
         }
         Err(error @ Error::Busy) => {
-            problem(StatusCode::SERVICE_UNAVAILABLE, "overloaded", &error.to_string())
+            // A full problem, because `OperationsError` has no field for the retry delay.
+            ApiError(Problem::new(ProblemCode::Overloaded, error.to_string())).into_response()
         }
         Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, "internal", &error.to_string()),
     }
