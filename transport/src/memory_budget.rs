@@ -12,6 +12,8 @@ use crate::admission::address_bucket;
 
 /// Bytes per reservation that are not charged. Most frames and responses are smaller.
 pub(crate) const UNCOUNTED_BYTES: usize = 64 << 10;
+/// The headroom above each limit is the limit divided by this.
+const HEADROOM_DIVISOR: usize = 4;
 
 #[derive(Debug, Default)]
 struct BudgetUsage {
@@ -33,6 +35,7 @@ pub(crate) struct MemoryBudget {
 pub(crate) struct MemoryReservation {
     owner: Option<(MemoryBudget, IpAddr)>,
     bytes: usize,
+    may_use_headroom: bool,
 }
 
 impl MemoryBudget {
@@ -42,11 +45,18 @@ impl MemoryBudget {
 
     /// Returns an empty reservation charged to `address`.
     pub(crate) fn reservation_for(&self, address: IpAddr) -> MemoryReservation {
-        MemoryReservation { owner: Some((self.clone(), address_bucket(address))), bytes: 0 }
+        let owner = Some((self.clone(), address_bucket(address)));
+        MemoryReservation { owner, bytes: 0, may_use_headroom: false }
     }
 }
 
 impl MemoryReservation {
+    /// Lets this reservation exceed each limit by a quarter. Other reservations cannot take that
+    /// headroom, so it stays available for the results of work that cannot be undone.
+    pub(crate) fn allow_headroom(&mut self) {
+        self.may_use_headroom = true;
+    }
+
     /// Resizes the reservation to `bytes`. Returns false and changes nothing if that would exceed a
     /// limit.
     pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
@@ -57,7 +67,10 @@ impl MemoryReservation {
         let mut usage = budget.usage.lock();
         let per_address = usage.per_address.get(address).copied().unwrap_or(0) - before + wanted;
         let total = usage.total - before + wanted;
-        if wanted > before && (total > budget.total_max || per_address > budget.per_address_max) {
+        let headroom = |max: usize| if self.may_use_headroom { max / HEADROOM_DIVISOR } else { 0 };
+        let fits = |used: usize, max: usize| used <= max.saturating_add(headroom(max));
+        let fits_both = fits(total, budget.total_max) && fits(per_address, budget.per_address_max);
+        if wanted > before && !fits_both {
             return false;
         }
         usage.total = total;
@@ -100,5 +113,21 @@ mod tests {
         drop(third);
         let usage = budget.usage.lock();
         assert!(usage.per_address.is_empty() && usage.total == 0);
+    }
+
+    #[test]
+    fn headroom_is_a_quarter_of_each_limit_and_needs_permission() {
+        let (address, limit) = (IpAddr::from([10, 0, 0, 1]), 400);
+        for budget in [MemoryBudget::new(limit, usize::MAX), MemoryBudget::new(usize::MAX, limit)] {
+            let (mut first, mut second) =
+                (budget.reservation_for(address), budget.reservation_for(address));
+            assert!(first.try_resize(UNCOUNTED_BYTES + limit));
+            assert!(!second.try_resize(UNCOUNTED_BYTES + 1));
+            second.allow_headroom();
+            assert!(second.try_resize(UNCOUNTED_BYTES + 100));
+            assert!(!second.try_resize(UNCOUNTED_BYTES + 101));
+            drop((first, second));
+            assert_eq!(budget.usage.lock().total, 0);
+        }
     }
 }

@@ -10,9 +10,13 @@ use std::{
 
 use axum::{body::Body, response::Response};
 use bytes::Bytes;
-use hyper::body::{Body as _, Frame, SizeHint};
+use hyper::{
+    Method,
+    body::{Body as _, Frame, SizeHint},
+};
+use proto::problem::ProblemCode;
 
-use super::websocket_upgrade::overloaded_response;
+use super::websocket_upgrade::retry_response;
 use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
 
 /// Bytes handed to hyper at a time; it takes no more until they are written. Responses up to this
@@ -22,19 +26,32 @@ const WRITE_CHUNK_BYTES: usize = 16 << 10;
 /// buffers one chunk at a time.
 pub const BODY_CHUNK_BYTES_MAX: usize = 256 << 10;
 
-/// Charges `response` to the memory budget, or replaces it with an `overloaded` problem if the
-/// budget is exhausted.
-pub(super) fn charge_response(response: Response, mut reservation: MemoryReservation) -> Response {
+/// Charges `response` to the memory budget, or replaces it with a problem if it does not fit.
+///
+/// The handler has already run, and `overloaded` means that the request had no effect, so only a
+/// safe method (RFC 9110, 9.2.1) gets that code. The response to any other method may use the
+/// budget's headroom, and becomes `unknown_outcome` if that is exhausted too.
+pub(super) fn charge_response(
+    method: &Method,
+    response: Response,
+    mut reservation: MemoryReservation,
+) -> Response {
     let length = response.body().size_hint().exact();
     let length = length.and_then(|length| usize::try_from(length).ok());
     let bytes = length.unwrap_or(BODY_CHUNK_BYTES_MAX);
     if bytes <= WRITE_CHUNK_BYTES {
         return response;
     }
+    let code = if method.is_safe() {
+        ProblemCode::Overloaded
+    } else {
+        reservation.allow_headroom();
+        ProblemCode::UnknownOutcome
+    };
     // Cancel out the uncounted allowance: one HTTP/2 connection can have many responses in flight.
     if !reservation.try_resize(bytes + UNCOUNTED_BYTES) {
         let detail = "too many large responses are waiting to be read; read them and retry";
-        return overloaded_response(detail);
+        return retry_response(code, detail);
     }
     response.map(|body| {
         Body::new(ReservedBody {

@@ -358,9 +358,10 @@ async fn handle_request(
     request.extensions_mut().insert(ConnectInfo(client));
     request.extensions_mut().insert(connection.permit.clone());
     request.extensions_mut().insert(connection);
+    let method = request.method().clone();
     let stall_timeout = state.limits.body_stall_timeout;
     let response =
         router.oneshot(request.map(|body| Body::new(TimeoutBody::new(body, stall_timeout))));
     let Ok(response) = response.await;
-    responses::charge_response(response, response_reservation)
+    responses::charge_response(&method, response, response_reservation)
 }

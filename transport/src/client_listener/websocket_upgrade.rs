@@ -269,11 +269,16 @@ pub(super) fn problem_response(problem: &Problem) -> Response {
     response
 }
 
-/// Returns an `overloaded` response that asks the client to retry after a second, the shortest
-/// delay that `Retry-After` can express.
+/// Returns an `overloaded` response, which tells the client that its request had no effect.
 pub(super) fn overloaded_response(detail: &str) -> Response {
+    retry_response(ProblemCode::Overloaded, detail)
+}
+
+/// Returns a problem response that asks the client to retry after a second, the shortest delay that
+/// `Retry-After` can express.
+pub(super) fn retry_response(code: ProblemCode, detail: &str) -> Response {
     let delay = Duration::from_secs(1);
-    let problem = Problem::new(ProblemCode::Overloaded, detail).with_retry_after(delay);
+    let problem = Problem::new(code, detail).with_retry_after(delay);
     let mut response = problem_response(&problem);
     response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(delay.as_secs()));
     response

@@ -121,6 +121,36 @@ async fn unread_responses_hold_the_memory_budget_until_disconnect() {
 }
 
 #[tokio::test]
+async fn response_to_a_write_is_never_replaced_with_overloaded() {
+    /// Larger than all buffers of a connection together.
+    const LONG: usize = 15 << 20;
+    const SHORT: usize = 32 << 10;
+    let (long, short) = (|| async { vec![7_u8; LONG] }, || async { vec![7_u8; SHORT] });
+    let router = Router::new().route("/long", get(long).post(long));
+    let router = router.route("/short", get(short).post(short));
+    let limits = Limits { buffered_bytes_per_address_max: LONG, ..Limits::default() };
+    let server = start_with(limits, router).await;
+    let mut idle = raw_tls_stream(&server, &["http/1.1"]).await;
+    idle.write_all(b"GET /long HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
+    idle.flush().await.unwrap();
+    wait_for("the start of the response", idle.read_u8()).await.unwrap();
+
+    let client = Client::new(server.tls.clone());
+    let send =
+        |method, path: &'static str| client.request(method, server.address, path, None, None);
+    assert_eq!(send(Method::GET, "/short").await.unwrap().status, 503, "the budget is exhausted");
+    let written = send(Method::POST, "/short").await.unwrap();
+    assert_eq!(written.status, 200, "the response fits in the headroom");
+    assert_eq!(written.body.len(), SHORT);
+
+    let dropped = send(Method::POST, "/long").await.unwrap();
+    assert_eq!(dropped.status, 504, "the response exceeds the headroom");
+    let problem: Value = serde_json::from_slice(&dropped.body).unwrap();
+    assert_eq!(problem["code"], "unknown_outcome");
+    assert_eq!(problem["retry_after_ms"], 1000);
+}
+
+#[tokio::test]
 async fn large_requests_in_flight_hold_the_per_address_memory_budget() {
     let limits =
         Limits { buffered_bytes_per_address_max: BODY_CHUNK_BYTES_MAX, ..Limits::default() };
