@@ -56,6 +56,7 @@ on_both_disks!(
     acknowledged_writes_survive_reopening,
     random_calls_match_the_model_across_restarts,
     entries_are_readable_before_they_are_durable,
+    cached_entry_does_not_keep_the_callers_buffer,
     truncated_entries_can_be_written_again,
     purge_past_the_end_advances_the_first_index,
     committed_position_is_written_with_the_next_batch,
@@ -95,6 +96,16 @@ fn acknowledged_writes_survive_reopening(dir: &mut dyn TestDir) {
     let expected: Vec<_> = (1..=50).map(|index| record(7, index, 3)).collect();
     assert_eq!(log.read(1, 51, usize::MAX).expect("readable"), expected);
     assert_eq!(log.position(50), Some(LogPosition { term: 3, node: 1, index: 50 }));
+}
+
+fn cached_entry_does_not_keep_the_callers_buffer(dir: &mut dyn TestDir) {
+    let journal = open(dir);
+    let log = journal.group(7);
+    let packet = Bytes::from(vec![1; 1 << 16]);
+    let entry = LogRecord { payload: packet.slice(..100), ..record(7, 1, 3) };
+    wait(|done| log.append(vec![entry], done)).expect("durable");
+    assert!(packet.is_unique());
+    assert_eq!(log.read(1, 2, usize::MAX).expect("readable")[0].payload, packet.slice(..100));
 }
 
 fn random_calls_match_the_model_across_restarts(dir: &mut dyn TestDir) {

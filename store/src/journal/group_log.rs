@@ -51,8 +51,13 @@ impl GroupLog {
     ///
     /// # Panics
     /// If the first index does not follow the last entry, or the indexes have gaps.
-    pub fn append(&self, records: Vec<LogRecord>, done: CompletionCallback) {
+    pub fn append(&self, mut records: Vec<LogRecord>, done: CompletionCallback) {
         self.shared.queue.wait_for_capacity();
+        // A payload may be a slice of a much larger buffer, such as a packet with entries of many
+        // groups. The cache counts only the payload, so it must not keep that buffer allocated.
+        for record in &mut records {
+            record.payload = Bytes::copy_from_slice(&record.payload);
+        }
         let encoded: Vec<_> = records.iter().map(|record| self.encode(record)).collect();
         let mut log = self.group.lock();
         let mut metadata = log.metadata.clone();
