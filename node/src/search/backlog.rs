@@ -17,8 +17,9 @@ use tokio::time::Instant;
 use super::{Search, SearchHit, searchable_text};
 use crate::shard::state::{ShardEvent, ShardListener};
 
-/// Memory limit of the queued messages: several seconds at the top rate.
-const MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// Memory limit of the queued messages, about 23,000 of 300 bytes. The indexer holds as many again
+/// while it works on them, and an overloaded node keeps both full.
+const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Capacity of the dirty set.
 const DIRTY_MAX: usize = 1 << 16;
 

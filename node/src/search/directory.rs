@@ -250,8 +250,15 @@ impl Directory for BlobDirectory {
     fn delete(&self, path: &Path) -> Result<(), DeleteError> {
         let mut files = self.0.files.lock();
         files.dirty = true;
-        match files.current.remove(path) {
-            Some(_) => Ok(()),
+        let removed = files.current.remove(path);
+        drop(files);
+        match removed {
+            Some(FileData::Memory(_)) => Ok(()),
+            Some(FileData::Disk(_)) => {
+                // A merge reads its input files through the cache just before it deletes them.
+                self.0.cache.lock().remove_file(path);
+                Ok(())
+            }
             None => Err(DeleteError::FileDoesNotExist(path.to_owned())),
         }
     }
@@ -347,6 +354,14 @@ impl ReadCache {
             && let Some((_, evicted)) = self.entries.pop_lru()
         {
             self.bytes -= evicted.len();
+        }
+    }
+
+    fn remove_file(&mut self, path: &Path) {
+        let keys = self.entries.iter().map(|(key, _)| key);
+        let keys: Vec<_> = keys.filter(|key| key.0.as_path() == path).cloned().collect();
+        for key in keys {
+            self.bytes -= self.entries.pop(&key).map_or(0, |removed| removed.len());
         }
     }
 }
@@ -459,5 +474,28 @@ impl TerminatingWrite for FileWriter {
         files.dirty = true;
         files.current.insert(self.path.clone(), file);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use store::{ExecutionMode, MemoryDisk, SingleBlobDir};
+
+    use super::*;
+
+    #[test]
+    fn deleting_a_file_removes_its_ranges_from_the_cache() {
+        let disk = Arc::new(MemoryDisk::new(ExecutionMode::Inline));
+        let blobs = BlobStore::new(Arc::new(SingleBlobDir(disk)), None);
+        let dir = BlobDirectory::open(blobs).expect("memory");
+        let (deleted, kept) = (Path::new("deleted.idx"), Path::new("kept.idx"));
+        dir.atomic_write(deleted, &[1; 100]).expect("memory");
+        dir.atomic_write(kept, &[2; 10]).expect("memory");
+        dir.snapshot().expect("it has new files").persist().expect("memory");
+        dir.atomic_read(deleted).expect("memory");
+        dir.atomic_read(kept).expect("memory");
+        assert_eq!(dir.0.cache.lock().bytes, 110);
+        dir.delete(deleted).expect("it exists");
+        assert_eq!(dir.0.cache.lock().bytes, 10);
     }
 }
