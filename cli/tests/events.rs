@@ -110,7 +110,7 @@ async fn receive(
 
 /// Refuses each batch once, and returns the events of the first that is retried with the same id.
 ///
-/// A new leader may cut its batches differently, and leadership can move back to a restarted node
+/// A new leader may batch the events differently, and leadership can move back to a restarted node
 /// at any time. So a few ids may never be repeated.
 async fn receive_retry(listener: &TcpListener, secret: &str) -> Vec<Value> {
     let mut refused = BTreeMap::new();

@@ -28,7 +28,7 @@ fn a_burst_is_indexed_without_a_query_and_with_few_commits_and_reads() {
         let (status, item) = runtime.block_on(api.call("POST /v1/messages", &token, body));
         assert!(matches!(status, 200 | 201), "{item}");
     };
-    // The scan after a start would read the messages that it finds.
+    // Wait for the startup scan, which would otherwise read these messages from the tables.
     eventually("the scan has finished", || metric("synod_search_lag_seconds") == Some(0.0));
     (0..=MESSAGES).for_each(send);
     let mut last = MESSAGES;

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 pub use code::ProblemCode;
 
-/// The retry delay of an `overloaded` or `rate_limited` problem whose sender has no better estimate.
+/// The default retry delay of an `overloaded` or `rate_limited` problem.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// An error for a client, independent of the protocol that carries it.

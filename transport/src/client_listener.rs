@@ -95,7 +95,7 @@ pub struct Limits {
     pub handshake_burst: u32,
     /// Maximum bytes buffered for all connections together, beyond about 64 KiB each: partial
     /// frames, unanswered requests, and frames and responses that the client has not read yet.
-    /// Responses to requests that change state may exceed this limit and the next by a quarter.
+    /// Responses to requests that change state may exceed this and the per-address limit by 25 %.
     pub buffered_bytes_max: usize,
     /// Maximum bytes buffered for the connections of one address.
     pub buffered_bytes_per_address_max: usize,

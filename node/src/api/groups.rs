@@ -119,7 +119,7 @@ pub(super) async fn show(
         return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
     };
     let custom = state.replica.group_custom(id).map_err(store_error)?;
-    // Read last, so that nothing in the response postdates the caller's removal.
+    // Check membership last, so that a removed caller sees nothing written after the removal.
     let members = state.replica.members(id).map_err(store_error)?;
     if !members.contains_key(&caller.user) {
         return Err(Problem::from(chat::Refusal::NotAMember).into());

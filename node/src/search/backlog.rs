@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::{Search, SearchHit, searchable_text};
 use crate::shard::state::{ShardEvent, ShardListener};
 
-/// Memory limit of the queued messages, about 23,000 of 300 bytes. The indexer holds as many again
-/// while it works on them, and an overloaded node keeps both full.
+/// Memory limit of the queued messages, about 23,000 of 300 bytes. The batch that the indexer is
+/// working on can be as large, so an overloaded node uses twice this.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// Capacity of the dirty set.
 const DIRTY_MAX: usize = 1 << 16;
@@ -129,7 +129,7 @@ impl IndexBacklog {
         self.add(|pending| conversations.iter().for_each(|id| pending.mark_dirty(*id)));
     }
 
-    /// Schedules a scan of all conversations. It starts after one that is in progress.
+    /// Schedules a scan of all conversations. If one is running, the new one starts after it.
     pub(super) fn mark_all_dirty(&self) {
         self.add(|pending| pending.needs_scan = true);
     }

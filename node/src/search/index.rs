@@ -97,9 +97,9 @@ struct Position {
     progress: IndexProgress,
     /// What the conversation's progress document holds.
     saved: IndexProgress,
-    /// Whether all messages were indexed when the tables were last read, or there was no progress
-    /// to load. If so, every edit of a later message has a number above `progress.change`, and its
-    /// original text may be indexed.
+    /// Whether all messages were indexed when the tables were last read, or the index had no saved
+    /// progress. If so, a later message may be indexed with its original text, because each of its
+    /// edits has a number above `progress.change`.
     is_current: bool,
 }
 

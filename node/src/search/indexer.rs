@@ -3,7 +3,7 @@
 //! A *round* takes all pending work, and the next slots if a scan is running. A new message that
 //! directly follows the indexed part of its conversation is indexed from the backlog, without a
 //! read. Everything else is read from the current state of the tables, so processing a conversation
-//! again is harmless. A scan always runs to its end; one that is requested meanwhile follows it.
+//! again is harmless. A scan is never restarted; one requested meanwhile runs after it.
 //!
 //! A commit creates a segment that has to be merged later, so the indexer commits only for a waiting
 //! caller, at the end of a scan, and to bound memory.
@@ -63,7 +63,7 @@ pub(super) struct Indexer {
 struct Scan {
     /// The first slot that the scan has not given to a round.
     next_slot: u16,
-    /// The state of the backlog when the scan started.
+    /// The backlog's watermark when the scan started.
     start_watermark: Watermark,
 }
 
@@ -125,8 +125,8 @@ impl Indexer {
         let mut watermark = Watermark { version, indexed_through };
         if work.needs_scan {
             if let Some(scan) = self.scan {
-                // Under sustained load, a scan that restarted would never reach the last slots. This
-                // one may miss changes made since its start, so it does not report them as indexed.
+                // Under sustained load, restarting would never reach the last slots. The running
+                // scan may miss changes made since its start, so keep its starting watermark.
                 search.backlog().defer_scan(&work);
                 watermark = scan.start_watermark;
             } else {

@@ -5,7 +5,7 @@
 //! conversation's messages until the refused one arrives again, as in the go-back-N protocol.
 //!
 //! It does the same when a shard refuses a message as overloaded. Messages that it admitted before
-//! it learned of that refusal are not recalled, and the shard may still store them.
+//! it learned of that refusal are not cancelled, and the shard may still store them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,8 +19,8 @@ use crate::auth::rate_limits::{OVERLOAD_RETRY_AFTER, SendPermits};
 
 /// A client that sends another message this long after a refusal has dropped the refused one.
 const RESEND_TIMEOUT: Duration = OVERLOAD_RETRY_AFTER.saturating_add(Duration::from_secs(1));
-/// Limit on the conversations that wait for a resend. At the limit, all others are refused too,
-/// so only the messages already in flight can add further ones.
+/// Limit on the conversations that wait for a resend. At the limit, messages to all other
+/// conversations are refused too, so only refusals of messages already in flight can exceed it.
 const CONVERSATIONS_MAX: usize = SENDS_IN_FLIGHT_MAX;
 
 /// The earliest refused message of a conversation, which the client must resend first.

@@ -216,8 +216,8 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         !self.non_empty_slots.is_empty() || !self.unchecked_ranges.is_empty()
     }
 
-    /// Returns the next slot of the running scan, which the caller must read. Each call does bounded
-    /// work, so it may return `None` before the scan has ended.
+    /// Returns the next slot of the running scan, which the caller must read. Each call does
+    /// bounded work, so it may return `None` before the scan has ended.
     pub(crate) fn next_slot(&mut self, replica: &dyn Replica) -> Option<u16> {
         if self.non_empty_slots.is_empty() {
             self.non_empty_slots =

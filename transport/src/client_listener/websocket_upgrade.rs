@@ -274,8 +274,8 @@ pub(super) fn overloaded_response(detail: &str) -> Response {
     retry_response(ProblemCode::Overloaded, detail)
 }
 
-/// Returns a problem response that asks the client to retry after a second, the shortest delay that
-/// `Retry-After` can express.
+/// Returns a problem response that asks the client to retry after a second, the shortest non-zero
+/// delay that `Retry-After` can express.
 pub(super) fn retry_response(code: ProblemCode, detail: &str) -> Response {
     let delay = Duration::from_secs(1);
     let problem = Problem::new(code, detail).with_retry_after(delay);

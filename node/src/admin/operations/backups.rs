@@ -42,7 +42,7 @@ pub(super) async fn start(
             (StatusCode::ACCEPTED, Json(body)).into_response()
         }
         Err(error @ Error::Busy) => {
-            // A full problem, because `OperationsError` has no field for the retry delay.
+            // Use `Problem`, because `OperationsError` has no field for the retry delay.
             ApiError(Problem::new(ProblemCode::Overloaded, error.to_string())).into_response()
         }
         Err(error) => problem(StatusCode::INTERNAL_SERVER_ERROR, "internal", &error.to_string()),

@@ -4,11 +4,12 @@
 //! **When.** As in CoDel (RFC 8289), a queue is *standing* if no message gets through it quickly for
 //! a whole interval. The queueing delay of a message is its latency minus the lowest latency that
 //! the node has seen, so a distant quorum or a slow disk does not count. The node then limits the
-//! messages in flight to what it completes within the target delay (Little's law).
+//! messages in flight to what it completes in that lowest latency plus the target delay (Little's
+//! law).
 //!
-//! **Who.** A sender may hold as many of those permits as are still free (the dynamic threshold of
-//! Choudhury and Hahne), or an equal share if that is more. The heaviest sender reaches that first,
-//! and one with nothing in flight never does.
+//! **Who.** Each message in flight holds a permit. A sender may hold as many as are still free (the
+//! dynamic threshold of Choudhury and Hahne), or an equal share if that is more. The heaviest
+//! sender reaches that first, and one with nothing in flight never does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

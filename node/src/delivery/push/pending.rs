@@ -22,7 +22,7 @@ pub(super) struct PendingBatch {
     pub(super) push: PushId,
     /// The number of the registration's last notification.
     pub(super) after: u64,
-    /// The newest message of each conversation that the registration has not been notified of.
+    /// For each conversation, the newest message that the registration was not notified of.
     pub(super) items: Vec<(ConversationId, Seq)>,
 }
 

@@ -109,8 +109,8 @@ pub(crate) struct Pusher {
     running: HashMap<UserId, DeferredJob>,
 }
 
-/// The job that became due for a user while another was running. If several did, the greatest
-/// variant replaces the others.
+/// The job that became due for a user while another was running. If several did, the variant
+/// listed last wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum DeferredJob {
     /// No job became due.

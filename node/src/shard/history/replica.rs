@@ -81,7 +81,7 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
         id: ConversationId,
         device: DeviceId,
     ) -> Result<Option<Producer>, StoreError>;
-    /// Returns what a conversation keeps of a user's removed devices.
+    /// Returns the combined progress and message count of a user's removed devices.
     fn ended_devices(
         &self,
         id: ConversationId,

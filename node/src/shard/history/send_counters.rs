@@ -1,8 +1,8 @@
-//! Reads how many messages one user has sent in a conversation, without the rows of other users.
+//! Counts the messages that one user has sent in a conversation, from that user's own rows.
 //!
-//! Producer rows are keyed by device, so the user's own shard supplies the devices to look up: those
-//! with a session, those that ended and await cleanup, and the backend's. A device is missed while
-//! this node's replica of that shard has not applied its sign-in.
+//! Send counters ([`Producer`] rows) are keyed by device, so the user's own shard supplies the
+//! devices to look up: those signed in, those signed out but not yet cleaned up, and
+//! [`DeviceId::backend`]. A device is missed until this node has applied its sign-in.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use super::Replica;
 /// The number of messages that one user has sent in a conversation, by device.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SendCounters {
-    /// The order of each device's last message.
+    /// The order number of each device's last message, which is how many it has sent.
     pub(super) last_orders: BTreeMap<DeviceId, Order>,
     /// The totals of the devices whose rows were removed.
     pub(super) ended: EndedDevices,
@@ -22,7 +22,7 @@ pub(crate) struct SendCounters {
 
 impl SendCounters {
     /// Returns the conversation's view for `user`, and their counters as of that view. Loads the
-    /// whole conversation only if the counters change during the read.
+    /// whole conversation if it stores no receipt summary, or if its rows change during the read.
     ///
     /// # Errors
     /// On a storage error.

@@ -76,7 +76,7 @@ pub(super) fn for_send(
             || state.ended_devices.contains_key(&message.sender)
     });
     if state.is_none_or(|state| state.head.last_seq == Seq(0)) {
-        // A conversation without messages has no keys, which saves the scan at its second message.
+        // An empty conversation has no deduplication keys, so its second message needs no scan.
         cached.max_dedup_key.0 = Some(Vec::new());
     } else if has_sent && cached.max_dedup_key.0.is_none() {
         cached.max_dedup_key.0 = Some(load_max_dedup_key(tables, pending, id)?);

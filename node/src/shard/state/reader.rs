@@ -66,8 +66,8 @@ impl ShardReader {
         Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
     }
 
-    /// Returns a conversation's view for all its members. A large group costs three rows and two
-    /// for each member. Any other conversation is scanned.
+    /// Returns a conversation's view for all its members. With a receipt summary, this reads the
+    /// head once, and the summary and member rows twice. Without one, it reads the device rows too.
     pub(crate) fn view_of_all_members(
         &self,
         id: ConversationId,
@@ -134,7 +134,7 @@ impl ShardReader {
         self.read_row(&keys::producer(id, device), row::decode_producer)
     }
 
-    /// Returns what a conversation keeps of a user's removed devices.
+    /// Returns the combined progress and message count of a user's removed devices.
     pub(crate) fn ended_devices(
         &self,
         id: ConversationId,
