@@ -22,7 +22,10 @@ pub(crate) const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 const SPARES_MAX: usize = 2;
 /// Zeros are written and synced in chunks of this size, so that the writer's fsyncs do not queue
 /// behind a large flush.
-const FILL_CHUNK_BYTES: usize = 1 << 20;
+const FILL_CHUNK_BYTES: u64 = 1 << 20;
+/// Size of each write of zeros. Linux sizes the page cache's folios by the write that creates them,
+/// and ext4 visits every block of a folio for each later write and fsync, however small.
+const FILL_WRITE_BYTES: usize = 64 << 10;
 /// After each chunk, background preallocation pauses for this multiple of the time the chunk took.
 const FILL_PAUSE_FACTOR: u32 = 3;
 /// Caps that pause: even on a slow disk, the next segment must be ready before the active one is
@@ -314,14 +317,17 @@ impl SegmentSet {
         pause_factor: u32,
     ) -> Result<(), StoreError> {
         let io_error = |error| StoreError::io_during("fill", self.disk.location(), &error);
-        let zeros = vec![0; FILL_CHUNK_BYTES];
+        let zeros = vec![0; FILL_WRITE_BYTES];
         let mut offset = from;
         while offset < to {
             let started = self.disk.now();
-            let chunk_len =
-                usize::try_from(to - offset).unwrap_or(FILL_CHUNK_BYTES).min(FILL_CHUNK_BYTES);
-            file.write_at(&zeros[..chunk_len], offset).map_err(io_error)?;
-            offset += chunk_len as u64;
+            let chunk_end = to.min(offset + FILL_CHUNK_BYTES);
+            while offset < chunk_end {
+                let len =
+                    zeros.len().min(usize::try_from(chunk_end - offset).unwrap_or(usize::MAX));
+                file.write_at(&zeros[..len], offset).map_err(io_error)?;
+                offset += len as u64;
+            }
             file.sync_data().map_err(io_error)?;
             let elapsed = self.disk.now().saturating_sub(started);
             if offset < to {
