@@ -22,11 +22,11 @@ const COLUMNS: [&str; 11] = [
     "Delivery p50 / p99, ms",
     "Refused",
     "Errors",
-    "CPU, µs",
-    "Context switches",
-    "Device, B",
-    "Memory, MB",
-    "Backlog",
+    "CPU per message, µs",
+    "Context switches per message and node",
+    "Disk writes per message and node, B",
+    "Memory per node, MB",
+    "Backlog: search, s / push / retention, s / archive",
 ];
 
 /// The results of the workloads that share one cluster.
