@@ -17,8 +17,8 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 use web_transport_proto::{
-    Capsule, ConnectRequest, ConnectResponse, Frame, Http3CapsuleReader, Settings,
-    VarInt as Number, error_from_http3, error_to_http3,
+    Capsule, Frame, Http3CapsuleReader, Settings, VarInt as Number, error_from_http3,
+    error_to_http3,
 };
 
 use super::map_connection_error;
@@ -203,6 +203,8 @@ pub(crate) fn to_http3_code(reason: CloseReason) -> VarInt {
 #[cfg(any(test, feature = "fuzzing"))]
 #[cfg_attr(not(feature = "fuzzing"), expect(unreachable_pub, reason = "exported for fuzzing"))]
 pub fn fuzz_session(bytes: &[u8]) {
+    use web_transport_proto::{ConnectRequest, ConnectResponse};
+
     let [selector, bytes @ ..] = bytes else { return };
     let mut stream = bytes;
     let parse = async {
