@@ -25,9 +25,10 @@ mod record;
 #[cfg(test)]
 mod tests;
 
+#[cfg(feature = "fuzzing")]
+pub(crate) use chunk::frame_chunk;
 pub(crate) use chunk::{
-    SnapshotChunk, decode_chunk, encode_end, encode_end_of_part, encode_rows, frame_chunk,
-    is_end_chunk,
+    SnapshotChunk, decode_chunk, encode_end, encode_end_of_part, encode_rows, is_end_chunk,
 };
 pub(crate) use record::{decode_record, encode_record, estimated_record_bytes};
 

@@ -117,14 +117,14 @@ impl fmt::Debug for KeySet {
 }
 
 impl KeySet {
-    /// Prepares `keys`, oldest first.
-    #[must_use]
+    /// Prepares `keys` for a cluster that was never restored.
+    #[cfg(any(test, feature = "fuzzing"))]
     pub(crate) fn new(keys: &[SigningSeed]) -> Self {
         Self::for_history_epoch(keys, 0)
     }
 
-    /// Like [`Self::new`], for a cluster whose state was restored `history_epoch` times. Resume
-    /// tokens from another history epoch are invalid.
+    /// Prepares `keys`, oldest first, for a cluster whose state was restored `history_epoch` times.
+    /// Resume tokens from another history epoch are invalid.
     #[must_use]
     pub(crate) fn for_history_epoch(keys: &[SigningSeed], history_epoch: u64) -> Self {
         let epoch_domain = [RESUME_DOMAIN, &history_epoch.to_be_bytes()].concat();
