@@ -108,7 +108,7 @@ impl SearchStats {
         outln!("          searchable after {}", self.found.summary());
         if !self.unfinished.is_zero() {
             let waited = self.unfinished.as_secs_f64();
-            outln!("          the last probe was not found within {waited:.1} s");
+            outln!("          the run ended {waited:.2} s after the last probe was sent");
         }
     }
 }
