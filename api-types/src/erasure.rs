@@ -31,6 +31,7 @@ pub struct DeleteUserQuery {
 pub struct DeleteAccountRequest {
     /// Required if the account has a password, except with an API key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(min_length = 1)]
     pub password: Option<String>,
     /// The same as the query parameter, with which it must agree.
     #[serde(default, skip_serializing_if = "Option::is_none")]
