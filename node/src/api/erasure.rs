@@ -9,7 +9,8 @@ use api_types::erasure::{DeleteAccountRequest, DeleteUserQuery, DeletedMessage, 
 use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse as _, Response};
 use chat::{AccountState, CanonicalId, CleanupCommand, Command, Outcome, UserCommand, UserId};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
@@ -80,10 +81,12 @@ pub(super) async fn delete_own_account(
     PathParam(name): PathParam,
     ApiQuery(query): ApiQuery<DeleteUserQuery>,
     ApiJson(request): ApiJson<DeleteAccountRequest>,
-) -> Result<Json<User>, ApiError> {
-    // See `Route::mount_path`.
+) -> Result<Response, ApiError> {
+    // See `Route::mount_path`. RFC 9110, 15.5.6, requires the `Allow` header.
     if name != "me" {
-        return Err(super::method_not_allowed().await);
+        return Ok(
+            ([(header::ALLOW, "GET,HEAD")], super::method_not_allowed().await).into_response()
+        );
     }
     if query.messages.zip(request.messages).is_some_and(|(query, body)| query != body) {
         return Err(invalid_field("messages", "differs between the query and the body").into());
@@ -100,7 +103,7 @@ pub(super) async fn delete_own_account(
         state.audit(&backend, describe_deletion(&caller.user, erase)).await?;
     }
     tracing::info!(user = %caller.user, erase, "deleting an account at its user's request");
-    Ok(Json(state.delete_account(&caller.user, &account, erase).await?))
+    Ok(Json(state.delete_account(&caller.user, &account, erase).await?).into_response())
 }
 
 /// Delete any message.

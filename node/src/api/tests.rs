@@ -36,6 +36,7 @@ async fn send(state: &Arc<ApiState>, request: Request<Body>) -> TestResponse {
     };
     let (retry_after, media_type) = (header(header::RETRY_AFTER), header(header::CONTENT_TYPE));
     let status = response.status();
+    assert!(status != StatusCode::METHOD_NOT_ALLOWED || header(header::ALLOW).is_some());
     let bytes = axum::body::to_bytes(response.into_body(), 1 << 20).await.expect("a complete body");
     let body = serde_json::from_slice(&bytes).unwrap_or_default();
     TestResponse { status, retry_after, media_type: media_type.unwrap_or_default(), body }
@@ -394,7 +395,7 @@ async fn retention_takes_one_unit_and_the_other_may_be_null() {
 
 #[tokio::test]
 async fn unknown_routes_and_methods_return_problems() {
-    let (_fake, state) = fake_node();
+    let (_fake, state, _, token) = alice_and_bob();
     assert_problem(
         &send_json(&state, "GET", "/nowhere", None, Value::Null).await,
         404,
@@ -402,6 +403,8 @@ async fn unknown_routes_and_methods_return_problems() {
     );
     let wrong = send_json(&state, "PUT", "/v1/users", None, Value::Null).await;
     assert_problem(&wrong, 405, "method_not_allowed");
+    let other_user = send_json(&state, "DELETE", "/v1/users/bob", Some(&token), json!({})).await;
+    assert_problem(&other_user, 405, "method_not_allowed");
 }
 
 #[tokio::test]
