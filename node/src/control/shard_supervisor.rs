@@ -6,7 +6,8 @@
 //!
 //! * This node applied the split: the new group starts from the state that the split left.
 //! * The parent group installed a snapshot taken after the split: the new group starts empty and
-//!   gets its state from its leader.
+//!   gets its state from its leader. It starts before the split is finished, because electing that
+//!   leader may need its vote.
 //! * The parent group lags behind the split: the new group does not start yet.
 
 use std::collections::BTreeMap;
@@ -100,14 +101,16 @@ impl ShardSupervisor {
         Ok(())
     }
 
-    /// Returns the groups that are not running yet, with their slots: those in the cluster config
-    /// and those with applied state in the local tables.
+    /// Returns the groups that are not running yet, with their slots: those in the cluster config,
+    /// those of its unfinished splits, and those with applied state in the local tables.
     fn pending_groups(
         &self,
         config: &ClusterConfig,
     ) -> Result<BTreeMap<GroupId, Range<u16>>, FatalError> {
         let initial_slots = |id: &GroupId| Some((*id, config.initial_slots(*id)?));
         let mut pending: BTreeMap<_, _> = config.shards.keys().filter_map(initial_slots).collect();
+        let splits = config.shards.values().filter_map(|shard| shard.splitting.as_ref());
+        pending.extend(splits.map(|split| (split.to, split.slots.clone())));
         let range = keys::applied_range();
         let range = KeyRange::new(range.start, range.end);
         let rows = self.tables.scan(range, Direction::Ascending, 1 + SHARDS_MAX as usize)?;

@@ -268,6 +268,40 @@ fn a_follower_catches_up_after_the_response_to_its_snapshot_is_lost() {
     });
 }
 
+/// A follower that skipped the split entry through a snapshot waited for the split to finish before
+/// it started the new group. The new group needed its vote to finish the split.
+#[test]
+fn a_follower_that_skipped_a_split_helps_to_elect_the_new_shards_leader() {
+    assert_passes(Settings { snapshot_entries: 20, keep_entries: 0, ..settings() }, |world| {
+        let (leader, behind) = world.leader_and_follower()?;
+        let third = 3 - leader - behind;
+        let new_shard = |world: &World, node: usize| {
+            world.servers[node].view()?.groups().into_iter().find(|group| group.group == SHARD + 1)
+        };
+        world.connect(0, leader)?;
+        world.connect(1, leader)?;
+        world.inject(Fault::Kill { nodes: vec![behind], after: 0 }, 10 * SECOND);
+        world.run_for(3 * SECOND);
+        world.inject(Fault::SplitShard(0), 0);
+        world.wait_for("the leader splits", |world| new_shard(world, leader).is_some())?;
+        world.inject(Fault::Kill { nodes: vec![third], after: 0 }, 4 * TIMEOUT);
+        ensure(
+            "the new shard has no leader",
+            new_shard(world, leader).is_some_and(|it| it.term == 0),
+        )?;
+        world.wait_for("the follower starts the new group", |world| {
+            new_shard(world, behind).is_some()
+        })?;
+        let is_empty = new_shard(world, behind).is_some_and(|it| it.applied_index.is_none());
+        ensure("the follower did not apply the split", is_empty)?;
+        world.wait_for("the new shard elects a leader", |world| {
+            new_shard(world, leader).is_some_and(|it| it.is_leader)
+        })?;
+        world.heal();
+        Ok(())
+    });
+}
+
 /// An overloaded shard worked through commands whose senders had timed out and retried.
 #[test]
 fn an_overloaded_shard_refuses_commands_before_their_senders_time_out() {
