@@ -240,6 +240,23 @@ pub(crate) fn draw_damaged_majority_crash(
     ]
 }
 
+/// Draws, in half of the runs that may lose their quorum, a leader that is replaced without knowing
+/// it: a node takes over all groups, then its Raft lane stalls while its peers still seem alive.
+pub(crate) fn draw_deposed_leader(settings: &Settings, rng: &mut SeededRng) -> Vec<ScheduledFault> {
+    if settings.fault_mode != FaultMode::Unrestricted
+        || settings.minority() == 0
+        || !rng.chance(500)
+    {
+        return Vec::new();
+    }
+    let (node, at) = (rng.index(settings.nodes), rng.below(SECOND));
+    let duration = 2 * SECOND + 2 * settings.election.1.as_millis() as Time * MS;
+    vec![
+        ScheduledFault { at, duration: MS, fault: Fault::TransferLeadership(node) },
+        ScheduledFault { at: at + 400 * MS, duration, fault: Fault::StallRaftLane(node) },
+    ]
+}
+
 /// Returns whether the run's fault mode allows adding `next` to the schedule.
 fn is_allowed(
     settings: &Settings,

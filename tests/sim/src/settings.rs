@@ -151,6 +151,10 @@ impl Settings {
             settings.entry_commands = 1;
         }
         settings.faults = settings.draw_faults(plan);
+        if settings.faults.iter().any(|planned| matches!(planned.fault, Fault::StallRaftLane(_))) {
+            // A stale read is possible only until the device gives up on the stalled node.
+            settings.read_interval = 10;
+        }
         if plan.devices > 0 {
             settings.devices = settings.devices.min(plan.devices);
         }
@@ -166,6 +170,8 @@ impl Settings {
         faults.extend(faults::draw_shard_splits(self, &mut SeededRng::new(plan.seed, "halves")));
         let mut crash_rng = SeededRng::new(plan.seed, "damaged majority crash");
         faults.extend(faults::draw_damaged_majority_crash(self, &faults, &mut crash_rng));
+        let mut deposed_rng = SeededRng::new(plan.seed, "deposed leader");
+        faults.extend(faults::draw_deposed_leader(self, &mut deposed_rng));
         let is_included =
             |(number, _): &(usize, ScheduledFault)| !plan.skipped_faults.contains(number);
         faults.into_iter().enumerate().filter(is_included).map(|(_, fault)| fault).collect()
