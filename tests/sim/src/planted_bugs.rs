@@ -3,8 +3,7 @@
 //!
 //! A signature is a substring of a violation: the name of a checker or of one of the simulator's
 //! own invariants, diverged replicas, a node that does not restart, or an assertion in openraft.
-//! Other violations do not count. `docs/evidence/simulation.md` lists the seed at which each bug
-//! was caught.
+//! Other violations do not count.
 
 /// Pairs of a bug name from `planted::BUGS` and its signatures. A violation must contain one of
 /// them.
