@@ -19,6 +19,8 @@ use std::str::FromStr;
 pub use fence::raise_fence;
 pub use storage::{AssetCharge, StorageCommand, StorageUsage, apply_storage, apply_usage_report};
 
+use serde::{Deserialize, Serialize};
+
 use crate::chain::Digest;
 use crate::hex;
 use crate::id::{IdError, UserId};
@@ -28,7 +30,7 @@ use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::{ConversationId, slot_of};
 
 /// An asset id: 128 unguessable random bits, written as 32 lowercase hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AssetId([u8; 16]);
 
 impl AssetId {
@@ -85,7 +87,7 @@ impl FromStr for AssetId {
 
 /// Identifies a node, or the object store, that has an asset's bytes on stable storage. Opaque to
 /// this crate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder(pub u64);
 
 impl Holder {
@@ -94,7 +96,7 @@ impl Holder {
 }
 
 /// The metadata record of an asset.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asset {
     /// The user who uploaded it.
     pub owner: UserId,

@@ -36,6 +36,7 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::change::MessageOp;
@@ -45,16 +46,16 @@ use crate::mls::{EncryptedPayload, MlsContent};
 use crate::number::Seq;
 
 /// A value of the hash chain. All zero before the first message.
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Chain(pub [u8; 32]);
 
 /// A SHA-256 digest, for example of a message body or of a secret that is compared but not stored.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub [u8; 32]);
 
 /// 128 random bits that hide a message's content in its digest. All zero means absent: not yet
 /// assigned, erased, or withheld.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Salt(pub [u8; 16]);
 
 impl Chain {

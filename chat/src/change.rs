@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::chain::Digest;
 use crate::conversation::{Retention, Role};
 use crate::id::{DeviceId, MessageId, UserId};
@@ -18,7 +20,7 @@ use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::slot::ConversationId;
 
 /// One entry of a conversation's change log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The conversation it belongs to.
     pub conversation: ConversationId,
@@ -35,7 +37,7 @@ pub struct Change {
 }
 
 /// The kind and payload of a [`Change`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
     /// A message was edited.
     Edited {
@@ -119,7 +121,7 @@ impl ChangeKind {
 }
 
 /// The accumulated edits, deletion and reactions of one message, stored beside the original.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overlay {
     /// The current text, if the message was edited and not deleted.
     pub text: Option<String>,
@@ -136,7 +138,7 @@ pub struct Overlay {
 }
 
 /// One user's reaction to a message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reaction {
     /// The reaction itself. Never empty.
     pub text: String,

@@ -23,6 +23,8 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::chain::Chain;
 use crate::command::{Command, PrefetchedRows};
 use crate::event::ApplyResult;
@@ -63,7 +65,7 @@ pub struct Conversation {
 }
 
 /// A conversation's metadata. It must stay small, because it is rewritten for every message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationHead {
     /// Whether this is a direct conversation or a group.
     pub kind: ConversationKind,
@@ -111,7 +113,7 @@ impl ConversationHead {
 }
 
 /// The kind of a conversation, with the data specific to it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConversationKind {
     /// A conversation between two users, or of one user with themselves.
     Direct {
@@ -132,7 +134,7 @@ pub enum ConversationKind {
 }
 
 /// Which messages a new member of a group can see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HistoryVisibility {
     /// Only messages sent after the member joined.
     SinceJoin,
@@ -141,7 +143,7 @@ pub enum HistoryVisibility {
 }
 
 /// A member's role, ordered from least to most privileged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
     /// May send, read and leave.
     Member,
@@ -152,7 +154,7 @@ pub enum Role {
 }
 
 /// One user's membership in a conversation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The member's role.
     pub role: Role,
@@ -166,7 +168,7 @@ pub struct Member {
 }
 
 /// The send state of one device in one conversation, used to enforce sender order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Producer {
     /// The device's user.
     pub user: UserId,
@@ -179,7 +181,7 @@ pub struct Producer {
 }
 
 /// The delivery and read progress of one device: `public_read <= read <= delivered <= last_seq`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     /// The device's user.
     pub user: UserId,

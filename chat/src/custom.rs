@@ -3,11 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::limits::{CUSTOM_BYTES_MAX, CUSTOM_DEPTH_MAX};
 
 /// The text of a valid JSON object, on one line. Key order and the spelling of numbers and strings
 /// are as the application wrote them. Cheap to clone.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CustomData(Arc<str>);
 
 /// The reason why a text is not valid [`CustomData`].

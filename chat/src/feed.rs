@@ -5,6 +5,8 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::change::ChangeKind;
 use crate::conversation::{Conversation, ConversationKind};
 use crate::event::{ApplyResult, Event};
@@ -13,7 +15,7 @@ use crate::slot::{CanonicalId, ConversationId};
 use crate::user::{AccountState, User};
 
 /// The type of a [`FeedEvent`]. The numbers are stored, so they never change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum EventType {
     /// A message was stored.
     MessageCreated = 1,
@@ -84,7 +86,7 @@ impl fmt::Display for EventType {
 }
 
 /// An entry of the event feed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FeedEvent {
     /// What happened.
     pub kind: EventType,
@@ -93,7 +95,7 @@ pub struct FeedEvent {
 }
 
 /// What a [`FeedEvent`] refers to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventSubject {
     /// A message.
     Message(CanonicalId),
@@ -169,7 +171,7 @@ pub fn conversation_events(
 
 /// The part of an account that user events show. Comparing it before and after a command gives the
 /// command's event.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserSummary {
     display_name: String,
     custom: Option<crate::CustomData>,

@@ -1,5 +1,6 @@
 //! Message fingerprints: short hashes of message ids, with which a send names its predecessor.
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::id::MessageId;
@@ -7,7 +8,7 @@ use crate::id::MessageId;
 /// The first 6 bytes of the SHA-256 of a message id, big-endian (`docs/reference/protocol.md`,
 /// "Sender order"). 48 bits fit a JavaScript number. Only messages of one device in one
 /// conversation are compared, so another client cannot cause a collision.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint(pub u64);
 
 impl Fingerprint {

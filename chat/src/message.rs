@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use crate::CustomData;
 use crate::asset::AssetId;
 use crate::chain::{Chain, Digest, Salt};
@@ -13,7 +15,7 @@ use crate::number::{Order, Seq, Timestamp};
 use crate::slot::{CanonicalId, ConversationId};
 
 /// The description of an asset that a message refers to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
     /// The asset.
     pub asset: AssetId,
@@ -26,7 +28,7 @@ pub struct Attachment {
 }
 
 /// The content of a message, as supplied by the client.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Body {
     /// The text, at most [`TEXT_BYTES_MAX`](crate::limits::TEXT_BYTES_MAX) bytes.
     pub text: String,
@@ -97,7 +99,7 @@ impl Body {
 }
 
 /// An accepted message.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     /// The conversation it belongs to.
     pub conversation: ConversationId,

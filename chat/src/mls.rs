@@ -2,11 +2,13 @@
 //! cluster size-checks and orders but never parses. Keys change in *epochs*, and each epoch is
 //! started by a handshake, which is a message of the conversation.
 
+use serde::{Deserialize, Serialize};
+
 use crate::number::{ChangeNumber, Epoch};
 use crate::slot::ConversationId;
 
 /// An end-to-end encrypted message or a handshake, with its epoch.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptedPayload {
     /// The epoch in which it was created.
     pub epoch: Epoch,
@@ -15,7 +17,7 @@ pub struct EncryptedPayload {
 }
 
 /// The MLS data of an [`EncryptedPayload`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MlsContent {
     /// An application message: an MLS `PrivateMessage`.
     Message(Vec<u8>),
@@ -24,7 +26,7 @@ pub enum MlsContent {
 }
 
 /// A key change, which starts a new epoch.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handshake {
     /// An MLS `PublicMessage` with a commit. Empty if the handshake creates an MLS group: the first
     /// one of a conversation, or a reset.

@@ -3,6 +3,8 @@
 //! `Maria` and `maria` hash to different slots, so neither's shard can decide between them. The
 //! shard of the lowercase form does: it stores the one spelling that may be created.
 
+use serde::{Deserialize, Serialize};
+
 use crate::id::{GroupId, UserId};
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Outcome, Refusal};
@@ -12,7 +14,7 @@ use crate::outcome::{CommitInfo, Outcome, Refusal};
 pub const NAME_CLAIM_LEASE_MS: u64 = 10 * 60 * 1000;
 
 /// The spelling that holds a name.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NameClaim {
     /// The id of the user or group, in its own letter case.
     pub name: UserId,

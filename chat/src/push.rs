@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
 use crate::hex;
 use crate::id::{DeviceId, IdError};
 use crate::number::{Seq, Timestamp};
@@ -16,7 +18,7 @@ use crate::slot::ConversationId;
 
 /// The id of a push registration: 64 random bits, written as 16 lowercase hexadecimal digits. 0 is
 /// reserved for "none".
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PushId(pub u64);
 
 impl fmt::Display for PushId {
@@ -44,7 +46,7 @@ impl FromStr for PushId {
 }
 
 /// The destination of push notifications. Its `Debug` output omits addresses and secrets.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PushTarget {
     /// The user's own server, which receives signed HTTP requests.
     Webhook {
@@ -107,7 +109,7 @@ impl fmt::Debug for PushTarget {
 }
 
 /// A push destination and the state of its notification queue.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushRegistration {
     /// The device that created the registration. Ending its session removes the registration.
     pub device: DeviceId,
@@ -149,7 +151,7 @@ impl PushRegistration {
 }
 
 /// A push notification: a conversation has new messages from other users, up to `seq`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushNotification {
     /// The conversation with new messages.
     pub conversation: ConversationId,
@@ -160,7 +162,7 @@ pub struct PushNotification {
 }
 
 /// A notification that could not be delivered.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetter {
     /// The undelivered notification.
     pub notification: PushNotification,

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::id::UserId;
 use crate::limits::{OPEN_REPORTS_MAX, REPORT_REASON_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::number::{Order, Timestamp};
@@ -18,7 +20,7 @@ pub const REPORTS_SLOT: u16 = 0;
 pub type OpenReports = BTreeMap<CanonicalId, u64>;
 
 /// A report, with the message as it read when it was reported.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The user who reported the message.
     pub reporter: UserId,

@@ -5,6 +5,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::hex;
@@ -32,7 +33,7 @@ impl UserId {
 
 /// A conversation id: the slot as two big-endian bytes, then 14 bytes of a hash of the user or
 /// group names. Written as 32 lowercase hexadecimal digits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConversationId([u8; 16]);
 
 impl ConversationId {
@@ -108,7 +109,7 @@ impl FromStr for ConversationId {
 }
 
 /// A message's permanent, cluster-wide id: its conversation and seq. Written as `<32 hex>-<seq>`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CanonicalId {
     /// The conversation.
     pub conversation: ConversationId,

@@ -10,6 +10,8 @@ mod session;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use crate::chain::Digest;
 use crate::custom::CustomData;
 use crate::event::LinkTarget;
@@ -31,7 +33,7 @@ use session::{
 
 /// How an account was created. It never changes, and a credential of another origin does not open
 /// the account (decision 0048).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountOrigin {
     /// A person registered it with a password.
     Password,
@@ -60,7 +62,7 @@ impl AccountOrigin {
 }
 
 /// Whether an account may be used.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountState {
     /// The account is in normal use.
     #[default]
@@ -72,7 +74,7 @@ pub enum AccountState {
 }
 
 /// A digest of the network address that a sign-in came from. Only compared for equality.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddressDigest(pub u64);
 
 /// The state of one user.
@@ -124,7 +126,7 @@ pub struct User {
 }
 
 /// One device and its session.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
     /// The display name.
     pub name: String,
@@ -167,7 +169,7 @@ impl Device {
 }
 
 /// An entry in a user's conversation list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationListEntry {
     /// The peer or group that the conversation is with.
     pub to: LinkTarget,
@@ -394,7 +396,7 @@ pub struct UserWriteSet {
 }
 
 /// An event concerning a user.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UserEvent {
     /// The account was created.
     Created,

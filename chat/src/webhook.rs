@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 use crate::feed::EventType;
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Outcome, Refusal};
@@ -17,7 +19,7 @@ pub const WEBHOOKS_MAX: usize = 16;
 pub type Webhooks = BTreeMap<u64, Webhook>;
 
 /// An endpoint to which events are posted. Its `Debug` output omits the URL and the secret.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Webhook {
     /// The endpoint's absolute URL.
     pub url: String,
@@ -38,7 +40,7 @@ impl fmt::Debug for Webhook {
 }
 
 /// The delivery state of a [`Webhook`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebhookProgress {
     /// The feed cursor up to which the endpoint has accepted all events.
     pub cursor: String,

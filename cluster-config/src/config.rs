@@ -248,6 +248,23 @@ impl ClusterConfig {
         self.move_target(group).unwrap_or_else(|| self.replicas(group))
     }
 
+    /// Returns the groups of all shards, including those that unfinished splits create.
+    pub fn shard_groups(&self) -> impl Iterator<Item = GroupId> {
+        let splits = self.shards.values().filter_map(|shard| Some(shard.splitting.as_ref()?.to));
+        self.shards.keys().copied().chain(splits)
+    }
+
+    /// Returns the nodes that answer reads of a shard, the preferred leader first: its voters,
+    /// except those that a move is about to remove, unless it removes all. A group whose split is
+    /// unfinished has those of its parent.
+    pub fn serving_replicas(&self, group: GroupId) -> Vec<NodeId> {
+        let group = self.pending_split_into(group).map_or(group, |(parent, _)| parent);
+        let voters = self.replicas(group);
+        let mut staying = self.target_voters(group).to_vec();
+        staying.retain(|node| voters.contains(node));
+        if staying.is_empty() { voters.to_vec() } else { staying }
+    }
+
     /// Returns the slots that a group owned at the start of its log: its current slots plus those
     /// of all its descendants.
     pub fn initial_slots(&self, group: GroupId) -> Option<Range<u16>> {

@@ -93,6 +93,8 @@ pub(crate) struct ApiState {
     pub(crate) router: router::Router,
     /// Read access to the state applied on this node.
     pub(crate) replica: Arc<dyn Replica>,
+    /// Reads any shard.
+    pub(crate) shards: crate::shard::query::Shards,
     pub(crate) history: HistoryReader,
     pub(crate) lists: Arc<ConversationLists>,
     pub(crate) assets: AssetService,

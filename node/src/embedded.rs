@@ -170,6 +170,7 @@ impl EmbeddedNode {
             assets: self.running.assets.clone(),
             uploads: Arc::clone(&self.running.uploads),
             digests: self.view.digests.clone(),
+            handlers: self.running.node.handlers.clone(),
         })
     }
 
@@ -183,11 +184,11 @@ impl EmbeddedNode {
     /// fails.
     pub async fn run(mut self, ready: impl FnOnce(ClientGateway) + Send) -> Error {
         let serve = async {
-            let (router, meta) = match self.running.join().await {
+            let (access, meta) = match self.running.join().await {
                 Ok(joined) => joined,
                 Err(error) => return error,
             };
-            let client_side = self.running.build_frontend(router, &meta, Issuers::default(), None);
+            let client_side = self.running.build_frontend(&access, &meta, Issuers::default(), None);
             let (api_state, sessions) = match client_side {
                 Ok(client_side) => client_side,
                 Err(error) => return error,

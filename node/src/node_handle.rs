@@ -34,6 +34,7 @@ use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
+use crate::shard::rpc::RpcHandlers;
 use crate::shard::trace::MessageTracer;
 
 /// Handles to the components of a running node. It is created before the cluster config is known,
@@ -45,6 +46,8 @@ pub(crate) struct NodeHandle {
     pub(crate) raft: Raft,
     /// The RPC client for the other nodes.
     pub(crate) peers: PeerClient,
+    /// The handlers of other nodes' typed requests.
+    pub(crate) handlers: RpcHandlers,
     /// The client sessions on this node.
     pub(crate) session_registry: SessionRegistry,
     /// Batches wakeups from the Raft threads to connection and RPC tasks.
@@ -95,6 +98,7 @@ impl NodeHandle {
             id: NodeId(config.node),
             raft: raft.clone(),
             peers: peers.clone(),
+            handlers: RpcHandlers::default(),
             session_registry: SessionRegistry::default(),
             wake_batcher: WakeBatcher::default(),
             cluster: Arc::new(OnceLock::new()),

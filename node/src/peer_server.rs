@@ -23,6 +23,7 @@ use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::peers::{
     NOT_READY, bootstrap_status, encode_failure, encode_response, network_error,
 };
+use crate::shard::rpc::RpcHandlers;
 
 /// Handles requests from other nodes.
 pub(crate) struct PeerServer {
@@ -40,6 +41,8 @@ pub(crate) struct PeerServer {
     pub(crate) uploads: Arc<OnceLock<WeakAssetService>>,
     /// State digests of the local replicas.
     pub(crate) digests: DigestService,
+    /// The handlers of shard queries and other typed requests.
+    pub(crate) handlers: RpcHandlers,
 }
 
 impl PeerHandler for PeerServer {
@@ -55,7 +58,7 @@ impl PeerHandler for PeerServer {
                     self.wake_batcher.wrap(self.raft.handle_request(NodeId(from), request));
                 Box::pin(async move { handled.await.map_err(|error| error.to_string()) })
             }
-            Lane::Forward => self.handle_forward_request(request),
+            Lane::Forward => self.handle_forward_request(NodeId(from), request),
             Lane::Bulk => Box::pin(async { Err("no_calls_on_bulk".to_owned()) }),
         }
     }
@@ -110,13 +113,23 @@ impl PeerServer {
     }
 
     /// Decodes and dispatches a request on the forward lane.
-    fn handle_forward_request(&self, request: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+    fn handle_forward_request(
+        &self,
+        from: NodeId,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, String>> {
         let request = ForwardRequest::decode(request).ok().and_then(|request| request.request);
         let Some(request) = request else {
             return Box::pin(async { Err(transport::peer::code::MALFORMED.to_owned()) });
         };
         match request {
             forward_request::Request::Propose(propose) => self.handle_propose(propose),
+            forward_request::Request::Typed(request) => {
+                let response = self.handlers.dispatch(from, &request.name, request.body);
+                Box::pin(async move {
+                    Ok(encode_response(forward_response::Response::Typed(response.await?)))
+                })
+            }
             forward_request::Request::Presence(query) => {
                 let online = chat::UserId::parse(&query.user)
                     .is_ok_and(|user| self.presence.is_online(&user));

@@ -8,6 +8,7 @@
 mod client_setup;
 mod error;
 mod peer_setup;
+mod shard_access;
 mod shutdown;
 
 pub use error::Error;
@@ -26,6 +27,7 @@ use tokio_util::sync::CancellationToken;
 use transport::outgoing;
 use transport::peer::NodeRejection;
 
+use self::shard_access::ShardAccess;
 use crate::admin::monitor::Monitor;
 use crate::admin::operations::{self, MetricsHandle, OperationsState};
 use crate::assets::{DeletedAssetListener, LocalBlobs, WeakAssetService};
@@ -53,7 +55,6 @@ use crate::search::Search;
 use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
-use crate::shard::router::{RaftRouter, Router, SlotOwners};
 use crate::shard::state::ShardListener;
 use crate::shard::trace::TracingListener;
 
@@ -331,14 +332,14 @@ impl RunningNode {
         self.tasks.spawn_critical("monitor", async move {
             stop.run_until_cancelled(monitor).await;
         });
-        let (router, meta) = self.join().await?;
+        let (access, meta) = self.join().await?;
         self.start_backups_and_scrubbing(meta.watch_config());
         self.start_compaction();
         self.tasks.spawn_finite(
             "drain",
             shutdown::step_down_when_drained(self.node.clone(), self.stop.clone()),
         );
-        self.serve_clients(router, meta, operations_state).await
+        self.serve_clients(access, meta, operations_state).await
     }
 
     /// Starts the task that compares `clock` with the clocks of the other nodes.
@@ -394,7 +395,7 @@ impl RunningNode {
     }
 
     /// Joins the cluster and starts this node's Raft groups.
-    pub(crate) async fn join(&mut self) -> Result<(Router, MetaClient), Error> {
+    pub(crate) async fn join(&mut self) -> Result<(ShardAccess, MetaClient), Error> {
         let disk = (Arc::clone(&self.tables), Arc::clone(&self.unsupported_level));
         let environment = (&*self.clock, &*self.entropy);
         let NodeHandle { raft, peers, id, .. } = self.node.clone();
@@ -414,9 +415,8 @@ impl RunningNode {
         boot::register_identity(&meta, id, self.fingerprint).await?;
         // From here on, readiness expects all groups in the cluster config.
         assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
-        let owners = SlotOwners::default();
-        owners.apply_config(&cluster);
-        let router = self.build_router(&owners);
+        let access = self.build_shard_access(&cluster);
+        let owners = access.owners.clone();
         let NodeHandle { id: node, raft, peers, .. } = self.node.clone();
         let membership = MembershipController {
             node,
@@ -433,9 +433,10 @@ impl RunningNode {
                 .config
                 .storage
                 .state_cache_size(crate::runtime::memory::limit_bytes()),
-            publish: self.build_event_listeners(),
-            router: router.clone(),
+            publish: self.build_event_listeners(&access),
+            router: access.shards.router().clone(),
             owners,
+            local: access.remote.local().clone(),
             membership: membership.clone(),
             stop: self.stop.clone(),
         };
@@ -452,7 +453,7 @@ impl RunningNode {
             self.tasks.spawn_finite("address announcement", task);
         }
         self.start_replica_comparison();
-        Ok((router, meta))
+        Ok((access, meta))
     }
 
     /// Starts the task that detects and repairs diverged replicas.
@@ -464,11 +465,6 @@ impl RunningNode {
         self.tasks.spawn_critical("digests", async move {
             stop.run_until_cancelled(comparison).await;
         });
-    }
-
-    fn build_router(&self, owners: &SlotOwners) -> Router {
-        let NodeHandle { id, raft, peers, .. } = self.node.clone();
-        Router::new(Arc::new(RaftRouter::new(id, raft, peers, owners.clone())))
     }
 
     async fn start_operations_port(
@@ -486,9 +482,10 @@ impl RunningNode {
     }
 
     /// Builds the listeners that receive the events of all shards.
-    fn build_event_listeners(&self) -> Arc<dyn ShardListener> {
+    fn build_event_listeners(&self, access: &ShardAccess) -> Arc<dyn ShardListener> {
         let node = &self.node;
         let mut listeners: Vec<Box<dyn ShardListener>> = vec![
+            Box::new(access.remote.local().clone()),
             // These two precede the fan-out, so that a session that it wakes finds them up to date.
             Box::new(node.recent_changes.clone()),
             Box::new(node.watches.clone()),

@@ -11,13 +11,15 @@ mod render;
 
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 pub use code::ProblemCode;
 
 /// The default retry delay of an `overloaded` or `rate_limited` problem.
 const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// An error for a client, independent of the protocol that carries it.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     /// The kind of problem.
     pub code: ProblemCode,

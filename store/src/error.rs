@@ -107,6 +107,13 @@ pub enum StoreError {
         /// The engine's error message.
         message: String,
     },
+    /// The reader is limited to some slots, and the key is in another. The row may well exist on
+    /// another node.
+    #[error("slot {slot} is not served by this node's replica")]
+    NotHeld {
+        /// The slot of the key.
+        slot: u16,
+    },
     /// The journal or the tables were closed.
     #[error("the store is closed")]
     Closed,
@@ -165,10 +172,11 @@ impl StoreError {
         Self::Poisoned { reason: self.to_string() }
     }
 
-    /// Returns whether the process must stop. Only a full disk and a closed store are not fatal.
+    /// Returns whether the process must stop. A full disk, a closed store and a read of a slot that
+    /// is not held are not fatal.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
-        !matches!(self, Self::Full { .. } | Self::Closed)
+        !matches!(self, Self::Full { .. } | Self::Closed | Self::NotHeld { .. })
     }
 
     /// Returns whether the failed operation definitely had no effect.

@@ -2,13 +2,15 @@
 //! make the commands idempotent: reserving twice counts once, and releasing an asset that was never
 //! reserved does nothing. Likewise, the last report of each conversation is kept.
 
+use serde::{Deserialize, Serialize};
+
 use crate::conversation::UsageReport;
 use crate::limits::CHARGE_BYTES_MIN;
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 
 /// A user's total storage usage.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StorageUsage {
     /// Bytes charged for assets.
     pub bytes: u64,
@@ -26,7 +28,7 @@ impl StorageUsage {
 }
 
 /// The quota charge for one asset.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssetCharge {
     /// Bytes charged, at least [`CHARGE_BYTES_MIN`].
     pub bytes: u64,

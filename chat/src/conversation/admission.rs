@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use serde::{Deserialize, Serialize};
+
 use super::membership::{admit, authorize, remove_member};
 use super::{Conversation, Role, head_info, outcome_only, refused};
 use crate::command::PrefetchedRows;
@@ -17,7 +19,7 @@ use crate::slot::ConversationId;
 
 /// Why a user is not a member of a group. Deleted when they join. The three facts are independent,
 /// so that removing or unbanning a user does not make the group forget that they left.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
     /// The user left, so other users cannot add them.
     pub left: bool,
@@ -43,7 +45,7 @@ impl Departure {
 }
 
 /// Identifies an invitation among those of one inviter to one group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct InvitationId {
     /// When it expires.
     pub expires_at: Timestamp,

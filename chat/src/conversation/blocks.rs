@@ -4,6 +4,8 @@
 //! and the messages that it refuses are ordered by one log. The blocker's
 //! [list](crate::User::blocks) is a copy.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Conversation, ConversationKind, outcome_only, refused};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, OutboxOp};
@@ -14,7 +16,7 @@ use crate::slot::ConversationId;
 use crate::user::BlockListEntry;
 
 /// Which of two users has blocked the other.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blocks {
     /// The user with the lower id has blocked the other.
     pub by_low: bool,

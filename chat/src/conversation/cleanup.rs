@@ -3,6 +3,8 @@
 //!
 //! None of them needs a membership or a role, and each is idempotent.
 
+use serde::{Deserialize, Serialize};
+
 use super::progress::{Progress, UserProgress};
 use super::{
     Conversation, ConversationKind, Cursor, Producer, changes, head_info, outcome_only, refused,
@@ -64,7 +66,7 @@ impl CleanupCommand {
 }
 
 /// What a conversation keeps of all the ended devices of one user. It outlives the membership.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedDevices {
     /// The furthest positions of their cursors.
     pub progress: UserProgress,

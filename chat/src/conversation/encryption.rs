@@ -9,6 +9,8 @@
 //! are therefore refused, and no message is accepted until a handshake arrives whose author knew of
 //! the removal.
 
+use serde::{Deserialize, Serialize};
+
 use super::{Conversation, ConversationHead, ConversationKind, Role};
 use crate::asset::AssetId;
 use crate::id::UserId;
@@ -19,7 +21,7 @@ use crate::number::{ChangeNumber, Epoch};
 use crate::outcome::Refusal;
 
 /// The epoch state of an encrypted conversation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EncryptionState {
     /// The current epoch, which is the number of handshakes so far; at least 1.
     pub epoch: Epoch,

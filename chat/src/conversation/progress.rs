@@ -12,12 +12,14 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use serde::{Deserialize, Serialize};
+
 use super::{Cursor, EndedDevices, Member};
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
 
 /// A user's furthest positions over all their devices.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserProgress {
     /// Some device has received all messages up to this seq.
     pub delivered: Seq,
@@ -37,7 +39,7 @@ impl UserProgress {
 
 /// The minimum delivery and read positions over all members, with any one member optionally
 /// excluded. Small enough to be included in events.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiptFloors {
     pub(super) delivered: LowestTwo,
     pub(super) read: LowestTwo,
@@ -75,7 +77,7 @@ impl ReceiptFloors {
 
 /// The two members who are furthest behind, which suffices to compute the minimum with any one
 /// member excluded.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LowestTwo {
     /// The lowest position, and the least id among the members there.
     pub lowest: Option<(Seq, UserId)>,

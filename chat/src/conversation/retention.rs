@@ -12,6 +12,8 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::changes::{self, append_change, erase};
 use super::{
     Conversation, ConversationHead, ConversationKind, Role, head_info, outcome_only, refused,
@@ -26,7 +28,7 @@ use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
 
 /// A retention period in seconds; at least 1.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Retention(pub u64);
 
 impl Retention {
@@ -45,7 +47,7 @@ impl Retention {
 const SPANS_MAX: usize = 64;
 
 /// Consecutive messages that were sent with one retention period and are yet to expire.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetentionSpan {
     /// The exclusive lower bound; it advances as messages are deleted.
     pub after: Seq,

@@ -5,6 +5,8 @@
 //! the figure in its device's [`Producer`](super::Producer), which is rewritten anyway. Every other
 //! command saves it in the user's usage row. Loading takes the newest copy.
 
+use serde::{Deserialize, Serialize};
+
 use super::Conversation;
 use crate::change::{ChangeKind, MessageWithOverlay};
 use crate::command::PrefetchedRows;
@@ -18,7 +20,7 @@ use crate::number::Timestamp;
 use crate::slot::ConversationId;
 
 /// The bytes that one user stores in one conversation, at one time.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UsageReport {
     /// The bytes charged to the user.
     pub bytes: u64,
@@ -28,7 +30,7 @@ pub struct UsageReport {
 }
 
 /// One user's storage usage in a conversation, and how much of it their shard knows of.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// The current figure.
     pub current: UsageReport,

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::progress::{LowestTwo, ReceiptFloors, UserProgress};
 use super::{Conversation, ConversationHead, Member};
 use crate::id::UserId;
@@ -16,7 +18,7 @@ use crate::number::Seq;
 pub const MEMBERS_WITHOUT_SUMMARY_MAX: usize = 16;
 
 /// The number of members at each seq, in ascending order of seq.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeqHistogram(pub Vec<(Seq, u64)>);
 
 impl SeqHistogram {
@@ -32,7 +34,7 @@ impl SeqHistogram {
 }
 
 /// How far the members of a conversation have received and read it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReceiptSummary {
     /// For each member, the seq after which they may see messages: the last seq when they joined,
     /// or 0 if the whole history is visible.
@@ -50,7 +52,7 @@ pub struct ReceiptSummary {
 /// A conversation's head and receipts, and the membership and progress of some users.
 ///
 /// A user for whom the view was not read counts as a non-member.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationView {
     /// The conversation's head.
     pub head: ConversationHead,

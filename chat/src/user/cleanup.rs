@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
 use super::{
     AccountState, User, UserApplyResult, UserCommand, UserEvent, UserWriteSet, accepted, no_op,
     push, refused,
@@ -13,7 +15,7 @@ use crate::number::Timestamp;
 use crate::outcome::Refusal;
 
 /// The work that remains to be done in a user's conversations and uploads.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cleanup {
     /// The devices whose sessions have ended and whose rows may remain, with the time of the end.
     pub ended: BTreeMap<DeviceId, Timestamp>,

@@ -1,6 +1,8 @@
 //! Applies changes to a user's profile: by the user, by the application's backend, and from the
 //! `name` claim of an issuer's token.
 
+use serde::{Deserialize, Serialize};
+
 use super::{AccountOrigin, User, UserApplyResult, UserEvent, UserWriteSet};
 use super::{accepted, no_op, refused};
 use crate::custom::CustomData;
@@ -31,7 +33,7 @@ impl AccountUpdate {
 }
 
 /// The `name` claim of an issuer's token.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuerName {
     /// The normalised name; not empty.
     pub name: String,

@@ -58,6 +58,7 @@ use crate::send::{HookClient, SendPipeline};
 use crate::session::SessionContext;
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::peers::PeerClient;
+use crate::shard::query::Shards;
 use crate::shard::router::{Router, RouterBackend};
 use crate::shard::state::{Audience, ShardEvent, ShardListener as _};
 use crate::shard::trace::MessageTracer;
@@ -255,6 +256,7 @@ pub(crate) fn session_context(
         trace: MessageTracer::default(),
         feature_level: Arc::new(|| FeatureLevel::MAX),
         entropy,
+        shards: Shards::for_test(Arc::clone(&replica), router.clone()),
         router,
         replica,
         lists: Arc::clone(&authenticator.lists),
@@ -283,6 +285,7 @@ pub(crate) fn api_state(
         node: context.node,
         background: context.background,
         router: context.router,
+        shards: context.shards,
         replica: context.replica,
         history: context.history,
         assets: context.assets,

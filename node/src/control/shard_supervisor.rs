@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::control::membership::{MembershipController, start_mode};
 use crate::runtime::tasks::TaskSet;
 use crate::shard::config_watch::feature_level_source;
+use crate::shard::local_shards::LocalShards;
 use crate::shard::router::{Router, SlotOwners};
 use crate::shard::state::{self as shard, Outbox, ShardListener, ShardStateMachine};
 
@@ -42,6 +43,8 @@ pub(crate) struct ShardSupervisor {
     pub(crate) router: Router,
     /// Which group owns which slots.
     pub(crate) owners: SlotOwners,
+    /// Which shards this node serves.
+    pub(crate) local: LocalShards,
     /// Reconciles each group's membership with the cluster config.
     pub(crate) membership: MembershipController,
     /// Stops the supervisor and the groups' tasks.
@@ -66,6 +69,7 @@ impl ShardSupervisor {
                 && let Some(config) = config_watch.borrow_and_update().clone()
             {
                 self.owners.apply_config(&config);
+                self.local.apply_config(&config);
             }
             owner_changes.mark_unchanged();
             match self.start_groups(tasks).await {

@@ -12,6 +12,7 @@ use transport::client_listener::{self, Limits};
 use transport::outgoing;
 use transport::{BrowserIdentity, ServerIdentity};
 
+use super::shard_access::ShardAccess;
 use super::shutdown::SHUTDOWN_DRAIN_PERIOD;
 use super::{Error, RunningNode, read_file};
 use crate::admin::cluster_api::{self, AdminState};
@@ -42,6 +43,7 @@ use crate::session::{NodeAddresses, SessionContext, Sessions};
 use crate::shard::config_watch::{ClusterConfigWatch, SettingsSource, feature_level_source};
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::meta::MetaClient;
+use crate::shard::query::Shards;
 use crate::shard::router::Router;
 use crate::shard::state::ShardReader;
 use crate::shard::work_queue::{LeaderSlots, LeaderSlotsSource};
@@ -55,7 +57,7 @@ impl RunningNode {
     /// Serves clients until the node stops.
     pub(super) async fn serve_clients(
         &mut self,
-        router: Router,
+        access: ShardAccess,
         meta: MetaClient,
         operations_state: OperationsState,
     ) -> Result<(), Error> {
@@ -64,7 +66,7 @@ impl RunningNode {
         self.tasks.spawn_finite("VAPID key", vapid_task);
         let issuers = self.load_issuers().await?;
         let objects = self.open_object_store().await?;
-        let (api_state, sessions) = self.build_frontend(router, &meta, issuers, objects)?;
+        let (api_state, sessions) = self.build_frontend(&access, &meta, issuers, objects)?;
         let tls = &self.config.tls;
         let identity = ServerIdentity::from_pem(
             &read_file(&tls.client_certificate).await?,
@@ -212,7 +214,7 @@ impl RunningNode {
     /// If the certificate for browsers cannot be generated.
     pub(crate) fn build_frontend(
         &mut self,
-        router: Router,
+        access: &ShardAccess,
         meta: &MetaClient,
         issuers: Issuers,
         objects: Option<ObjectStoreClient>,
@@ -220,12 +222,14 @@ impl RunningNode {
         let config_rx = meta.watch_config();
         let browsers =
             BrowserIdentity::generate(self.clock.now().0).map_err(IdentityError::from)?;
+        let router = access.shards.router().clone();
         let keys = self.watch_token_keys(config_rx.clone());
         let replica = Arc::new(ShardReader::new(Arc::clone(&self.tables)));
         let assets = self.start_assets(&config_rx, &router, &replica, objects);
         let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
+        let shards = access.shards.clone();
         let context =
-            Arc::new(self.session_context(router, replica, assets, (tokens, issuers), &config_rx));
+            Arc::new(self.session_context(shards, replica, assets, (tokens, issuers), &config_rx));
         let api_state = Arc::new(self.api_state(&context, browsers, meta));
         if let Some(reloader) = &self.node.reloader {
             let limits = Arc::downgrade(&context.limits);
@@ -261,12 +265,13 @@ impl RunningNode {
     /// Creates the services that sessions use.
     fn session_context(
         &self,
-        router: Router,
+        shards: Shards,
         replica: Arc<dyn Replica>,
         assets: AssetService,
         (tokens, issuers): (TokenService, Issuers),
         config_rx: &ClusterConfigWatch,
     ) -> SessionContext {
+        let router = shards.router().clone();
         let (session_registry, clock) =
             (self.node.session_registry.clone(), Arc::clone(&self.clock));
         let other_nodes: Arc<dyn RemotePresence> = Arc::new(self.node.clone());
@@ -311,6 +316,7 @@ impl RunningNode {
             entropy: Arc::clone(&self.entropy),
             assets,
             router,
+            shards,
             replica,
             lists: Arc::clone(&authenticator.lists),
             tokens: authenticator.tokens.clone(),
@@ -337,6 +343,7 @@ impl RunningNode {
             node: context.node,
             background: context.background.clone(),
             router: context.router.clone(),
+            shards: context.shards.clone(),
             replica: Arc::clone(&context.replica),
             history: context.history.clone(),
             lists: Arc::clone(&context.lists),

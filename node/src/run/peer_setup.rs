@@ -49,6 +49,7 @@ impl RunningNode {
             assets: self.assets.clone(),
             uploads: Arc::clone(&self.uploads),
             digests: self.node.digests.clone(),
+            handlers: self.node.handlers.clone(),
         };
         let network = PeerTransport::serve(config, Arc::new(server), self.stop.clone()).await?;
         if let Some(addresses) =

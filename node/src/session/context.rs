@@ -16,6 +16,7 @@ use crate::send::SendPipeline;
 use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::query::Shards;
 use crate::shard::router::Router;
 use crate::shard::trace::MessageTracer;
 
@@ -27,6 +28,8 @@ pub(crate) struct SessionContext {
     pub(crate) background: BackgroundRuntime,
     /// Routes commands and linearizable reads to the shards.
     pub(crate) router: Router,
+    /// Reads any shard.
+    pub(crate) shards: Shards,
     /// Read access to the state applied on this node.
     pub(crate) replica: Arc<dyn Replica>,
     pub(crate) history: HistoryReader,

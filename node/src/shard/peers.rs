@@ -175,6 +175,21 @@ impl PeerClient {
         Ok(ForwardResponse::decode(response).ok().and_then(|response| response.response))
     }
 
+    /// Sends an encoded [typed request](super::rpc) and returns its encoded response.
+    pub(super) async fn send_typed(
+        &self,
+        node: NodeId,
+        name: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let request = peer::TypedRequest { name: name.to_owned(), body };
+        match self.send_request(node.0, forward_request::Request::Typed(request), timeout).await? {
+            Some(forward_response::Response::Typed(response)) => Ok(response),
+            _ => Err(PeerError::Refused(transport::peer::code::MALFORMED.to_owned())),
+        }
+    }
+
     /// Sends a typing indicator to `node`, best effort.
     pub(crate) async fn send_typing(&self, node: u64, typing: peer::Typing) {
         let typing = forward_request::Request::Typing(typing);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::{Problem, ProblemCode};
 use store::StoreError;
 
-use super::router::RouteError;
+use super::router::{RouteError, UNAVAILABLE};
 
 /// Retry delay suggested by a stopping node. It is short because the client should try another
 /// node.
@@ -36,8 +36,12 @@ pub(crate) fn from_route(error: &RouteError) -> Problem {
 }
 
 /// Logs a storage error and returns `internal`, so that the details reach the operator but not the
-/// client.
+/// client. A slot that is not held is `unavailable`.
 pub(crate) fn from_store(error: &StoreError) -> Problem {
+    if let StoreError::NotHeld { .. } = error {
+        tracing::debug!(%error, "a shard was split or moved during a read");
+        return from_route(&UNAVAILABLE);
+    }
     tracing::error!(%error, "cannot read the local replica");
     Problem::from_code(ProblemCode::Internal)
 }

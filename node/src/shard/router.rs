@@ -20,7 +20,7 @@ use raft::{LOW_DISK_RETRY_DELAY, NodeId};
 use thiserror::Error;
 use tokio::time::Instant;
 
-pub(crate) use group_client::{GroupClient, ROUTE_TIMEOUT};
+pub(crate) use group_client::{GroupClient, ROUTE_TIMEOUT, UNAVAILABLE};
 pub(crate) use order::CommandOrder;
 pub(crate) use owners::SlotOwners;
 pub(crate) use raft::Certainty;
@@ -98,9 +98,15 @@ pub(crate) trait RouterBackend: Send + Sync + 'static {
         self.submit(slot, command)
     }
 
-    /// Read barrier: resolves once this node has applied every write to `slot` that was
-    /// acknowledged before the call.
+    /// Read barrier: once it resolves, every query from this node sees every write to `slot` that
+    /// was acknowledged before the call.
     fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
+
+    /// Like `linearize`, but resolves only once this node's own replica has applied those writes.
+    /// Fails if it has none.
+    fn linearize_locally(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        self.linearize(slot)
+    }
 
     /// Returns the slot after the last one of the shard that owns `slot`. Called after a read
     /// barrier on `slot`, it bounds the slots that the barrier covered, even across a split.
@@ -144,6 +150,11 @@ impl Router {
     /// See [`RouterBackend::linearize`].
     pub(crate) async fn linearize(&self, slot: u16) -> Result<(), RouteError> {
         self.0.linearize(slot).await
+    }
+
+    /// See [`RouterBackend::linearize_locally`].
+    pub(crate) async fn linearize_locally(&self, slot: u16) -> Result<(), RouteError> {
+        self.0.linearize_locally(slot).await
     }
 
     /// See [`RouterBackend::shard_end`].

@@ -2,13 +2,15 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
+
 /// Defines [`ProblemCode`] from one row per code: variant, wire code, HTTP status, retryable,
 /// title.
 macro_rules! codes {
     ($($(#[$doc:meta])* $name:ident = $code:literal, $status:literal, $retryable:literal, $title:literal;)+) => {
         /// The kind of a problem. Codes are part of the protocol: their names and meanings never
         /// change.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         pub enum ProblemCode { $($(#[$doc])* $name,)+ }
 
         impl ProblemCode {

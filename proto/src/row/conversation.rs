@@ -9,6 +9,7 @@ use chat::{
     UserProgress,
 };
 use prost::Message as _;
+use serde::{Deserialize, Serialize};
 
 use crate::{DecodeError, change, convert, rows, wire};
 
@@ -120,14 +121,29 @@ pub fn decode_retention(bytes: &[u8]) -> Result<Retention, DecodeError> {
 }
 
 /// The MLS state that a device needs to join an encrypted conversation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupInfo {
     /// The epoch that `info` describes.
     pub epoch: Epoch,
     /// The seq of the handshake that produced it.
     pub seq: Seq,
     /// The MLS `GroupInfo`, including the ratchet tree.
+    #[serde(with = "serde_bytes_field")]
     pub info: Bytes,
+}
+
+/// Serializes a [`Bytes`] field as a `Vec<u8>`.
+mod serde_bytes_field {
+    use bytes::Bytes;
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
+        bytes[..].serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
+        Vec::<u8>::deserialize(from).map(Bytes::from)
+    }
 }
 
 impl GroupInfo {

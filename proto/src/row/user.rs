@@ -9,12 +9,13 @@ use chat::{
     Device, DeviceId, NameClaim, Seq, Timestamp, User,
 };
 use prost::Message as _;
+use serde::{Deserialize, Serialize};
 
 use crate::{DecodeError, convert, rows};
 
 /// A user's account row: the user record without its devices and conversation list, which have
 /// their own rows.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     /// How the account was created.
     pub origin: AccountOrigin,
@@ -147,7 +148,7 @@ fn device_times_from_wire(
 }
 
 /// A user's settings.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Whether read receipts are hidden from other users.
     pub hide_read: bool,

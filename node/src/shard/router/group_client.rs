@@ -22,7 +22,7 @@ const NOT_LEADER_DELAY: Duration = Duration::from_millis(20);
 /// node loses its peers one at a time.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The error for a group without a leader. The retry delay is about one failover.
-pub(super) const UNAVAILABLE: RouteError =
+pub(crate) const UNAVAILABLE: RouteError =
     RouteError::Unavailable { retry_after: Duration::from_millis(200) };
 
 /// A command that is being submitted to its group's leader.

@@ -27,6 +27,8 @@ struct Inner {
     held: Mutex<BTreeMap<GroupId, Range<u16>>>,
     /// The voters of each group according to the cluster config.
     voters: Mutex<BTreeMap<GroupId, Vec<NodeId>>>,
+    /// The nodes that answer reads of each group according to the cluster config.
+    serving: Mutex<BTreeMap<GroupId, Vec<NodeId>>>,
     /// A counter that is incremented on every update.
     version: watch::Sender<u64>,
 }
@@ -34,8 +36,8 @@ struct Inner {
 impl Default for SlotOwners {
     fn default() -> Self {
         let highest = (0..SLOTS).map(|_| AtomicU32::new(0)).collect();
-        let (held, voters) = Default::default();
-        Self(Arc::new(Inner { highest, held, voters, version: watch::Sender::new(0) }))
+        let (held, voters, serving) = Default::default();
+        Self(Arc::new(Inner { highest, held, voters, serving, version: watch::Sender::new(0) }))
     }
 }
 
@@ -45,6 +47,8 @@ impl SlotOwners {
         config.shards.iter().for_each(|(group, shard)| self.raise_owner(*group, &shard.slots));
         let voters = config.shards.iter().map(|(id, shard)| (*id, shard.replicas.clone()));
         *self.0.voters.lock() = voters.collect();
+        let serving = config.shard_groups().map(|group| (group, config.serving_replicas(group)));
+        *self.0.serving.lock() = serving.collect();
         self.notify();
     }
 
@@ -59,6 +63,21 @@ impl SlotOwners {
     /// group yet.
     pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
         self.0.voters.lock().get(&group).cloned().unwrap_or_default()
+    }
+
+    /// Returns [`ClusterConfig::serving_replicas`] of the latest cluster config.
+    pub(crate) fn serving_replicas(&self, group: GroupId) -> Vec<NodeId> {
+        self.0.serving.lock().get(&group).cloned().unwrap_or_default()
+    }
+
+    /// Records that another node's replica of `group` has `slots`. A group that the cluster config
+    /// does not list yet is ignored, because its replicas are unknown.
+    pub(crate) fn learn_owner(&self, group: GroupId, slots: &Range<u16>) {
+        let is_news = self.owner(slots.start).is_some_and(|owner| owner < group);
+        if is_news && slots.end <= SLOTS && self.0.serving.lock().contains_key(&group) {
+            self.raise_owner(group, slots);
+            self.notify();
+        }
     }
 
     /// Records that the local state machine of `group` now holds exactly `slots`.

@@ -6,7 +6,6 @@
 //! that group does not run on this node yet. A read barrier counts only if the group that confirmed
 //! it still owns the slot on this node afterwards.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
 use std::task::Waker;
@@ -14,7 +13,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use proto::CommandResponse;
 use raft::{GroupId, NodeId, ProposeError, Raft};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,6 +22,7 @@ use super::order::{OrderTicket, poll_until};
 use super::owners::SlotOwners;
 use super::{CommandOrder, OutcomeFuture, RouteError, RouterBackend};
 use crate::shard::peers::PeerClient;
+use crate::shard::remote_shards::{READ_BARRIER, RemoteShards, Routed, ShardRead};
 
 /// How often to poll for a group that is about to start on this node, in case no notification
 /// arrives.
@@ -41,8 +40,7 @@ pub(crate) struct RaftRouter {
     raft: Raft,
     peers: PeerClient,
     owners: SlotOwners,
-    /// For each group, the start time of its latest confirmed read barrier.
-    last_barrier: Arc<Mutex<BTreeMap<GroupId, Instant>>>,
+    remote: RemoteShards,
 }
 
 /// Where the group that owns a slot runs.
@@ -55,8 +53,14 @@ enum OwnerLocation {
 type SubmitFuture = BoxFuture<'static, Result<Bytes, RouteError>>;
 
 impl RaftRouter {
-    pub(crate) fn new(node: NodeId, raft: Raft, peers: PeerClient, owners: SlotOwners) -> Self {
-        Self { node, raft, peers, owners, last_barrier: Arc::default() }
+    pub(crate) fn new(
+        node: NodeId,
+        raft: Raft,
+        peers: PeerClient,
+        owners: SlotOwners,
+        remote: RemoteShards,
+    ) -> Self {
+        Self { node, raft, peers, owners, remote }
     }
 
     fn group_client(&self, group: GroupId) -> Option<GroupClient> {
@@ -169,7 +173,16 @@ impl RaftRouter {
         }
     }
 
+    /// Runs a read barrier on the replica that queries of `slot` read.
     async fn read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
+        let read = ShardRead { slot, name: READ_BARRIER, encode: &Bytes::new, linearize: true };
+        match self.remote.route(&read, deadline).await? {
+            Routed::Local(_) => self.local_read_barrier(slot, deadline).await,
+            Routed::Remote(_) => Ok(()),
+        }
+    }
+
+    async fn local_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
         let mut owner_changes = self.owners.subscribe();
         loop {
             if let Some((group, client)) = self.local_owner(slot) {
@@ -179,9 +192,7 @@ impl RaftRouter {
                 // and the new owner must confirm.
                 let owns = self.owners.holds(group, &(slot..slot + 1));
                 if owns && self.owners.owner(slot) == Some(group) {
-                    let mut barriers = self.last_barrier.lock();
-                    let last = barriers.entry(group).or_insert(started_at);
-                    *last = started_at.max(*last);
+                    self.remote.local().record_barrier(group, started_at);
                     return Ok(());
                 }
             }
@@ -214,6 +225,10 @@ impl RouterBackend for RaftRouter {
         Box::pin(self.clone().read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
     }
 
+    fn linearize_locally(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(self.clone().local_read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
+    }
+
     fn shard_end(&self, slot: u16) -> u16 {
         let owner = self.owners.owner(slot);
         let mut rest = slot + 1..chat::SLOTS;
@@ -222,6 +237,6 @@ impl RouterBackend for RaftRouter {
 
     fn fresh_at(&self, slot: u16) -> Option<Instant> {
         let group = self.owners.owner(slot)?;
-        self.last_barrier.lock().get(&group).copied()
+        self.remote.local().last_barrier(group)
     }
 }

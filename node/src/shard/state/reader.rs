@@ -36,6 +36,14 @@ impl ShardReader {
         Self { tables }
     }
 
+    /// Returns the log index that the rows of `group` reflect; 0 if it has applied nothing.
+    pub(crate) fn applied_index(&self, group: raft::GroupId) -> Result<u64, StoreError> {
+        let Some(row) = self.tables.get(&keys::applied(group))? else { return Ok(0) };
+        let row = super::applied::decode(&row)
+            .map_err(|error| StoreError::corrupt("tables", 0, error.to_string()))?;
+        Ok(row.applied.position.map_or(0, |position| position.index))
+    }
+
     /// Returns a conversation's state, without its messages. Reads a row per member and device, so
     /// prefer the narrower methods.
     pub(crate) fn conversation(

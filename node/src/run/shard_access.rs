@@ -1,0 +1,49 @@
+//! Builds the parts through which a node reads and writes shards, wherever they are, and answers
+//! other nodes' queries.
+
+use std::sync::Arc;
+
+use cluster_config::ClusterConfig;
+
+use super::RunningNode;
+use crate::node_handle::NodeHandle;
+use crate::shard::local_shards::LocalShards;
+use crate::shard::query::{self, QueryServer, Shards};
+use crate::shard::remote_shards::RemoteShards;
+use crate::shard::router::{RaftRouter, Router, SlotOwners};
+
+/// A node's access to the shards of its cluster. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct ShardAccess {
+    pub(crate) shards: Shards,
+    pub(crate) owners: SlotOwners,
+    pub(crate) remote: RemoteShards,
+    pub(crate) queries: QueryServer,
+}
+
+impl RunningNode {
+    /// Must be called before the shards' groups start.
+    pub(super) fn build_shard_access(&mut self, cluster: &ClusterConfig) -> ShardAccess {
+        let NodeHandle { id, raft, peers, handlers, .. } = self.node.clone();
+        let owners = SlotOwners::default();
+        let local = LocalShards::new(id, Arc::clone(&self.tables), owners.clone());
+        owners.apply_config(cluster);
+        local.apply_config(cluster);
+        let remote = RemoteShards::new(id, peers.clone(), owners.clone(), local.clone());
+        let router = RaftRouter::new(id, raft, peers, owners.clone(), remote.clone());
+        let shards = Shards::new(Router::new(Arc::new(router)), remote.clone());
+        let (clear_handlers, stop) = (handlers.clear_on_drop(), self.stop.clone());
+        self.tasks.spawn_critical("typed requests", async move {
+            stop.cancelled().await;
+            drop(clear_handlers);
+        });
+        let queries = QueryServer::start(shards.clone(), local, handlers, self.background.clone());
+        register_queries(&queries);
+        ShardAccess { shards, owners, remote, queries }
+    }
+}
+
+/// Registers the queries that need nothing but a shard's rows.
+fn register_queries(server: &QueryServer) {
+    query::register_row_queries(server);
+}

@@ -1,0 +1,292 @@
+//! Tracks the shards that this node serves from its own replicas.
+//!
+//! Invariants:
+//! * A shard that is not held never reads as empty. The only way to read a shard's rows is a
+//!   [`HeldShard`], and each of its reads fails unless the key is in that shard and the node still
+//!   holds it.
+//! * Reads are monotonic. Once this node has seen a shard at some log index, from any replica, it
+//!   reads no replica that has applied less.
+
+mod held_tables;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use chat::ConversationId;
+use cluster_config::ClusterConfig;
+use parking_lot::{Mutex, RwLock};
+use raft::{GroupId, NodeId};
+use store::tables::Tables;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::history::Replica;
+use super::router::SlotOwners;
+use super::state::{ShardListener, ShardReader};
+use held_tables::HeldTables;
+
+/// Read access to one shard of this node. Cheap to clone.
+///
+/// A read fails with [`NotHeld`](store::StoreError::NotHeld) if its slot is in another shard, or if
+/// the handle has been released because the shard was split, replaced or moved away.
+#[derive(Clone)]
+pub(crate) struct HeldShard(Arc<HeldState>);
+
+struct HeldState {
+    group: GroupId,
+    slots: Range<u16>,
+    reader: ShardReader,
+    replica: Arc<dyn Replica>,
+    released: Arc<AtomicBool>,
+    applied_index: AtomicU64,
+}
+
+impl HeldShard {
+    fn new(group: GroupId, slots: Range<u16>, tables: Arc<dyn Tables>, index: u64) -> Self {
+        let released = Arc::new(AtomicBool::new(false));
+        let guarded = HeldTables::new(tables, slots.clone(), Arc::clone(&released));
+        let reader = ShardReader::new(Arc::new(guarded));
+        let (replica, applied_index) = (Arc::new(reader.clone()), AtomicU64::new(index));
+        Self(Arc::new(HeldState { group, slots, reader, replica, released, applied_index }))
+    }
+
+    /// Creates a shard that has all slots and is never released. `tables` has what `reader` reads.
+    #[cfg(test)]
+    pub(crate) fn for_test(replica: Arc<dyn Replica>, tables: Arc<dyn Tables>) -> Self {
+        Self(Arc::new(HeldState {
+            group: GroupId(1),
+            slots: 0..chat::SLOTS,
+            reader: ShardReader::new(tables),
+            replica,
+            released: Arc::default(),
+            applied_index: AtomicU64::new(1),
+        }))
+    }
+
+    pub(crate) fn group(&self) -> GroupId {
+        self.0.group
+    }
+
+    pub(crate) fn slots(&self) -> Range<u16> {
+        self.0.slots.clone()
+    }
+
+    /// Returns the reads that [`Replica`] lacks, such as those of the event feed.
+    pub(crate) fn reader(&self) -> &ShardReader {
+        &self.0.reader
+    }
+
+    /// Returns the log index up to which the replica has published its events. Its rows may be one
+    /// batch ahead.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.0.applied_index.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_released(&self) -> bool {
+        self.0.released.load(Ordering::Acquire)
+    }
+
+    fn release(&self) {
+        self.0.released.store(true, Ordering::Release);
+    }
+}
+
+impl Deref for HeldShard {
+    type Target = dyn Replica;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.0.replica
+    }
+}
+
+/// Whether this node can read a slot itself.
+pub(crate) enum Holding {
+    Held(HeldShard),
+    /// The replica has not yet applied what this node has seen on another.
+    Behind,
+    NotHeld,
+}
+
+/// The replicas on this node. Learns of them as a [`ShardListener`]. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct LocalShards(Arc<Shared>);
+
+struct Shared {
+    node: NodeId,
+    tables: Arc<dyn Tables>,
+    owners: SlotOwners,
+    state: RwLock<State>,
+    /// For each group, the start time of the latest read barrier that succeeded.
+    last_barriers: Mutex<BTreeMap<GroupId, Instant>>,
+    /// Notified whenever the served shards may have changed.
+    changed: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct State {
+    replicas: BTreeMap<GroupId, HeldShard>,
+    /// For each group in the cluster config, whether this node is among its serving replicas.
+    placed: BTreeMap<GroupId, bool>,
+    /// For each group, the highest log index that this node has seen on a replica that it does not
+    /// serve.
+    min_indexes: BTreeMap<GroupId, u64>,
+}
+
+impl State {
+    fn min_index(&self, group: GroupId) -> u64 {
+        self.min_indexes.get(&group).copied().unwrap_or(0)
+    }
+
+    fn raise_min_index(&mut self, group: GroupId, index: u64) {
+        let min_index = self.min_indexes.entry(group).or_default();
+        *min_index = index.max(*min_index);
+    }
+
+    /// Entry 0 only lists a new group's members, so a replica that has no later one has no state.
+    fn is_served(&self, shard: &HeldShard) -> bool {
+        self.placed.get(&shard.group()) == Some(&true) && shard.applied_index() > 0
+    }
+
+    /// Returns the served replica that has `slot`. While a split is published, two may have it.
+    fn served(&self, slot: u16, owner: GroupId) -> Option<&HeldShard> {
+        let has_slot = |shard: &&HeldShard| shard.0.slots.contains(&slot);
+        let shard = self.replicas.get(&owner).filter(has_slot);
+        shard
+            .or_else(|| self.replicas.values().rev().find(has_slot))
+            .filter(|it| self.is_served(it))
+    }
+}
+
+impl LocalShards {
+    pub(crate) fn new(node: NodeId, tables: Arc<dyn Tables>, owners: SlotOwners) -> Self {
+        let (state, last_barriers) = Default::default();
+        let changed = watch::Sender::new(());
+        Self(Arc::new(Shared { node, tables, owners, state, last_barriers, changed }))
+    }
+
+    /// Updates which shards are placed on this node.
+    pub(crate) fn apply_config(&self, config: &ClusterConfig) {
+        let mut state = self.0.state.write();
+        for group in config.shard_groups() {
+            let is_placed = config.serving_replicas(group).contains(&self.0.node);
+            let was_placed = state.placed.insert(group, is_placed) == Some(true);
+            let applied = state.replicas.get(&group).map(HeldShard::applied_index);
+            if let Some(applied) = applied.filter(|_| was_placed && !is_placed) {
+                state.raise_min_index(group, applied);
+            }
+        }
+        drop(state);
+        self.0.changed.send_replace(());
+    }
+
+    /// Returns whether this node can read `slot` for its own clients.
+    pub(crate) fn holding(&self, slot: u16) -> Holding {
+        let Some(owner) = self.0.owners.owner(slot) else { return Holding::NotHeld };
+        let state = self.0.state.read();
+        let Some(shard) = state.served(slot, owner) else { return Holding::NotHeld };
+        // A new group continues its parent's indexes, so a parent that lags behind the split is
+        // below any index of the owner.
+        let min_index = match shard.group() <= owner {
+            true => state.min_index(shard.group()).max(state.min_index(owner)),
+            false => state.min_index(shard.group()),
+        };
+        match shard.applied_index() >= min_index {
+            true => Holding::Held(shard.clone()),
+            false => Holding::Behind,
+        }
+    }
+
+    /// Returns whether this node can read `slot` for another node, which knows `group` as its owner
+    /// and has seen that group at `min_index`.
+    pub(crate) fn holding_for_peer(&self, slot: u16, group: GroupId, min_index: u64) -> Holding {
+        match self.0.state.read().served(slot, group) {
+            // A group that was split off has every entry of its parent that concerns its slots.
+            Some(shard) if shard.group() > group => Holding::Held(shard.clone()),
+            Some(shard) if shard.group() == group && shard.applied_index() >= min_index => {
+                Holding::Held(shard.clone())
+            }
+            Some(_) => Holding::Behind,
+            None => Holding::NotHeld,
+        }
+    }
+
+    /// Returns the shards that this node serves, by group id.
+    pub(crate) fn served(&self) -> Vec<HeldShard> {
+        let state = self.0.state.read();
+        state.replicas.values().filter(|shard| state.is_served(shard)).cloned().collect()
+    }
+
+    /// Returns a receiver that is notified whenever [`LocalShards::served`] may have changed.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.changed.subscribe()
+    }
+
+    /// Releases the replica of `group`. Must be called after the group has stopped and before its
+    /// rows are deleted.
+    pub(crate) fn release(&self, group: GroupId) {
+        self.0.state.write().replicas.remove(&group).inspect(HeldShard::release);
+        self.0.changed.send_replace(());
+    }
+
+    /// Returns the highest log index of `group` that this node has seen on another node.
+    pub(crate) fn min_index(&self, group: GroupId) -> u64 {
+        self.0.state.read().min_index(group)
+    }
+
+    /// Records that another node has applied `group` up to `index`, and that the group has `slots`.
+    /// Must be called before anything that was read there is used.
+    pub(crate) fn observe(&self, group: GroupId, slots: &Range<u16>, index: u64) {
+        self.0.state.write().raise_min_index(group, index);
+        self.0.owners.learn_owner(group, slots);
+    }
+
+    /// Records that a read barrier on `group` that started at `started_at` has succeeded.
+    pub(crate) fn record_barrier(&self, group: GroupId, started_at: Instant) {
+        let mut barriers = self.0.last_barriers.lock();
+        let last = barriers.entry(group).or_insert(started_at);
+        *last = started_at.max(*last);
+    }
+
+    /// Returns the start time of the latest read barrier on `group` that succeeded.
+    pub(crate) fn last_barrier(&self, group: GroupId) -> Option<Instant> {
+        self.0.last_barriers.lock().get(&group).copied()
+    }
+
+    fn replace(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        let mut state = self.0.state.write();
+        // A split can be applied before the cluster config that announces it.
+        if !state.placed.contains_key(&group) {
+            let mut replicas = state.replicas.values();
+            let parent = replicas.find(|parent| parent.0.slots.contains(&slots.start));
+            let is_placed = parent.is_some_and(|parent| state.is_served(parent));
+            state.placed.insert(group, is_placed);
+        }
+        let shard = HeldShard::new(group, slots, Arc::clone(&self.0.tables), index);
+        state.replicas.insert(group, shard).inspect(HeldShard::release);
+        drop(state);
+        self.0.changed.send_replace(());
+    }
+}
+
+impl ShardListener for LocalShards {
+    fn on_applied(&self, group: GroupId, index: u64, _conversations: &BTreeSet<ConversationId>) {
+        let state = self.0.state.read();
+        let Some(shard) = state.replicas.get(&group) else { return };
+        let is_first = shard.0.applied_index.fetch_max(index, Ordering::AcqRel) == 0;
+        drop(state);
+        if is_first {
+            self.0.changed.send_replace(());
+        }
+    }
+
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        self.replace(group, slots, index);
+    }
+
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        let index = self.0.state.read().replicas.get(&group).map_or(0, HeldShard::applied_index);
+        self.replace(group, slots, index);
+    }
+}

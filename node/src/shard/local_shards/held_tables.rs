@@ -1,0 +1,77 @@
+//! A read-only view of the tables that refuses keys outside one shard.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use store::StoreError;
+use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
+
+/// The rows of `slots`, and those that belong to no slot, until `released` is set.
+pub(super) struct HeldTables {
+    tables: Arc<dyn Tables>,
+    slots: Range<u16>,
+    released: Arc<AtomicBool>,
+}
+
+impl HeldTables {
+    pub(super) fn new(
+        tables: Arc<dyn Tables>,
+        slots: Range<u16>,
+        released: Arc<AtomicBool>,
+    ) -> Self {
+        Self { tables, slots, released }
+    }
+
+    /// Returns `rows` if the shard holds `key`. This is checked after the read, because a replica
+    /// is released before its rows are deleted.
+    fn check<T>(&self, key: &[u8], rows: T) -> Result<T, StoreError> {
+        let slot = slot_of(key);
+        let is_held = self.slots.contains(&slot) || slot >= chat::SLOTS;
+        match is_held && !self.released.load(Ordering::Acquire) {
+            true => Ok(rows),
+            false => Err(StoreError::NotHeld { slot }),
+        }
+    }
+
+    fn check_range<T>(&self, range: &KeyRange, rows: T) -> Result<T, StoreError> {
+        let end = self.slots.end;
+        if slot_of(&range.start) < end && range.end[..] > end.to_be_bytes()[..] {
+            return Err(StoreError::NotHeld { slot: end });
+        }
+        self.check(&range.start, rows)
+    }
+}
+
+fn slot_of(key: &[u8]) -> u16 {
+    key.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot))
+}
+
+impl Tables for HeldTables {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.check(key, self.tables.get(key)?)
+    }
+
+    fn scan(
+        &self,
+        range: KeyRange,
+        direction: Direction,
+        rows_max: usize,
+    ) -> Result<Vec<Row>, StoreError> {
+        self.check_range(&range, self.tables.scan(range.clone(), direction, rows_max)?)
+    }
+
+    fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
+        self.check_range(&range, self.tables.view(range.clone())?)
+    }
+
+    /// Only a shard's state machine writes its rows.
+    fn write(&self, _batch: Batch) -> Result<(), StoreError> {
+        Err(StoreError::Closed)
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.tables.flush()
+    }
+}

@@ -1,0 +1,262 @@
+//! Typed reads of one shard, answered by this node's replica or by another node's.
+//!
+//! A [`Query`] is a function of one shard's rows. The function is sent to the rows, so a read costs
+//! one round trip however many rows it touches, and none if this node holds the shard.
+//!
+//! A query sees everything that an earlier query, read barrier or changefeed batch on this node
+//! has seen of its shard.
+
+mod rows;
+mod server;
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use proto::{Problem, ProblemCode};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use store::StoreError;
+use tokio::time::Instant;
+
+pub(crate) use rows::register_queries as register_row_queries;
+pub(crate) use server::QueryServer;
+
+pub(crate) use super::local_shards::HeldShard;
+use super::local_shards::Holding;
+use super::remote_shards::{RemoteShards, Routed, ShardRead};
+use super::router::{ROUTE_TIMEOUT, Router};
+use super::{problems, rpc};
+
+/// A read of the rows of one shard. [`QueryServer::register`] makes it available to other nodes.
+///
+/// The query and its output must each be smaller than 8 MiB encoded, and are subject to the
+/// [compatibility rule](super::rpc) of all typed requests.
+pub(crate) trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// Identifies the query on the wire.
+    const NAME: &'static str;
+    /// Whether another node runs it at low priority, because it may read many rows.
+    const IS_BACKGROUND: bool = false;
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Returns a slot of the shard to read.
+    fn slot(&self) -> u16;
+
+    /// Reads `shard`. A read of another shard's slot fails, even if this node holds that too.
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError>;
+}
+
+/// A request for a replica of one shard whose answer needs more than its rows, such as the search
+/// index. See [`Shards::call`] and [`QueryServer::register_with`].
+pub(crate) trait ShardRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// Identifies the request on the wire.
+    const NAME: &'static str;
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Returns a slot of the shard to read.
+    fn target_slot(&self) -> u16;
+}
+
+impl<Q: Query> ShardRequest for Q {
+    const NAME: &'static str = <Q as Query>::NAME;
+    type Output = <Q as Query>::Output;
+
+    fn target_slot(&self) -> u16 {
+        self.slot()
+    }
+}
+
+/// Why a replica has no output for a query.
+#[derive(Debug)]
+pub(crate) enum QueryError {
+    /// The query's own answer, such as `not_a_member`.
+    Refused(Problem),
+    Store(StoreError),
+}
+
+impl From<Problem> for QueryError {
+    fn from(problem: Problem) -> Self {
+        Self::Refused(problem)
+    }
+}
+
+impl From<StoreError> for QueryError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<QueryError> for Problem {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::Refused(problem) => problem,
+            QueryError::Store(error) => problems::from_store(&error),
+        }
+    }
+}
+
+/// How recent the state that a query reads must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Recency {
+    /// Any replica that is not behind what this node has seen. Needs no leader.
+    Monotonic,
+    /// Includes every write that was acknowledged before the query.
+    Linearizable,
+}
+
+/// Reads any shard of the cluster. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Shards(Arc<ShardsState>);
+
+struct ShardsState {
+    router: Router,
+    replicas: Replicas,
+    /// The names that this node answers for others.
+    registered: RwLock<BTreeSet<&'static str>>,
+}
+
+enum Replicas {
+    Cluster(RemoteShards),
+    #[cfg(test)]
+    Fixed(HeldShard),
+}
+
+impl Shards {
+    pub(crate) fn new(router: Router, remote: RemoteShards) -> Self {
+        Self::with_replicas(router, Replicas::Cluster(remote))
+    }
+
+    /// Creates a cluster with one local shard, which `replica` reads.
+    #[cfg(test)]
+    pub(crate) fn for_test(replica: Arc<dyn super::history::Replica>, router: Router) -> Self {
+        let tables = Arc::new(store::tables::MemoryTables::new());
+        Self::with_test_shard(HeldShard::for_test(replica, tables), router)
+    }
+
+    /// Creates a cluster that consists of `shard`.
+    #[cfg(test)]
+    pub(crate) fn with_test_shard(shard: HeldShard, router: Router) -> Self {
+        Self::with_replicas(router, Replicas::Fixed(shard))
+    }
+
+    fn with_replicas(router: Router, replicas: Replicas) -> Self {
+        Self(Arc::new(ShardsState { router, replicas, registered: RwLock::default() }))
+    }
+
+    pub(crate) fn router(&self) -> &Router {
+        &self.0.router
+    }
+
+    /// Returns this node's replica of the shard that owns `slot`, for work that a shard's replicas
+    /// or its leader do on their own rows. Returns `None` if the node cannot read it now, which says
+    /// nothing about its rows.
+    pub(crate) fn held(&self, slot: u16) -> Option<HeldShard> {
+        match &self.0.replicas {
+            Replicas::Cluster(remote) => match remote.local().holding(slot) {
+                Holding::Held(shard) => Some(shard),
+                Holding::Behind | Holding::NotHeld => None,
+            },
+            #[cfg(test)]
+            Replicas::Fixed(shard) => Some(shard.clone()),
+        }
+    }
+
+    /// Returns the shards that this node serves.
+    pub(crate) fn all_held(&self) -> Vec<HeldShard> {
+        match &self.0.replicas {
+            Replicas::Cluster(remote) => remote.local().served(),
+            #[cfg(test)]
+            Replicas::Fixed(shard) => vec![shard.clone()],
+        }
+    }
+
+    /// Runs `query` with [`Recency::Monotonic`].
+    ///
+    /// # Errors
+    /// The query's refusal, `unavailable` if no replica answers, or `internal` on a storage error.
+    pub(crate) async fn query<Q: Query>(&self, query: Q) -> Result<Q::Output, Problem> {
+        self.query_with(Recency::Monotonic, query).await
+    }
+
+    /// Runs `query` on state that is at least as recent as `recency` demands.
+    ///
+    /// # Errors
+    /// As [`Shards::query`], and `unavailable` if a linearizable read finds no quorum.
+    pub(crate) async fn query_with<Q: Query>(
+        &self,
+        recency: Recency,
+        query: Q,
+    ) -> Result<Q::Output, Problem> {
+        self.call(recency, &query, |shard| ready(query.run(&shard))).await
+    }
+
+    /// Answers `request` with `answer` if this node holds its shard, and otherwise sends it to a
+    /// node that does. `answer` runs again if the shard is split or moved meanwhile.
+    ///
+    /// # Errors
+    /// As [`Shards::query_with`].
+    pub(crate) async fn call<R: ShardRequest, F>(
+        &self,
+        recency: Recency,
+        request: &R,
+        answer: impl Fn(HeldShard) -> F,
+    ) -> Result<R::Output, Problem>
+    where
+        F: Future<Output = Result<R::Output, QueryError>>,
+    {
+        debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
+        let (slot, linearize) = (request.target_slot(), recency == Recency::Linearizable);
+        loop {
+            let shard = match self.held(slot) {
+                Some(shard) if !linearize => shard,
+                _ => {
+                    let encode = || rpc::encode(request);
+                    let read = ShardRead { slot, name: R::NAME, encode: &encode, linearize };
+                    match Box::pin(self.route(read)).await? {
+                        Routed::Local(shard) => shard,
+                        Routed::Remote(result) => {
+                            return rpc::decode(&result).unwrap_or_else(|| Err(malformed(R::NAME)));
+                        }
+                    }
+                }
+            };
+            match answer(shard.clone()).await {
+                Err(_) if shard.is_released() => {}
+                result => return result.map_err(Problem::from),
+            }
+        }
+    }
+
+    /// Sends `read` to another node, or returns the local replica once it is recent enough.
+    async fn route(&self, mut read: ShardRead<'_>) -> Result<Routed, Problem> {
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
+        loop {
+            let routed = match &self.0.replicas {
+                Replicas::Cluster(remote) => remote.route(&read, deadline).await,
+                #[cfg(test)]
+                Replicas::Fixed(shard) => Ok(Routed::Local(shard.clone())),
+            };
+            let routed = routed.map_err(|error| problems::from_route(&error))?;
+            if !read.linearize || matches!(routed, Routed::Remote(_)) {
+                return Ok(routed);
+            }
+            let barrier = self.0.router.linearize(read.slot).await;
+            barrier.map_err(|error| problems::from_route(&error))?;
+            // The barrier may have applied a split, so look the replica up again.
+            read.linearize = false;
+        }
+    }
+
+    /// Returns `false` if a real node sends a request that it would not answer itself. That would
+    /// otherwise go unnoticed until a cluster has more nodes than replicas.
+    fn is_registered(&self, name: &str) -> bool {
+        let registered = self.0.registered.read();
+        registered.is_empty() || registered.contains(name)
+    }
+}
+
+fn malformed(name: &str) -> Problem {
+    tracing::error!(name, "cannot decode another node's result of a shard query");
+    Problem::from_code(ProblemCode::Internal)
+}

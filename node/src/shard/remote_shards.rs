@@ -1,0 +1,205 @@
+//! Sends reads to the replicas of shards that this node does not hold.
+//!
+//! Each such shard has one *source*: the replica that is asked, at first the preferred leader. It
+//! is replaced when it fails or lags. Every request carries the highest log index that this node
+//! has seen, so a change of source never moves a read back in time.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raft::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use transport::peer::{PeerError, code};
+
+use super::local_shards::{HeldShard, Holding, LocalShards};
+use super::peers::PeerClient;
+use super::router::{ROUTE_TIMEOUT, RouteError, SlotOwners, UNAVAILABLE};
+use super::rpc;
+
+/// The name of the request that only runs a read barrier.
+pub(super) const READ_BARRIER: &str = "read_barrier";
+/// How long one replica may take for a read without a barrier before the next is asked.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Pause before all replicas are asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a replica that is behind is checked.
+pub(super) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a replica may be behind before another is read instead.
+pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Precedes an encoded request.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct RequestHeader {
+    pub(super) slot: u16,
+    /// The slot's owner as far as the sender knows.
+    pub(super) group: u32,
+    pub(super) min_index: u64,
+    /// Whether to run a read barrier first.
+    pub(super) linearize: bool,
+}
+
+/// Precedes an encoded result.
+#[derive(Serialize, Deserialize)]
+pub(super) enum ResponseHeader {
+    /// The replica had applied `index` after the read.
+    Served { group: u32, slots: Range<u16>, index: u64 },
+    /// The node does not hold the slot, lags, or could not complete the read barrier.
+    Unavailable,
+}
+
+/// A read for the shard that owns `slot`.
+pub(super) struct ShardRead<'a> {
+    pub(super) slot: u16,
+    pub(super) name: &'static str,
+    /// Encodes the request. Not called if the shard is local.
+    pub(super) encode: &'a (dyn Fn() -> Bytes + Sync),
+    pub(super) linearize: bool,
+}
+
+/// Where a read is answered.
+pub(super) enum Routed {
+    /// The caller reads this replica, after a read barrier if it needs one.
+    Local(HeldShard),
+    /// Another node has answered with this encoded result.
+    Remote(Bytes),
+}
+
+/// Chooses the source of each shard and sends it reads. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct RemoteShards {
+    node: NodeId,
+    peers: PeerClient,
+    owners: SlotOwners,
+    local: LocalShards,
+    sources: Arc<Mutex<BTreeMap<GroupId, NodeId>>>,
+}
+
+impl RemoteShards {
+    pub(crate) fn new(
+        node: NodeId,
+        peers: PeerClient,
+        owners: SlotOwners,
+        local: LocalShards,
+    ) -> Self {
+        Self { node, peers, owners, local, sources: Arc::default() }
+    }
+
+    pub(crate) fn local(&self) -> &LocalShards {
+        &self.local
+    }
+
+    /// Returns the reachable other nodes that serve `group`, its current source first.
+    pub(crate) fn candidates(&self, group: GroupId) -> Vec<NodeId> {
+        let mut nodes = self.owners.serving_replicas(group);
+        let source = self.sources.lock().get(&group).copied();
+        let first = nodes.iter().position(|node| Some(*node) == source).unwrap_or(0);
+        nodes.rotate_left(first);
+        nodes.retain(|node| *node != self.node && self.peers.is_alive(node.0));
+        nodes
+    }
+
+    /// Makes `node` the source of `group`, after it has answered in place of another.
+    pub(crate) fn set_source(&self, group: GroupId, node: NodeId) {
+        self.sources.lock().insert(group, node);
+    }
+
+    /// Finds a replica for `read`, and sends it there unless it is this node's.
+    ///
+    /// # Errors
+    /// `Unavailable` if no replica answers by `deadline`, or at once if none is reachable.
+    pub(super) async fn route(
+        &self,
+        read: &ShardRead<'_>,
+        deadline: Instant,
+    ) -> Result<Routed, RouteError> {
+        let catch_up_until = Instant::now() + CATCH_UP_TIMEOUT;
+        while Instant::now() < deadline {
+            match self.local.holding(read.slot) {
+                Holding::Held(shard) => return Ok(Routed::Local(shard)),
+                Holding::Behind if Instant::now() < catch_up_until => {
+                    sleep(CATCH_UP_POLL_INTERVAL).await;
+                    continue;
+                }
+                Holding::Behind | Holding::NotHeld => {}
+            }
+            let group = self.owners.owner(read.slot).ok_or(UNAVAILABLE)?;
+            let candidates = self.candidates(group);
+            // This node's own replica may be about to apply its first entry.
+            if candidates.is_empty() && !self.owners.serving_replicas(group).contains(&self.node) {
+                break;
+            }
+            for node in candidates {
+                if let Some(result) = self.ask(node, group, read, deadline).await? {
+                    return Ok(Routed::Remote(result));
+                }
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Err(UNAVAILABLE)
+    }
+
+    /// Sends `read` to `node`. Returns `None` if another replica should be asked.
+    async fn ask(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        read: &ShardRead<'_>,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, RouteError> {
+        let ShardRead { slot, name, linearize, .. } = *read;
+        let started_at = Instant::now();
+        let timeout = if linearize { ROUTE_TIMEOUT } else { ATTEMPT_TIMEOUT };
+        let timeout = timeout.min(deadline.saturating_duration_since(started_at));
+        if timeout.is_zero() {
+            return Err(UNAVAILABLE);
+        }
+        let min_index = self.local.min_index(group);
+        let header = RequestHeader { slot, group: group.0, min_index, linearize };
+        let request = [rpc::encode(&header), (read.encode)()].concat().into();
+        let response = match self.peers.send_typed(node, name, request, timeout).await {
+            Ok(response) => response,
+            Err(PeerError::Refused(code)) if code == code::TOO_LARGE || code == code::MALFORMED => {
+                tracing::error!(%node, name, code, "a replica cannot answer a shard query");
+                return Err(UNAVAILABLE);
+            }
+            Err(error) => {
+                tracing::debug!(%node, %group, name, %error, "a replica did not answer a query");
+                self.skip_source(group, node);
+                return Ok(None);
+            }
+        };
+        let Ok((ResponseHeader::Served { group: served, slots, index }, result)) =
+            postcard::take_from_bytes(&response)
+        else {
+            self.skip_source(group, node);
+            return Ok(None);
+        };
+        let served = GroupId(served);
+        // The shard was split, and later reads could not be routed to the new group yet.
+        if self.owners.serving_replicas(served).is_empty() {
+            return Ok(None);
+        }
+        self.local.observe(served, &slots, index);
+        self.set_source(served, node);
+        if linearize {
+            self.local.record_barrier(served, started_at);
+        }
+        Ok(Some(response.slice_ref(result)))
+    }
+
+    /// Makes the replica after `failed` the source of `group`, so that the next read does not wait
+    /// for the same failure.
+    pub(crate) fn skip_source(&self, group: GroupId, failed: NodeId) {
+        let candidates = self.candidates(group);
+        if candidates.first() == Some(&failed)
+            && let Some(next) = candidates.get(1)
+        {
+            self.set_source(group, *next);
+        }
+    }
+}
