@@ -215,6 +215,10 @@ impl<P: ShardListener> ShardListener for TracingListener<P> {
     fn on_state_replaced(&self, slots: Range<u16>) {
         self.listener.on_state_replaced(slots);
     }
+
+    fn on_removed(&self, group: GroupId, slots: Range<u16>) {
+        self.listener.on_removed(group, slots);
+    }
 }
 
 #[cfg(test)]

@@ -159,6 +159,13 @@ pub(crate) trait ShardListener: Send + Sync {
     fn on_state_replaced(&self, slots: Range<u16>) {
         let _ = slots;
     }
+
+    /// Called when this node's replica of `group`, which owned `slots`, has stopped because the shard
+    /// has moved away, and before its rows are deleted. Nothing more is published for the shard unless
+    /// it returns, which `on_started` reports. Called on the shard supervisor's task.
+    fn on_removed(&self, group: GroupId, slots: Range<u16>) {
+        let _ = (group, slots);
+    }
 }
 
 /// Independent listeners, each of which receives every call, in list order. All of them have the
@@ -186,5 +193,9 @@ impl ShardListener for Vec<Box<dyn ShardListener>> {
 
     fn on_state_replaced(&self, slots: Range<u16>) {
         self.iter().for_each(|listener| listener.on_state_replaced(slots.clone()));
+    }
+
+    fn on_removed(&self, group: GroupId, slots: Range<u16>) {
+        self.iter().for_each(|listener| listener.on_removed(group, slots.clone()));
     }
 }
