@@ -207,7 +207,7 @@ impl OutboxOp {
 }
 
 /// The peer or group that a conversation in a user's list is with.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum LinkTarget {
     /// The other user of a direct conversation.
     Peer(UserId),

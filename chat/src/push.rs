@@ -60,6 +60,7 @@ pub enum PushTarget {
         /// The subscription's endpoint URL.
         endpoint: String,
         /// The browser's public key: an uncompressed P-256 point (RFC 8291, `p256dh`).
+        #[serde(with = "long_array")]
         key: [u8; 65],
         /// The subscription's authentication secret (RFC 8291, `auth`).
         auth: [u8; 16],
@@ -225,6 +226,23 @@ pub enum PushCommand {
         /// The dead letter's number.
         number: u64,
     },
+}
+
+/// Serializes a byte array as a `Vec<u8>`, because serde supports arrays only up to 32 elements.
+mod long_array {
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
+        bytes.serialize(to)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>, const N: usize>(
+        from: D,
+    ) -> Result<[u8; N], D::Error> {
+        let bytes = Vec::<u8>::deserialize(from)?;
+        bytes.try_into().map_err(|_| D::Error::custom("the array has the wrong length"))
+    }
 }
 
 #[cfg(test)]

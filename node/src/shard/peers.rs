@@ -323,6 +323,7 @@ fn decode_forward_result(response: Result<Bytes, PeerError>) -> Result<Bytes, Pr
             | forward_response::Response::AssetData(_)
             | forward_response::Response::Upload(_)
             | forward_response::Response::NodeInfo(_)
+            | forward_response::Response::Typed(_)
             | forward_response::Response::Digest(_),
         )
         | None => Err(ProposeError::Unknown),
