@@ -13,7 +13,6 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use chat::{
     EventType, Outcome, WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress,
-    Webhooks,
 };
 use proto::{Command, Problem, ProblemCode};
 use tokio::time::{Instant, timeout_at};
@@ -21,7 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::ApiState;
 use super::caller::Backend;
 use super::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
-use super::problems::{self, ApiError};
+use super::problems::ApiError;
 use crate::delivery::feed::{FeedCursor, PageQuery, format_secret};
 use crate::shard::proposals::propose;
 
@@ -122,7 +121,7 @@ pub(super) async fn create_webhook(
         let detail = format!("a cluster has at most {WEBHOOKS_MAX} webhooks; delete one first");
         Problem::new(ProblemCode::TooManyRegistrations, detail).with_expected(WEBHOOKS_MAX as u64)
     };
-    if read_webhooks(&state).await?.len() >= WEBHOOKS_MAX {
+    if state.feed.webhooks().await?.len() >= WEBHOOKS_MAX {
         return Err(too_many().into());
     }
     let cursor = state.feed.end().await?.to_string();
@@ -155,7 +154,7 @@ pub(super) async fn list_webhooks(
     State(state): State<Arc<ApiState>>,
     _backend: Backend,
 ) -> Result<Json<WebhookList>, ApiError> {
-    let webhooks = read_webhooks(&state).await?.into_iter().map(webhook_response).collect();
+    let webhooks = state.feed.webhooks().await?.into_iter().map(webhook_response).collect();
     Ok(Json(WebhookList { webhooks }))
 }
 
@@ -174,18 +173,13 @@ pub(super) async fn delete_webhook(
     backend: Backend,
     PathParam(name): PathParam,
 ) -> Result<StatusCode, ApiError> {
-    let found = read_webhooks(&state).await?.into_keys().find(|id| format_id(*id) == name);
+    let found = state.feed.webhooks().await?.into_keys().find(|id| format_id(*id) == name);
     let id = found.ok_or_else(|| Problem::new(ProblemCode::NotFound, "no webhook has this id"))?;
     state.audit(&backend, format!("delete webhook {name}")).await?;
     // The only refusal says that the webhook is gone already.
     let command = Command::Webhook { id, command: WebhookCommand::Delete };
     propose(&state.router, WEBHOOK_SLOT, command.encode()).await?;
     Ok(StatusCode::NO_CONTENT)
-}
-
-async fn read_webhooks(state: &ApiState) -> Result<Webhooks, Problem> {
-    state.router.linearize(WEBHOOK_SLOT).await.map_err(|error| problems::from_route(&error))?;
-    state.feed.reader.webhooks().map_err(|error| problems::from_store(&error))
 }
 
 fn format_id(id: u64) -> String {

@@ -13,9 +13,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chat::{
-    Outcome, PushCommand, PushId, PushRegistration, PushTarget, Refusal, UserCommand, UserId,
-};
+use chat::{Outcome, PushCommand, PushId, PushRegistration, PushTarget, Refusal, UserCommand};
 use proto::{Problem, ProblemCode};
 use serde::Deserialize;
 use transport::outgoing;
@@ -56,7 +54,7 @@ pub(super) async fn add(
     let target = state.parse_push_target(&body)?;
     let device = caller.device;
     let is_same = |push: &PushRegistration| push.device == device && push.target == target;
-    let pushes = state.push_registrations(&caller.user)?;
+    let pushes = state.shards.push_registrations(&caller.user).await?;
     if let Some((id, _)) = pushes.iter().find(|(_, push)| is_same(push)) {
         return Ok((StatusCode::CREATED, Json(created_response(*id, &target))));
     }
@@ -86,7 +84,7 @@ pub(super) async fn list(
 ) -> Result<Json<PushRegistrationList>, ApiError> {
     let slot = caller.user.slot();
     state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
-    let pushes = state.push_registrations(&caller.user)?;
+    let pushes = state.shards.push_registrations(&caller.user).await?;
     let registrations = pushes.iter().map(|(id, push)| registration_response(*id, push)).collect();
     let key = state.push_key.current().map(|key| key.public_key_base64());
     Ok(Json(PushRegistrationList { registrations, application_server_key: key }))
@@ -150,7 +148,7 @@ pub(super) async fn replay(
     state.propose_push_command(&caller, push, PushCommand::Replay { from }).await?;
     let slot = caller.user.slot();
     state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
-    let pushes = state.push_registrations(&caller.user)?;
+    let pushes = state.shards.push_registrations(&caller.user).await?;
     let push =
         pushes.get(&push).ok_or_else(|| Problem::from_code(ProblemCode::NoSuchRegistration))?;
     let oldest = push.notifications.keys().next().copied().unwrap_or(push.last + 1);
@@ -189,13 +187,6 @@ fn registration_response(id: PushId, push: &PushRegistration) -> push::PushRegis
 }
 
 impl ApiState {
-    fn push_registrations(
-        &self,
-        user: &UserId,
-    ) -> Result<std::collections::BTreeMap<PushId, PushRegistration>, Problem> {
-        self.replica.push_registrations(user).map_err(|error| problems::from_store(&error))
-    }
-
     async fn propose_push_command(
         &self,
         caller: &Identity,

@@ -1,8 +1,9 @@
 //! The event feed: what happened in the cluster, for an application's backend to follow.
 //!
 //! Each shard records references to what its log entries changed (`shard::state::feed`). Any node
-//! serves a page by catching up with the shards, merging their feeds by time from the positions in
-//! the [`FeedCursor`], and reading what each event refers to. See `docs/reference/events.md`.
+//! serves a page with three kinds of query: a linearizable read of each shard's bounds, reads of the
+//! events after the positions in the [`FeedCursor`], which it merges by time, and reads of what the
+//! events refer to. See `docs/reference/events.md`.
 //!
 //! Invariants:
 //! * A cursor moves only over events that were served or filtered out, one at a time, so none is
@@ -16,6 +17,7 @@ mod cursor;
 mod merge;
 mod render;
 mod trimmer;
+mod wait;
 mod webhooks;
 
 use std::collections::BTreeSet;
@@ -23,11 +25,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{ConversationId, EventType};
+use chat::{ConversationId, EventType, WEBHOOK_SLOT, Webhooks};
 use cluster_config::ClusterConfig;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::{Problem, ProblemCode};
 use raft::GroupId;
+use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -36,14 +39,11 @@ pub(crate) use trimmer::FeedTrimmer;
 pub(crate) use webhooks::{WebhookSender, format_secret, signed_request};
 
 use crate::shard::meta::MetaGroup;
-use crate::shard::problems;
-use crate::shard::router::Router;
-use crate::shard::state::{ShardFeed, ShardListener, ShardReader};
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::shard::state::{ShardFeed, ShardListener};
 
 /// How long a page that the other shards can fill waits for a shard that is slow to confirm.
 const SLOW_SHARD_TIMEOUT: Duration = Duration::from_millis(250);
-/// Shortest time between two checks of a waiting reader. Most log entries have no events.
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 /// Delay before a shard without a leader is tried again. It is about one failover.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -70,13 +70,12 @@ pub(crate) struct FeedPage {
     pub(crate) cursor: FeedCursor,
 }
 
-/// Reads the event feed from this node's replicas. Cheap to clone.
+/// Reads the event feed from all shards. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct EventFeed {
-    pub(crate) reader: ShardReader,
-    pub(crate) router: Router,
+    pub(crate) shards: Shards,
     pub(crate) meta: Arc<dyn MetaGroup>,
-    /// Changes whenever a shard has applied entries; see [`FeedListener`].
+    /// Changes whenever a local shard has applied entries; see [`FeedListener`].
     pub(crate) applied: watch::Receiver<()>,
 }
 
@@ -92,6 +91,14 @@ impl EventFeed {
             cursor.set_position(feed.group, feed.bounds.last);
         }
         Ok(cursor)
+    }
+
+    /// Returns the webhooks, including every change that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// `unavailable` if their shard has no leader.
+    pub(crate) async fn webhooks(&self) -> Result<Webhooks, Problem> {
+        self.shards.query_with(Recency::Linearizable, ReadWebhooks).await
     }
 
     /// Returns the valid position that is nearest to an expired `cursor`.
@@ -117,48 +124,39 @@ impl EventFeed {
     ) -> Result<FeedPage, Problem> {
         let mut give_up = std::pin::pin!(give_up);
         loop {
-            let result = self.read_page(query).await;
-            let is_unavailable = match &result {
-                Ok(page) if page.cursor == *query.after => false,
-                Err(problem) if problem.code == ProblemCode::Unavailable => true,
-                _ => return result,
-            };
-            tokio::select! {
-                biased;
-                () = &mut give_up => return result,
-                () = sleep(RETRY_DELAY), if is_unavailable => {}
-                waited = self.wait_for_events(query.after), if !is_unavailable => waited?,
+            match self.read_page(query).await {
+                Ok((page, feeds)) if page.cursor == *query.after => tokio::select! {
+                    biased;
+                    () = &mut give_up => return Ok(page),
+                    () = Box::pin(self.wait_for_change(feeds)) => {}
+                },
+                Err(problem) if problem.code == ProblemCode::Unavailable => tokio::select! {
+                    biased;
+                    () = &mut give_up => return Err(problem),
+                    () = sleep(RETRY_DELAY) => {}
+                },
+                result => return result.map(|(page, _)| page),
             }
         }
     }
 
-    async fn read_page(&self, query: &PageQuery<'_>) -> Result<FeedPage, Problem> {
+    /// Returns a page and the feeds that it was read from.
+    async fn read_page(
+        &self,
+        query: &PageQuery<'_>,
+    ) -> Result<(FeedPage, Vec<ShardFeed>), Problem> {
         let config = self.meta.config();
         query.after.check_history(&config)?;
         let fills_page = |feeds: &[ShardFeed]| query.after.backlog(feeds) >= query.limit as u64;
         let feeds = self.catch_up(&config, fills_page).await?;
         let is_complete = covers_all_slots(&feeds);
         query.after.check_positions(&feeds, is_complete)?;
-        let events = merge::next_events(&self.reader, &feeds, query)?;
+        let events = merge::next_events(&self.shards, &feeds, query).await?;
         if events.is_empty() && !is_complete {
             return Err(unavailable());
         }
-        let page = render::page(&self.reader, config.history_epoch, query, &events);
-        page.map_err(|error| problems::from_store(&error))
-    }
-
-    /// Waits until this node has applied an event after `cursor`.
-    async fn wait_for_events(&self, cursor: &FeedCursor) -> Result<(), Problem> {
-        let mut applied = self.applied.clone();
-        loop {
-            sleep(CHECK_INTERVAL_MIN).await;
-            applied.mark_unchanged();
-            let feeds = self.reader.feeds().map_err(|error| problems::from_store(&error))?;
-            if cursor.backlog(&feeds) > 0 {
-                return Ok(());
-            }
-            applied.changed().await.map_err(|_| unavailable())?;
-        }
+        let page = render::page(&self.shards, &feeds, config.history_epoch, query, &events).await?;
+        Ok((page, feeds))
     }
 
     async fn catch_up_all(&self, config: &ClusterConfig) -> Result<Vec<ShardFeed>, Problem> {
@@ -174,8 +172,8 @@ impl EventFeed {
         enough: impl Fn(&[ShardFeed]) -> bool,
     ) -> Result<Vec<ShardFeed>, Problem> {
         let mut pending = FuturesUnordered::new();
-        for (group, shard) in &config.shards {
-            pending.push(self.catch_up_slots(*group, shard.slots.clone()));
+        for shard in config.shards.values() {
+            pending.push(self.catch_up_slots(shard.slots.clone()));
         }
         let (mut feeds, deadline) = (Vec::new(), Instant::now() + SLOW_SHARD_TIMEOUT);
         loop {
@@ -190,21 +188,65 @@ impl EventFeed {
         Ok(feeds)
     }
 
-    /// Catches up with the shards that hold `slots`. There are several if `group` was split and
+    /// Reads the feeds of the shards that hold `slots`. There are several if the shard was split and
     /// this node's cluster config does not say so yet.
-    async fn catch_up_slots(
-        &self,
-        group: GroupId,
-        mut slots: Range<u16>,
-    ) -> Result<Vec<ShardFeed>, Problem> {
+    async fn catch_up_slots(&self, mut slots: Range<u16>) -> Result<Vec<ShardFeed>, Problem> {
         let mut feeds = Vec::new();
-        while !slots.is_empty() && self.router.linearize(slots.start).await.is_ok() {
-            let feed = self.reader.feed_of_slot(slots.start, group);
-            let Some(feed) = feed.map_err(|error| problems::from_store(&error))? else { break };
-            slots.start = feed.slots.end;
-            feeds.push(feed);
+        while !slots.is_empty() {
+            let query = ReadFeedBounds { slot: slots.start };
+            match self.shards.query_with(Recency::Linearizable, query).await {
+                Ok(feed) if feed.slots.contains(&slots.start) => {
+                    slots.start = feed.slots.end;
+                    feeds.push(feed);
+                }
+                Err(problem) if problem.code == ProblemCode::Internal => return Err(problem),
+                Ok(_) | Err(_) => break,
+            }
         }
         Ok(feeds)
+    }
+}
+
+/// Answers the feed's queries for other nodes. See also [`EventFeed::register_waits`].
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<ReadFeedBounds>();
+    server.register::<ReadWebhooks>();
+    server.register::<merge::ReadEvents>();
+    server.register::<render::RenderEvents>();
+}
+
+/// Reads which events the shard of a slot has.
+#[derive(Serialize, Deserialize)]
+struct ReadFeedBounds {
+    slot: u16,
+}
+
+impl Query for ReadFeedBounds {
+    const NAME: &'static str = "feed_bounds";
+    type Output = ShardFeed;
+
+    fn slot(&self) -> u16 {
+        self.slot
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<ShardFeed, QueryError> {
+        Ok(shard.reader().feed(shard.group(), self.slot)?)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadWebhooks;
+
+impl Query for ReadWebhooks {
+    const NAME: &'static str = "webhooks";
+    type Output = Webhooks;
+
+    fn slot(&self) -> u16 {
+        WEBHOOK_SLOT
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Webhooks, QueryError> {
+        Ok(shard.reader().webhooks()?)
     }
 }
 
@@ -226,6 +268,10 @@ impl ShardListener for FeedListener {
     }
 
     fn on_started(&self, _group: GroupId, _slots: Range<u16>, _index: u64) {
+        self.0.send_replace(());
+    }
+
+    fn on_removed(&self, _group: GroupId, _slots: Range<u16>) {
         self.0.send_replace(());
     }
 }

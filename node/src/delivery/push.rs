@@ -8,6 +8,9 @@
 //! same number, so delivery is at least once and a number always refers to the same notification.
 //! There is no write per message.
 //!
+//! The leader reads conversations with queries. It learns of new messages from the events of its
+//! own replicas ([`hints`]) and by polling the other shards ([`remote_messages`]).
+//!
 //! A user is checked when an event concerns them or a timer of theirs is due, and never
 //! periodically. See [`work_queue`](crate::shard::work_queue) for restarts, leader changes and the
 //! bound on memory. Notifications carry no message content, and pushing never delays a message.
@@ -20,6 +23,7 @@ mod http_client;
 mod job;
 mod pending;
 mod pusher;
+mod remote_messages;
 mod schedule;
 mod sender;
 mod services;
@@ -29,7 +33,7 @@ mod webhook;
 
 use std::sync::Arc;
 
-pub(crate) use dead_letters::{DeadLetterId, find_recipient, list_dead_letters};
+pub(crate) use dead_letters::{DeadLetterId, LISTED_MAX, find_recipient, list_dead_letters};
 pub(crate) use hints::PushHints;
 pub use http_client::{NoPushHttpClient, PushHttpClient};
 pub(crate) use pusher::{Pusher, PusherDeps};
@@ -38,6 +42,17 @@ pub(crate) use vapid::{VapidKeySource, ensure_vapid_key};
 pub(crate) use web_push::is_valid_public_key;
 pub(crate) use webhook::format_webhook_secret;
 
+use crate::shard::query::QueryServer;
+
 /// Returns whether this node currently leads the shard of a slot. A stale result only causes
 /// repeated work.
 pub(crate) type IsSlotLeader = Arc<dyn Fn(u16) -> bool + Send + Sync>;
+
+/// Answers the queries of other nodes' pushers, and those for dead letters.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<remote_messages::FindRecipients>();
+    server.register::<pending::FindPending>();
+    server.register::<pending::CheckNotification>();
+    server.register::<dead_letters::ListDeadLetters>();
+    server.register::<DeadLetterId>();
+}

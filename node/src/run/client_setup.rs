@@ -231,6 +231,7 @@ impl RunningNode {
         let context =
             Arc::new(self.session_context(shards, replica, assets, (tokens, issuers), &config_rx));
         let api_state = Arc::new(self.api_state(&context, browsers, meta));
+        api_state.feed.register_waits(&access.queries);
         if let Some(reloader) = &self.node.reloader {
             let limits = Arc::downgrade(&context.limits);
             reloader.on_limits_change(move |rates| {
@@ -369,8 +370,7 @@ impl RunningNode {
                 false => PasswordService::default(),
             },
             feed: EventFeed {
-                reader: ShardReader::new(Arc::clone(&self.tables)),
-                router: context.router.clone(),
+                shards: context.shards.clone(),
                 meta: Arc::new(meta.clone()),
                 applied: self.node.applied.subscribe(),
             },
@@ -455,8 +455,7 @@ impl RunningNode {
             hints: self.node.push_hints.clone(),
             is_leader,
             get_leader_slots,
-            replica: Arc::clone(&api_state.replica),
-            router: api_state.router.clone(),
+            shards: api_state.shards.clone(),
             presence: api_state.presence.clone(),
             http: Arc::clone(&self.push_http),
             clock: Arc::clone(&self.clock),

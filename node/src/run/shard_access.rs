@@ -46,4 +46,6 @@ impl RunningNode {
 /// Registers the queries that need nothing but a shard's rows.
 fn register_queries(server: &QueryServer) {
     query::register_row_queries(server);
+    crate::delivery::feed::register_queries(server);
+    crate::delivery::push::register_queries(server);
 }

@@ -65,6 +65,22 @@ impl HeldShard {
         }))
     }
 
+    /// Creates a shard that has only `slots` and is never released. If there is a `replica`, it
+    /// replaces the reads of `tables` that [`Replica`] has.
+    #[cfg(test)]
+    pub(crate) fn for_test_slots(
+        group: GroupId,
+        slots: Range<u16>,
+        tables: Arc<dyn Tables>,
+        replica: Option<Arc<dyn Replica>>,
+    ) -> Self {
+        let mut shard = Self::new(group, slots, tables, 1);
+        if let Some(replica) = replica {
+            Arc::get_mut(&mut shard.0).expect("not shared yet").replica = replica;
+        }
+        shard
+    }
+
     pub(crate) fn group(&self) -> GroupId {
         self.0.group
     }

@@ -120,6 +120,22 @@ enum Replicas {
     Cluster(RemoteShards),
     #[cfg(test)]
     Fixed(HeldShard),
+    #[cfg(test)]
+    Placed(Arc<RwLock<TestPlacement>>),
+}
+
+/// Where the shards of a test are. A shard that is not listed is unavailable.
+#[cfg(test)]
+#[derive(Default)]
+pub(crate) struct TestPlacement {
+    pub(crate) held: Vec<HeldShard>,
+    /// Shards that answer queries, but that the node does not hold.
+    pub(crate) remote: Vec<HeldShard>,
+}
+
+#[cfg(test)]
+fn find_shard(shards: &[HeldShard], slot: u16) -> Option<HeldShard> {
+    shards.iter().find(|shard| shard.slots().contains(&slot)).cloned()
 }
 
 impl Shards {
@@ -138,6 +154,15 @@ impl Shards {
     #[cfg(test)]
     pub(crate) fn with_test_shard(shard: HeldShard, router: Router) -> Self {
         Self::with_replicas(router, Replicas::Fixed(shard))
+    }
+
+    /// Creates a cluster whose shards the test moves by changing `placement`.
+    #[cfg(test)]
+    pub(crate) fn with_test_placement(
+        placement: Arc<RwLock<TestPlacement>>,
+        router: Router,
+    ) -> Self {
+        Self::with_replicas(router, Replicas::Placed(placement))
     }
 
     fn with_replicas(router: Router, replicas: Replicas) -> Self {
@@ -159,6 +184,8 @@ impl Shards {
             },
             #[cfg(test)]
             Replicas::Fixed(shard) => Some(shard.clone()),
+            #[cfg(test)]
+            Replicas::Placed(placement) => find_shard(&placement.read().held, slot),
         }
     }
 
@@ -168,6 +195,8 @@ impl Shards {
             Replicas::Cluster(remote) => remote.local().served(),
             #[cfg(test)]
             Replicas::Fixed(shard) => vec![shard.clone()],
+            #[cfg(test)]
+            Replicas::Placed(placement) => placement.read().held.clone(),
         }
     }
 
@@ -236,6 +265,12 @@ impl Shards {
                 Replicas::Cluster(remote) => remote.route(&read, deadline).await,
                 #[cfg(test)]
                 Replicas::Fixed(shard) => Ok(Routed::Local(shard.clone())),
+                #[cfg(test)]
+                Replicas::Placed(placement) => {
+                    let remote = find_shard(&placement.read().remote, read.slot);
+                    let shard = remote.or_else(|| self.held(read.slot));
+                    shard.map(Routed::Local).ok_or(super::router::UNAVAILABLE)
+                }
             };
             let routed = routed.map_err(|error| problems::from_route(&error))?;
             if !read.linearize || matches!(routed, Routed::Remote(_)) {

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use chat::{ConversationId, SLOTS, UserId};
 use parking_lot::Mutex;
 
-use super::history::Replica;
+use super::query::Shards;
 
 /// Maximum number of keys in a [`DirtySet`]. Workers empty it several times a second.
 const DIRTY_KEYS_MAX: usize = 1 << 15;
@@ -217,11 +217,15 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
     }
 
     /// Returns the next slot of the running scan, which the caller must read. Each call does
-    /// bounded work, so it may return `None` before the scan has ended.
-    pub(crate) fn next_slot(&mut self, replica: &dyn Replica) -> Option<u16> {
+    /// bounded work, so it may return `None` before the scan has ended. If this node no longer
+    /// holds the slot, the caller must request its scan again.
+    pub(crate) fn next_slot(&mut self, shards: &Shards) -> Option<u16> {
         if self.non_empty_slots.is_empty() {
-            self.non_empty_slots =
-                replica.occupied_slots(self.unchecked_ranges.pop_front()?).into();
+            let slots = self.unchecked_ranges.pop_front()?;
+            self.non_empty_slots = match shards.held(slots.start) {
+                Some(shard) => shard.occupied_slots(slots).into(),
+                None => slots.collect(),
+            };
         }
         self.non_empty_slots.pop_front()
     }
@@ -238,9 +242,9 @@ mod tests {
         now: u64,
         leader_slots: &LeaderSlots,
     ) -> Vec<u16> {
-        let (fake, _) = fake_node();
+        let (_, state) = fake_node();
         queue.start_scan(now, leader_slots);
-        std::iter::from_fn(|| queue.next_slot(&*fake)).collect()
+        std::iter::from_fn(|| queue.next_slot(&state.shards)).collect()
     }
 
     /// Returns a queue that has finished its initial scan.

@@ -3,9 +3,10 @@
 //! Retrying or discarding one is a command to the recipient's shard. The operator's name is
 //! recorded in the audit log.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use api_types::cluster::DeadLetterList;
+use api_types::cluster::{DeadLetterInfo, DeadLetterList};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -18,9 +19,10 @@ use super::upgrade::require_level;
 use super::{AdminState, ApiState, Operator};
 use crate::api::caller::Backend;
 use crate::api::extract::PathParam;
-use crate::api::problems::{self, ApiError};
+use crate::api::problems::ApiError;
 use crate::api::proposals::require_accepted;
-use crate::delivery::push::{self, DeadLetterId};
+use crate::delivery::push::{self, DeadLetterId, LISTED_MAX};
+use crate::shard::query::Shards;
 
 /// List dead letters
 ///
@@ -35,21 +37,43 @@ pub(super) async fn list(
     Operator(_): Operator,
 ) -> Result<Json<DeadLetterList>, ApiError> {
     let config = admin.meta.config();
-    let shards = config.shards.iter().map(|(group, shard)| (group.0, shard.slots.start));
-    let shards: Vec<(u32, u16)> = shards.collect();
+    let shards = config.shards.iter().map(|(group, shard)| (group.0, shard.slots.clone()));
+    let shards: Vec<(u32, Range<u16>)> = shards.collect();
     Ok(Json(collect_letters(&admin.api, &shards).await?))
 }
 
-/// Collects the dead letters of all `shards`, each given as its group id and one of its slots.
-async fn collect_letters(api: &ApiState, shards: &[(u32, u16)]) -> Result<DeadLetterList, Problem> {
-    // Catch up with each shard's leader. Where that fails, the local data may be stale.
-    let reads = join_all(shards.iter().map(|(_, slot)| api.router.linearize(*slot))).await;
-    let unresponsive = shards.iter().zip(reads).filter(|(_, read)| read.is_err());
-    let unresponsive: Vec<u32> = unresponsive.map(|((group, _), _)| *group).collect();
-    let replica = Arc::clone(&api.replica);
-    let scan = api.background.run(async move { push::list_dead_letters(&*replica).await });
-    let (letters, more) = scan.await.map_err(|error| problems::from_store(&error))?;
-    Ok(DeadLetterList { letters, more, unresponsive_shards: unresponsive })
+/// Collects the dead letters of all `shards`, each given as its group id and its slots.
+async fn collect_letters(
+    api: &ApiState,
+    shards: &[(u32, Range<u16>)],
+) -> Result<DeadLetterList, Problem> {
+    let mut reads = Vec::new();
+    for (_, slots) in shards {
+        reads.push(api.background.run(read_shard(api.shards.clone(), slots.clone())));
+    }
+    let results = join_all(reads).await;
+    let (mut letters, mut unresponsive_shards) = (Vec::new(), Vec::new());
+    for ((group, _), result) in shards.iter().zip(results) {
+        let (found, is_current) = result?;
+        letters.extend(found);
+        unresponsive_shards.extend((!is_current).then_some(*group));
+    }
+    let more = letters.len() > LISTED_MAX;
+    letters.truncate(LISTED_MAX);
+    Ok(DeadLetterList { letters, more, unresponsive_shards })
+}
+
+/// Returns the dead letters of one shard, and whether they are up to date. Without a leader, they are
+/// those of any replica that responds.
+async fn read_shard(
+    shards: Shards,
+    slots: Range<u16>,
+) -> Result<(Vec<DeadLetterInfo>, bool), Problem> {
+    let is_current = shards.router().linearize(slots.start).await.is_ok();
+    match push::list_dead_letters(&shards, slots).await {
+        Err(problem) if problem.code == ProblemCode::Unavailable => Ok((Vec::new(), false)),
+        result => Ok((result?, is_current)),
+    }
 }
 
 /// Retry a dead letter
@@ -119,9 +143,7 @@ async fn resolve_letter(
         Problem::new(ProblemCode::NotFound, detail)
     };
     let letter = DeadLetterId::parse(letter).ok_or_else(not_found)?;
-    api.router.linearize(letter.slot).await.map_err(|error| problems::from_route(&error))?;
-    let user = push::find_recipient(&*api.replica, letter);
-    let user = user.map_err(|error| problems::from_store(&error))?.ok_or_else(not_found)?;
+    let user = push::find_recipient(&api.shards, letter).await?.ok_or_else(not_found)?;
     let command = UserCommand::Push { push: letter.push, command: command(letter.number) };
     let proposed = api.propose_to_user(&user, &command).await?;
     match proposed.outcome {
@@ -147,8 +169,8 @@ mod tests {
     use super::*;
     use crate::api::fake::{FakeCluster, InjectedFault, fake_node, user};
 
-    /// Group id and first slot of two shards.
-    const SHARDS: [(u32, u16); 2] = [(1, 0), (2, 8192)];
+    /// Group id and slots of two shards.
+    const SHARDS: [(u32, Range<u16>); 2] = [(1, 0..8192), (2, 8192..chat::SLOTS)];
 
     /// Creates user `name` with a dead letter for a message from `from`, and returns the letter's
     /// id.

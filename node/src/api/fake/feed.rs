@@ -10,6 +10,7 @@ use store::tables::{Batch, MemoryTables, Tables};
 use super::FakeCluster;
 use crate::delivery::feed::EventFeed;
 use crate::runtime::clock::Clock as _;
+use crate::shard::query::{HeldShard, Shards};
 use crate::shard::router::Router;
 use crate::shard::state::ShardReader;
 
@@ -23,9 +24,9 @@ pub(super) fn empty_tables() -> Arc<dyn Tables> {
 }
 
 pub(super) fn event_feed(fake: &Arc<FakeCluster>) -> EventFeed {
+    let shard = HeldShard::for_test(fake.clone(), Arc::clone(&fake.feed_tables));
     EventFeed {
-        reader: ShardReader::new(Arc::clone(&fake.feed_tables)),
-        router: Router::new(fake.clone()),
+        shards: Shards::with_test_shard(shard, Router::new(fake.clone())),
         meta: fake.clone(),
         applied: tokio::sync::watch::channel(()).1,
     }

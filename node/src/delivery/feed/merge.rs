@@ -3,15 +3,52 @@
 use std::collections::VecDeque;
 
 use chat::{FeedEvent, Timestamp};
+use futures::future::try_join_all;
 use proto::Problem;
 use raft::GroupId;
+use serde::{Deserialize, Serialize};
 
-use super::{PageQuery, covers_all_slots, cursor};
-use crate::shard::problems;
-use crate::shard::state::{ShardFeed, ShardReader};
+use super::{PageQuery, covers_all_slots, cursor, unavailable};
+use crate::shard::query::{HeldShard, Query, QueryError, Shards};
+use crate::shard::state::ShardFeed;
 
-/// Rows per scan of one shard's feed.
-const SCAN_ROWS_MAX: usize = 32;
+/// Rows per scan of a local shard's feed.
+const LOCAL_ROWS_MAX: usize = 32;
+/// Rows per scan of a remote shard's feed, where each scan costs a round trip.
+const REMOTE_ROWS_MAX: usize = 512;
+/// Most events per scan, which bounds a response.
+const SCAN_EVENTS_MAX: u64 = 4096;
+
+/// Reads the first of the events numbered `after + 1 ..= end` of the shard `group`, which has `slot`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadEvents {
+    slot: u16,
+    group: GroupId,
+    after: u64,
+    end: u64,
+    rows_max: usize,
+}
+
+impl Query for ReadEvents {
+    const NAME: &'static str = "feed_events";
+    const IS_BACKGROUND: bool = true;
+    type Output = Vec<(Timestamp, FeedEvent)>;
+
+    fn slot(&self) -> u16 {
+        self.slot
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        // The slot was split off since the bounds were read.
+        if shard.group() != self.group {
+            return Err(unavailable().into());
+        }
+        let end = self.end.min(self.after.saturating_add(SCAN_EVENTS_MAX));
+        let rows_max = self.rows_max.min(REMOTE_ROWS_MAX);
+        let events = shard.reader().feed_events(self.group, self.after, end, rows_max)?;
+        Ok(events.ok_or_else(cursor::trimmed)?)
+    }
+}
 
 /// An event with its place in the feed.
 pub(super) struct NumberedEvent {
@@ -34,28 +71,27 @@ struct ShardStream<'a> {
 }
 
 impl ShardStream<'_> {
-    /// Reads ahead if the buffer is empty.
-    fn fill(&mut self, reader: &ShardReader, limit: usize) -> Result<(), Problem> {
-        if !self.is_open || !self.buffer.is_empty() || self.position >= self.end {
-            return Ok(());
+    fn needs_events(&self) -> bool {
+        self.is_open && self.buffer.is_empty() && self.position < self.end
+    }
+
+    /// Reads ahead, but no further than a page with room for `limit` more events can use.
+    async fn fill(&mut self, shards: &Shards, limit: usize) -> Result<(), Problem> {
+        let (slot, group, after) = (self.feed.slots.start, self.feed.group, self.position);
+        let rows_max = if shards.held(slot).is_some() { LOCAL_ROWS_MAX } else { REMOTE_ROWS_MAX };
+        let end = self.end.min(after.saturating_add(limit as u64));
+        let query = ReadEvents { slot, group, after, end, rows_max: rows_max.min(limit) };
+        let events = shards.query(query).await?;
+        for (number, (at, event)) in (after + 1..=end).zip(events) {
+            self.buffer.push_back(NumberedEvent { group, number, at, event });
         }
-        let (group, wanted) = (self.feed.group, self.position + 1..=self.end);
-        let rows = reader.feed_rows(group, self.position, limit.min(SCAN_ROWS_MAX));
-        for (last, row) in rows.map_err(|error| problems::from_store(&error))? {
-            let numbers = (last + 1).saturating_sub(row.events.len() as u64)..;
-            let events = numbers.zip(row.events).filter(|(number, _)| wanted.contains(number));
-            let numbered = |(number, event)| NumberedEvent { group, number, at: row.at, event };
-            self.buffer.extend(events.map(numbered));
-        }
-        // Numbers have no gaps, so a missing event was trimmed since the bounds were read.
-        let is_dense = self.buffer.iter().zip(wanted).all(|(event, number)| event.number == number);
-        if is_dense && !self.buffer.is_empty() { Ok(()) } else { Err(cursor::trimmed()) }
+        if self.buffer.is_empty() { Err(unavailable()) } else { Ok(()) }
     }
 }
 
 /// Returns up to `query.limit` events of `feeds`, which must be up to date and ordered by group.
-pub(super) fn next_events(
-    reader: &ShardReader,
+pub(super) async fn next_events(
+    shards: &Shards,
     feeds: &[ShardFeed],
     query: &PageQuery<'_>,
 ) -> Result<Vec<NumberedEvent>, Problem> {
@@ -80,8 +116,14 @@ pub(super) fn next_events(
             // A parent has a lower id than its children, so it comes first.
             let (earlier, rest) = streams.split_at_mut(index);
             rest[0].is_open = rest[0].is_open || has_passed_split(earlier, rest[0].feed, query);
-            rest[0].fill(reader, query.limit)?;
         }
+        let mut fills = Vec::new();
+        for stream in &mut streams {
+            if stream.needs_events() {
+                fills.push(stream.fill(shards, query.limit - events.len()));
+            }
+        }
+        try_join_all(fills).await?;
         let ready = streams.iter_mut().filter_map(|stream| {
             let next = stream.buffer.front().filter(|next| is_readable(next))?;
             Some((next.at, stream))

@@ -1,9 +1,10 @@
 //! Reads what events refer to, and writes them as JSON.
 //!
-//! A conversation's head is read once per page, its receipts once per page and sender, and its new
-//! messages in ranges.
+//! An event is rendered by the shard that has its subject now, which after a split may not be the one
+//! that recorded it. Each query renders a batch. It reads a conversation's head once, its receipts
+//! once per sender, and its new messages in ranges.
 
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::fmt::Write as _;
 
 use api_types::scalars::Custom;
@@ -11,50 +12,164 @@ use chat::{
     CanonicalId, ChangeNumber, ConversationId, ConversationKind, EventSubject, EventType,
     FeedEvent, Message, Overlay, Seq, UserId,
 };
-use proto::Destination;
+use futures::future::try_join_all;
 use proto::spec_json::{self, DeliveryStatus, MessageDetail, MessageView, rfc3339};
+use proto::{Destination, Problem};
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use store::StoreError;
 
 use super::merge::NumberedEvent;
-use super::{FeedPage, PageQuery};
+use super::{FeedPage, PageQuery, unavailable};
 use crate::shard::history::DeliveryStatuses;
-use crate::shard::state::ShardReader;
+use crate::shard::query::{HeldShard, Query, QueryError, Shards};
+use crate::shard::state::{ShardFeed, ShardReader};
 
 /// Messages per range read.
 const READ_AHEAD_MAX: u64 = 64;
 /// Messages are read one by one while this many bytes of them have been read ahead.
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
-/// A page ends once the receipts that it has read cover this many members, which bounds its memory.
+/// A batch or page ends once the receipts that it has read cover this many members, which bounds its
+/// memory and work.
 const LOADED_MEMBERS_MAX: usize = 100_000;
+/// Most events in one query.
+const BATCH_EVENTS_MAX: usize = 1024;
+/// A batch ends with the event that makes it this long.
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Renders as many of `events` as fit a page, but at least one.
-pub(super) fn page(
-    reader: &ShardReader,
+/// Renders as many of `events` as fit a page, but at least one. `feeds` are the shards that have
+/// their subjects.
+pub(super) async fn page(
+    shards: &Shards,
+    feeds: &[ShardFeed],
     history_epoch: u64,
     query: &PageQuery<'_>,
     events: &[NumberedEvent],
-) -> Result<FeedPage, StoreError> {
-    let mut renderer = Renderer::new(reader, events);
+) -> Result<FeedPage, Problem> {
+    let is_wanted = |event: &FeedEvent| query.types.is_empty() || query.types.contains(&event.kind);
+    let mut queues = RenderQueues::default();
+    for NumberedEvent { event, .. } in events {
+        if is_wanted(event) {
+            queues.of(feeds, event).unrendered.push_back(event);
+        }
+    }
     let mut page = FeedPage { events: String::new(), count: 0, cursor: query.after.clone() };
     for NumberedEvent { group, number, at, event } in events {
-        if page.events.len() >= query.bytes_max || renderer.loaded_members >= LOADED_MEMBERS_MAX {
+        if page.events.len() >= query.bytes_max {
             break;
         }
-        page.cursor.set_position(*group, *number);
-        if !query.types.is_empty() && !query.types.contains(&event.kind) {
-            continue;
+        if is_wanted(event) {
+            if queues.of(feeds, event).rendered.is_empty() {
+                if queues.loaded_members >= LOADED_MEMBERS_MAX {
+                    break;
+                }
+                queues.render(shards, query.bytes_max - page.events.len()).await?;
+            }
+            let data = queues.of(feeds, event).rendered.pop_front().ok_or_else(unavailable)?;
+            let separator = if page.count == 0 { "" } else { "," };
+            let (group, kind, time) = (group.0, event.kind, rfc3339(*at));
+            write!(
+                page.events,
+                r#"{separator}{{"id":"evt_{history_epoch}_{group}_{number}","type":"{kind}","time":"{time}","data":{data}}}"#
+            )
+            .expect("writing to a String cannot fail");
+            page.count += 1;
         }
-        let separator = if page.count == 0 { "" } else { "," };
-        let (group, kind, time, data) = (group.0, event.kind, rfc3339(*at), renderer.data(event)?);
-        write!(
-            page.events,
-            r#"{separator}{{"id":"evt_{history_epoch}_{group}_{number}","type":"{kind}","time":"{time}","data":{data}}}"#
-        )
-        .expect("writing to a String cannot fail");
-        page.count += 1;
+        page.cursor.set_position(*group, *number);
     }
     Ok(page)
+}
+
+/// The events that have yet to be added to a page, by the shard that has their subject.
+#[derive(Default)]
+struct RenderQueues<'a> {
+    by_shard: BTreeMap<Option<usize>, RenderQueue<'a>>,
+    loaded_members: usize,
+}
+
+/// One shard's events in the order of the page: `rendered`, then `unrendered`.
+#[derive(Default)]
+struct RenderQueue<'a> {
+    rendered: VecDeque<String>,
+    unrendered: VecDeque<&'a FeedEvent>,
+}
+
+impl<'a> RenderQueues<'a> {
+    fn of(&mut self, feeds: &[ShardFeed], event: &FeedEvent) -> &mut RenderQueue<'a> {
+        let slot = event.subject.slot();
+        let shard = feeds.iter().position(|feed| feed.slots.contains(&slot));
+        self.by_shard.entry(shard).or_default()
+    }
+
+    /// Renders a batch for each shard that has no rendered event. The shards share the `bytes_left`
+    /// of the page, so that little is rendered in vain.
+    async fn render(&mut self, shards: &Shards, bytes_left: usize) -> Result<(), Problem> {
+        self.by_shard.retain(|_, queue| queue.rendered.len() + queue.unrendered.len() > 0);
+        let bytes_max = bytes_left / self.by_shard.len().max(1);
+        let mut batches = Vec::new();
+        for queue in self.by_shard.values_mut() {
+            if queue.rendered.is_empty() {
+                batches.push(queue.render(shards, bytes_max));
+            }
+        }
+        let loaded_members = try_join_all(batches).await?;
+        self.loaded_members += loaded_members.into_iter().sum::<usize>();
+        Ok(())
+    }
+}
+
+impl RenderQueue<'_> {
+    /// Renders the next batch, and returns how many members that has loaded.
+    async fn render(&mut self, shards: &Shards, bytes_max: usize) -> Result<usize, Problem> {
+        let events = self.unrendered.iter().take(BATCH_EVENTS_MAX).copied().cloned().collect();
+        let RenderedEvents { data, loaded_members } =
+            shards.query(RenderEvents { events, bytes_max }).await?;
+        self.unrendered.drain(..data.len().min(self.unrendered.len()));
+        self.rendered.extend(data);
+        Ok(loaded_members.min(LOADED_MEMBERS_MAX))
+    }
+}
+
+/// Renders the first of `events`, and those that follow it while they are in the same shard and the
+/// batch has room.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RenderEvents {
+    events: Vec<FeedEvent>,
+    bytes_max: usize,
+}
+
+/// The output of [`RenderEvents`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct RenderedEvents {
+    /// The `data` of each event, as a JSON object.
+    data: Vec<String>,
+    loaded_members: usize,
+}
+
+impl Query for RenderEvents {
+    const NAME: &'static str = "render_events";
+    const IS_BACKGROUND: bool = true;
+    type Output = RenderedEvents;
+
+    fn slot(&self) -> u16 {
+        self.events.first().map_or(0, |event| event.subject.slot())
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<RenderedEvents, QueryError> {
+        let mut renderer = Renderer::new(shard.reader(), &self.events);
+        let (slots, mut data, mut bytes) = (shard.slots(), Vec::new(), 0);
+        for event in self.events.iter().take_while(|event| slots.contains(&event.subject.slot())) {
+            let rendered = renderer.data(event)?;
+            bytes += rendered.len();
+            data.push(rendered);
+            if bytes >= self.bytes_max.min(BATCH_BYTES_MAX)
+                || renderer.loaded_members >= LOADED_MEMBERS_MAX
+            {
+                break;
+            }
+        }
+        Ok(RenderedEvents { data, loaded_members: renderer.loaded_members })
+    }
 }
 
 /// What the events of a conversation need of its state.
@@ -71,15 +186,15 @@ struct Renderer<'a> {
     /// The statuses of each sender's messages.
     statuses: BTreeMap<(ConversationId, UserId), DeliveryStatuses>,
     loaded_members: usize,
-    /// The last new message of each conversation in the page.
+    /// The last new message of each conversation in the batch.
     last_created: BTreeMap<ConversationId, Seq>,
     read_ahead: BTreeMap<CanonicalId, (Message, Option<Overlay>)>,
     read_ahead_bytes: usize,
 }
 
 impl<'a> Renderer<'a> {
-    fn new(reader: &'a ShardReader, events: &[NumberedEvent]) -> Self {
-        let created = events.iter().filter_map(|numbered| match &numbered.event {
+    fn new(reader: &'a ShardReader, events: &[FeedEvent]) -> Self {
+        let created = events.iter().filter_map(|event| match event {
             FeedEvent { kind: EventType::MessageCreated, subject: EventSubject::Message(id) } => {
                 Some((id.conversation, id.seq))
             }
@@ -194,7 +309,7 @@ impl<'a> Renderer<'a> {
         Ok(statuses.status_of(message))
     }
 
-    /// Reads a message with its overlay and, for a new one, those that follow it in the page.
+    /// Reads a message with its overlay and, for a new one, those that follow it in the batch.
     fn read_message(
         &mut self,
         id: CanonicalId,

@@ -38,17 +38,22 @@ impl FeedTrimmer {
     async fn trim(&self) -> Result<(), Problem> {
         let retention = self.feed.meta.config().settings.event_retention;
         let before = Timestamp(self.clock.now().0.saturating_sub(retention.as_secs() * 1000));
-        let (reader, store_error) = (&self.feed.reader, |error| problems::from_store(&error));
+        let (shards, store_error) = (&self.feed.shards, |error| problems::from_store(&error));
         let mut has_trimmed = true;
         while std::mem::take(&mut has_trimmed) {
-            for feed in reader.feeds().map_err(store_error)? {
-                if feed.bounds.trimmed == feed.bounds.last || !(self.is_leader)(feed.slots.start) {
+            for shard in shards.all_held() {
+                let (reader, group, slot) = (shard.reader(), shard.group(), shard.slots().start);
+                if !(self.is_leader)(slot) {
                     continue;
                 }
-                let oldest = reader.feed_rows(feed.group, feed.bounds.trimmed, 1);
-                if oldest.map_err(store_error)?.iter().any(|(_, row)| row.at < before) {
+                let bounds = reader.feed(group, slot).map_err(store_error)?.bounds;
+                if bounds.trimmed == bounds.last {
+                    continue;
+                }
+                let oldest = reader.feed_rows(group, bounds.trimmed, 1).map_err(store_error)?;
+                if oldest.iter().any(|(_, row)| row.at < before) {
                     let command = Command::TrimFeed { before }.encode();
-                    has_trimmed |= self.feed.router.submit(feed.slots.start, command).await.is_ok();
+                    has_trimmed |= shards.router().submit(slot, command).await.is_ok();
                 }
             }
         }

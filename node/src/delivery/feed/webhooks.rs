@@ -25,7 +25,6 @@ use super::{EventFeed, FeedCursor, FeedPage, PageQuery};
 use crate::delivery::push::{IsSlotLeader, PushHttpClient};
 use crate::runtime::backoff;
 use crate::runtime::clock::{Clock, Entropy};
-use crate::shard::problems;
 
 /// How often to look for new webhooks and for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -82,20 +81,19 @@ impl WebhookSender {
 
     /// Returns the webhooks to which this node should deliver.
     fn own_webhooks(&self) -> chat::Webhooks {
-        if !(self.is_leader)(WEBHOOK_SLOT) {
-            return chat::Webhooks::new();
-        }
-        self.feed.reader.webhooks().unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read the webhooks from the local replica");
+        let shard = self.feed.shards.held(WEBHOOK_SLOT).filter(|_| (self.is_leader)(WEBHOOK_SLOT));
+        let Some(shard) = shard else { return chat::Webhooks::new() };
+        shard.reader().webhooks().unwrap_or_else(|error| {
+            if !shard.is_released() {
+                tracing::error!(%error, "cannot read the webhooks from the local replica");
+            }
             chat::Webhooks::new()
         })
     }
 
     /// Delivers to one webhook until it is deleted or another node takes over.
     async fn deliver(&self, id: u64) -> Result<(), Problem> {
-        let caught_up = self.feed.router.linearize(WEBHOOK_SLOT).await;
-        caught_up.map_err(|error| problems::from_route(&error))?;
-        let Some(webhook) = self.own_webhooks().remove(&id) else { return Ok(()) };
+        let Some(webhook) = self.feed.webhooks().await?.remove(&id) else { return Ok(()) };
         let mut delivery = Delivery {
             sender: self,
             id,
@@ -219,7 +217,7 @@ impl Delivery<'_> {
         }
         let command = WebhookCommand::SetProgress(self.webhook.progress.clone());
         let command = Command::Webhook { id: self.id, command }.encode();
-        if self.sender.feed.router.submit(WEBHOOK_SLOT, command).await.is_ok() {
+        if self.sender.feed.shards.router().submit(WEBHOOK_SLOT, command).await.is_ok() {
             saved.clone_from(&self.webhook.progress);
         }
         *tried_at = Instant::now();

@@ -1,22 +1,25 @@
 //! Lists and looks up dead letters (failed push notifications) for the admin API.
 //!
-//! Every node has the rows of all shards, so any node can list all of them. A dead letter is
-//! identified by slot, registration and number, which does not reveal the user.
+//! A dead letter is identified by slot, registration and number, which does not reveal the user.
 
 use std::fmt;
+use std::ops::Range;
 
 use api_types::cluster::DeadLetterInfo;
 use chat::{DeadLetter, PushId, SLOTS, UserId};
+use proto::Problem;
 use proto::spec_json::rfc3339;
-use store::StoreError;
+use serde::{Deserialize, Serialize};
 
-use crate::shard::history::Replica;
+use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
 
 /// Maximum number of dead letters in one response. The dead-letter metric has the total.
-const LISTED_MAX: usize = 1000;
+pub(crate) const LISTED_MAX: usize = 1000;
+/// A query ends with the slot in which it has read this many slots and users.
+const QUERY_READS_MAX: usize = 1024;
 
-/// The id of a dead letter in the admin API.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The id of a dead letter in the admin API. As a query, it finds the letter's recipient.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DeadLetterId {
     /// The recipient's slot, which narrows the lookup.
     pub(crate) slot: u16,
@@ -42,34 +45,59 @@ impl DeadLetterId {
     }
 }
 
-/// Returns up to [`LISTED_MAX`] dead letters from the local replicas of all shards, and whether
-/// there are more.
+/// Returns the dead letters of the users in `slots`. Stops once there are more than [`LISTED_MAX`].
 ///
 /// # Errors
-/// If the local replica cannot be read.
+/// If no replica of a shard can be read.
 pub(crate) async fn list_dead_letters(
-    replica: &dyn Replica,
-) -> Result<(Vec<DeadLetterInfo>, bool), StoreError> {
+    shards: &Shards,
+    mut slots: Range<u16>,
+) -> Result<Vec<DeadLetterInfo>, Problem> {
     let mut letters = Vec::new();
-    for slot in 0..SLOTS {
-        for user in replica.push_users(slot)? {
-            for (push, registration) in replica.push_registrations(&user)? {
-                let kind = registration.target.kind();
-                for (number, letter) in &registration.dead_letters {
-                    if letters.len() == LISTED_MAX {
-                        return Ok((letters, true));
-                    }
-                    letters.push(describe_letter(
-                        DeadLetterId { slot, push, number: *number },
-                        kind,
-                        letter,
-                    ));
-                }
-            }
-        }
+    while !slots.is_empty() && letters.len() <= LISTED_MAX {
+        let (page, next_slot) = shards.query(ListDeadLetters { slots: slots.clone() }).await?;
+        letters.extend(page);
+        slots.start = next_slot.max(slots.start + 1);
         tokio::task::yield_now().await;
     }
-    Ok((letters, false))
+    Ok(letters)
+}
+
+/// Returns the dead letters in the first of `slots`, and the slot with which to go on.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListDeadLetters {
+    slots: Range<u16>,
+}
+
+impl Query for ListDeadLetters {
+    const NAME: &'static str = "list_dead_letters";
+    const IS_BACKGROUND: bool = true;
+    type Output = (Vec<DeadLetterInfo>, u16);
+
+    fn slot(&self) -> u16 {
+        self.slots.start
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let (mut letters, mut slot, mut reads) = (Vec::new(), self.slots.start, 0);
+        let end = self.slots.end.min(shard.slots().end);
+        while slot < end && reads < QUERY_READS_MAX {
+            let users = shard.push_users(slot)?;
+            for user in &users {
+                for (push, registration) in shard.push_registrations(user)? {
+                    for (number, letter) in &registration.dead_letters {
+                        let id = DeadLetterId { slot, push, number: *number };
+                        letters.push(describe_letter(id, registration.target.kind(), letter));
+                    }
+                }
+                if letters.len() > LISTED_MAX {
+                    return Ok((letters, end));
+                }
+            }
+            (slot, reads) = (slot + 1, reads + 1 + users.len());
+        }
+        Ok((letters, slot))
+    }
 }
 
 fn describe_letter(id: DeadLetterId, kind: &str, letter: &DeadLetter) -> DeadLetterInfo {
@@ -85,22 +113,34 @@ fn describe_letter(id: DeadLetterId, kind: &str, letter: &DeadLetter) -> DeadLet
     }
 }
 
-/// Returns the recipient of a dead letter, or `None` if the local replica has no such letter.
+/// Returns the recipient of a dead letter, or `None` if there is no such letter.
 ///
 /// # Errors
-/// If the local replica cannot be read.
-pub(crate) fn find_recipient(
-    replica: &dyn Replica,
+/// If its shard has no leader.
+pub(crate) async fn find_recipient(
+    shards: &Shards,
     letter: DeadLetterId,
-) -> Result<Option<UserId>, StoreError> {
-    for user in replica.push_users(letter.slot)? {
-        let pushes = replica.push_registrations(&user)?;
-        if pushes
-            .get(&letter.push)
-            .is_some_and(|push| push.dead_letters.contains_key(&letter.number))
-        {
-            return Ok(Some(user));
-        }
+) -> Result<Option<UserId>, Problem> {
+    shards.query_with(Recency::Linearizable, letter).await
+}
+
+impl Query for DeadLetterId {
+    const NAME: &'static str = "find_dead_letter";
+    const IS_BACKGROUND: bool = true;
+    type Output = Option<UserId>;
+
+    fn slot(&self) -> u16 {
+        self.slot
     }
-    Ok(None)
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<UserId>, QueryError> {
+        for user in shard.push_users(self.slot)? {
+            let pushes = shard.push_registrations(&user)?;
+            let push = pushes.get(&self.push);
+            if push.is_some_and(|push| push.dead_letters.contains_key(&self.number)) {
+                return Ok(Some(user));
+            }
+        }
+        Ok(None)
+    }
 }

@@ -1,8 +1,9 @@
-//! What the shards tell the pusher: which conversations have new messages, and which users' push
+//! What this node's replicas tell the pusher: which conversations have new messages, and which users' push
 //! state changed.
 //!
 //! The listener runs on the Raft threads. It does no work per member and wakes no task: the pusher
-//! collects the hints periodically and finds the recipients itself.
+//! collects the hints periodically and finds the recipients itself. A hint only causes a check, so
+//! the old events of a replica that is catching up do no harm.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

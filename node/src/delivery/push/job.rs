@@ -9,11 +9,11 @@ use chat::UserCommand;
 use chat::limits::REASON_BYTES_MAX;
 use chat::{AccountState, Outcome, PushCommand, PushId, PushRegistration, PushTarget, UserId};
 use futures::future::join_all;
+use proto::Problem;
 use proto::row::Account;
-use store::StoreError;
 use tokio::time::Instant;
 
-use super::pending::{self, PendingBatch, PendingScan};
+use super::pending::{CheckNotification, PendingBatch, PendingScan};
 use super::pusher::JobContext;
 use super::schedule::{NextRun, RetryState, UserRetries};
 use super::sender::{PushDelivery, PushResult};
@@ -27,6 +27,8 @@ pub(super) const JOB_DURATION_MAX: Duration = Duration::from_secs(10);
 const ONLINE_RECHECK_DELAY: Duration = Duration::from_secs(5);
 /// Delay before the next job after a command could not be committed.
 const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// Delay before the next job after a shard could not be read.
+const READ_FAILURE_DELAY: Duration = Duration::from_secs(2);
 /// Attempts to propose a command before it is left to the next job.
 const PROPOSE_ATTEMPTS_MAX: usize = 4;
 /// Delay between those attempts. Together they span about one failover.
@@ -53,24 +55,24 @@ pub(super) struct PushJob {
 type DeliveryResult = (PushId, Option<RetryState>, Option<NextRun>);
 
 impl PushJob {
-    /// Runs the job. Failed deliveries are rescheduled. A storage error is only logged, because it
-    /// stops the node elsewhere.
+    /// Runs the job. Failed deliveries and reads are rescheduled.
     pub(super) async fn run(self) -> JobResult {
         match self.process().await {
             Ok((retries, next)) => JobResult { user: self.user, retries, next },
-            Err(error) => {
-                tracing::error!(%error, "cannot read push registrations from the local replica");
-                JobResult { user: self.user, retries: self.retries, next: Vec::new() }
+            Err(problem) => {
+                tracing::debug!(?problem, "cannot read a user's push state; will retry");
+                let next = self.run_after(READ_FAILURE_DELAY, false).into_iter().collect();
+                JobResult { user: self.user, retries: self.retries, next }
             }
         }
     }
 
-    async fn process(&self) -> Result<(UserRetries, Vec<NextRun>), StoreError> {
-        let (replica, mut next) = (&*self.context.replica, Vec::new());
-        let mut pushes = replica.push_registrations(&self.user)?;
+    async fn process(&self) -> Result<(UserRetries, Vec<NextRun>), Problem> {
+        let (shards, mut next) = (&self.context.shards, Vec::new());
+        let mut pushes = shards.push_registrations(&self.user).await?;
         // Lifting a suspension causes another job.
         let is_suspended = |account: Account| account.state == AccountState::Suspended;
-        if pushes.is_empty() || replica.user(&self.user)?.is_some_and(is_suspended) {
+        if pushes.is_empty() || shards.user(&self.user).await?.is_some_and(is_suspended) {
             return Ok((UserRetries::new(), next));
         }
         if !self.is_leader() {
@@ -78,26 +80,31 @@ impl PushJob {
             next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
             return Ok((UserRetries::new(), next));
         }
-        let mut scan = PendingScan::new(replica, &self.user, &pushes)?;
-        if scan.has_pending().await? {
+        let mut scan = PendingScan::new(shards, &self.user, &pushes).await?;
+        let mut batches = Vec::new();
+        if scan.has_pending().await {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
             } else if self.context.presence.is_online(&self.user).await {
                 next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
             } else {
-                let batches = scan.into_batches().await?;
-                if !self.commit_notifications(batches, &pushes).await? {
-                    next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
-                }
-                pushes = replica.push_registrations(&self.user)?;
+                batches = scan.take_batches().await;
             }
+        }
+        if scan.has_skipped_shard {
+            next.extend(self.run_after(READ_FAILURE_DELAY, false));
+        }
+        if !batches.is_empty() {
+            if !self.commit_notifications(batches, &pushes).await? {
+                next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
+            }
+            pushes = shards.push_registrations(&self.user).await?;
         }
         let outstanding = pushes.iter().filter(|(_, push)| push.outstanding() > 0);
         let deadline = Instant::now() + JOB_DURATION_MAX;
         let deliveries = outstanding.map(|(id, push)| self.deliver(*id, push, deadline));
         let mut retries = UserRetries::new();
-        for result in join_all(deliveries).await {
-            let (push, retry, next_run) = result?;
+        for (push, retry, next_run) in join_all(deliveries).await {
             retries.extend(retry.map(|retry| (push, retry)));
             next.extend(next_run);
         }
@@ -110,10 +117,10 @@ impl PushJob {
         &self,
         batches: Vec<PendingBatch>,
         pushes: &BTreeMap<PushId, PushRegistration>,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, Problem> {
         let mut commands = Vec::new();
         for PendingBatch { push, after, items } in batches {
-            let command = match self.has_lapsed(&pushes[&push])? {
+            let command = match self.has_lapsed(&pushes[&push]).await? {
                 true => PushCommand::Remove,
                 false => PushCommand::Notify { after, items },
             };
@@ -124,10 +131,11 @@ impl PushJob {
 
     /// Returns whether the registration's device has been offline for so long that it must log in
     /// again. Registering counts as activity.
-    fn has_lapsed(&self, push: &PushRegistration) -> Result<bool, StoreError> {
-        let JobContext { replica, clock, session_idle_timeout, .. } = &*self.context;
-        let seen = replica
-            .user(&self.user)?
+    async fn has_lapsed(&self, push: &PushRegistration) -> Result<bool, Problem> {
+        let JobContext { shards, clock, session_idle_timeout, .. } = &*self.context;
+        let seen = shards
+            .user(&self.user)
+            .await?
             .and_then(|user| user.devices_last_seen.get(&push.device).copied());
         let since = seen.unwrap_or_default().max(push.created_at);
         Ok(Duration::from_millis(clock.now().0.saturating_sub(since.0)) > session_idle_timeout())
@@ -140,29 +148,20 @@ impl PushJob {
         id: PushId,
         push: &PushRegistration,
         deadline: Instant,
-    ) -> Result<DeliveryResult, StoreError> {
+    ) -> DeliveryResult {
         let mut progress = DeliveryProgress { recorded: push.done, accepted: push.done };
         let mut retry = self.retries.get(&id).copied();
         for (number, notification) in push.notifications.range(push.done + 1..) {
             let earlier = retry.filter(|retry| retry.number == *number);
-            if let Some(earlier) = earlier.filter(|earlier| earlier.due > Instant::now()) {
-                let recorded = self.record_progress(id, &mut progress).await;
-                let next = NextRun { at: earlier.due, grace_elapsed: false };
-                return Ok((id, Some(earlier), self.next_or_retry(recorded, Some(next))));
+            if let Some(waiting) = earlier.filter(|earlier| earlier.due > Instant::now()) {
+                return self.postpone(id, &mut progress, earlier, waiting.due).await;
             }
             if !self.is_leader() || Instant::now() >= deadline {
                 break;
             }
             let _permit = match self.context.host_limiter.try_acquire(&push.target) {
                 Ok(permit) => permit,
-                Err(at) => {
-                    let recorded = self.record_progress(id, &mut progress).await;
-                    return Ok((
-                        id,
-                        earlier,
-                        self.next_or_retry(recorded, Some(NextRun { at, grace_elapsed: false })),
-                    ));
-                }
+                Err(at) => return self.postpone(id, &mut progress, earlier, at).await,
             };
             let delivery = PushDelivery {
                 user: &self.user,
@@ -171,27 +170,26 @@ impl PushJob {
                 number: *number,
                 notification: *notification,
             };
-            match self.send_unless_obsolete(&delivery).await? {
+            let Ok(result) = self.send_unless_obsolete(&delivery).await else {
+                let at = Instant::now() + READ_FAILURE_DELAY;
+                return self.postpone(id, &mut progress, earlier, at).await;
+            };
+            match result {
                 PushResult::Accepted => progress.accepted = *number,
                 PushResult::Gone => {
                     tracing::info!(push = %id, "push target no longer exists; removing its registration");
                     let removed = self.propose(id, PushCommand::Remove).await;
-                    return Ok((id, None, self.next_or_retry(removed, None)));
+                    return (id, None, self.next_or_retry(removed, None));
                 }
                 PushResult::Failed(reason, retry_after) => {
                     let attempts = earlier.map_or(0, |earlier| earlier.attempts) + 1;
-                    let recorded = self.record_progress(id, &mut progress).await;
                     if !self.should_give_up(attempts, &delivery) {
-                        let next_retry = self.next_retry_state(*number, attempts, retry_after);
-                        let next = NextRun { at: next_retry.due, grace_elapsed: false };
-                        return Ok((
-                            id,
-                            Some(next_retry),
-                            self.next_or_retry(recorded, Some(next)),
-                        ));
+                        let next = self.next_retry_state(*number, attempts, retry_after);
+                        return self.postpone(id, &mut progress, Some(next), next.due).await;
                     }
+                    let recorded = self.record_progress(id, &mut progress).await;
                     if !recorded || !self.give_up(&delivery, attempts, &reason).await {
-                        return Ok((id, None, self.run_after(COMMIT_FAILURE_DELAY, false)));
+                        return (id, None, self.run_after(COMMIT_FAILURE_DELAY, false));
                     }
                     progress = DeliveryProgress { recorded: *number, accepted: *number };
                     retry = None;
@@ -201,22 +199,38 @@ impl PushJob {
         let recorded = self.record_progress(id, &mut progress).await;
         // Messages that arrived meanwhile get their own grace period.
         let next = self.run_after(self.context.settings.grace_period(), true);
-        Ok((id, None, self.next_or_retry(recorded, next)))
+        (id, None, self.next_or_retry(recorded, next))
     }
 
+    /// Records a registration's progress, and leaves its other notifications to a job at `at`.
+    async fn postpone(
+        &self,
+        id: PushId,
+        progress: &mut DeliveryProgress,
+        retry: Option<RetryState>,
+        at: Instant,
+    ) -> DeliveryResult {
+        let recorded = self.record_progress(id, progress).await;
+        (id, retry, self.next_or_retry(recorded, Some(NextRun { at, grace_elapsed: false })))
+    }
+
+    /// Fails without an attempt if the conversation's shard cannot be read.
     async fn send_unless_obsolete(
         &self,
         delivery: &PushDelivery<'_>,
-    ) -> Result<PushResult, StoreError> {
+    ) -> Result<PushResult, Problem> {
         // Webhook receivers track notification numbers and get every one. A device needs no alert
         // for a message that it already has.
         let is_webhook = matches!(delivery.registration.target, PushTarget::Webhook { .. });
-        if !is_webhook
-            && pending::is_obsolete(&*self.context.replica, &self.user, &delivery.notification)?
-        {
+        let query = CheckNotification {
+            user: self.user.clone(),
+            conversation: delivery.notification.conversation,
+            while_pending: (!is_webhook).then_some(delivery.notification.seq),
+        };
+        let Some(unread) = self.context.shards.query(query).await? else {
             return Ok(PushResult::Accepted);
-        }
-        self.context.sender.send(delivery).await
+        };
+        Ok(self.context.sender.send(delivery, unread).await)
     }
 
     fn next_retry_state(
@@ -267,7 +281,7 @@ impl PushJob {
         let command = UserCommand::Push { push, command };
         let command = proto::encode_user_command(&self.user, &command);
         for _ in 0..PROPOSE_ATTEMPTS_MAX {
-            match self.context.router.submit(self.user.slot(), command.clone()).await {
+            match self.context.shards.router().submit(self.user.slot(), command.clone()).await {
                 Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => return true,
                 Ok(outcome) => {
                     tracing::debug!(%push, ?outcome, "push command refused; the registration has changed");

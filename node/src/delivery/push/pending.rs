@@ -1,21 +1,23 @@
-//! Finds the messages that a user needs to be notified of. It reads only applied state and does the
-//! cheap checks first.
+//! Finds the messages that a user needs to be notified of, with queries to the shards of the user's
+//! conversations. It reads only applied state and does the cheap checks first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use chat::limits::NOTIFICATIONS_OUTSTANDING_MAX;
-use chat::{
-    ConversationId, DeviceId, PushId, PushNotification, PushRegistration, Seq, Timestamp, UserId,
-};
+use chat::{ConversationId, DeviceId, PushId, PushRegistration, Seq, Timestamp, UserId};
+use futures::future::join_all;
+use proto::Problem;
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use crate::shard::history::{self, Direction, MessageRange, Replica};
+use crate::shard::query::{HeldShard, Query, QueryError, Shards};
 
 /// How many of the newest messages are searched for one from another user. A user who has sent this
 /// many since then has seen the conversation.
 const SCAN_MESSAGES_MAX: usize = 1000;
-/// Rows read between two yields to other tasks.
-const ROWS_PER_YIELD: usize = 256;
+/// A query ends once it has read this many rows, and a scan then yields to other tasks.
+const QUERY_ROWS_MAX: usize = 256;
 
 /// The notifications to commit for one registration.
 pub(super) struct PendingBatch {
@@ -32,115 +34,236 @@ impl PendingBatch {
     }
 }
 
+/// Which messages of one conversation a registration needs no notification of.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct PushMark {
+    notified: Seq,
+    registered_at: Timestamp,
+}
+
+impl PushMark {
+    fn new(push: &PushRegistration, id: ConversationId) -> Self {
+        let notified = push.notified_seqs.get(&id).copied().unwrap_or_default();
+        Self { notified, registered_at: push.created_at }
+    }
+
+    fn needs(&self, seq: Seq, at: Timestamp) -> bool {
+        seq > self.notified && at >= self.registered_at
+    }
+}
+
 /// Finds one user's pending messages, for the registrations without outstanding notifications.
 ///
-/// It reads no further in the user's conversation list than its caller needs, and reads each
-/// conversation once, however many registrations there are.
+/// It reads the local shards first and no further than its caller needs, and then the remote ones
+/// concurrently. It reads each conversation once, however many registrations there are.
 pub(super) struct PendingScan<'a> {
-    replica: &'a dyn Replica,
+    shards: &'a Shards,
     user: &'a UserId,
     devices: Vec<DeviceId>,
-    /// The unmuted conversations that have not been read yet.
-    remaining: std::vec::IntoIter<ConversationId>,
+    /// The unmuted conversations that have not been read yet, by shard. No list is empty.
+    remaining: VecDeque<Vec<ConversationId>>,
     batches: Vec<(&'a PushRegistration, PendingBatch)>,
     /// Rows read since the last yield to other tasks.
     rows: usize,
+    /// Whether a shard could not be read. The scan goes on with the others.
+    pub(super) has_skipped_shard: bool,
 }
 
 impl<'a> PendingScan<'a> {
     /// Reads the user's devices and conversation list, unless no registration can be notified.
-    pub(super) fn new(
-        replica: &'a dyn Replica,
+    pub(super) async fn new(
+        shards: &'a Shards,
         user: &'a UserId,
         pushes: &'a BTreeMap<PushId, PushRegistration>,
-    ) -> Result<Self, StoreError> {
-        let idle = pushes.iter().filter(|(_, push)| push.outstanding() == 0);
-        let batches: Vec<_> = idle
-            .map(|(id, push)| {
-                (push, PendingBatch { push: *id, after: push.last, items: Vec::new() })
-            })
-            .collect();
-        let (mut devices, mut unmuted) = (Vec::new(), Vec::new());
-        if !batches.is_empty() {
-            devices.extend(replica.devices(user)?.into_iter().map(|(id, _)| id));
-            let links = replica.links(user)?.into_iter();
-            unmuted.extend(links.filter(|(_, link)| !link.muted).map(|(id, _)| id));
+    ) -> Result<Self, Problem> {
+        let mut batches = Vec::new();
+        for (id, push) in pushes {
+            if push.outstanding() == 0 {
+                let batch = PendingBatch { push: *id, after: push.last, items: Vec::new() };
+                batches.push((push, batch));
+            }
         }
-        Ok(Self { replica, user, devices, remaining: unmuted.into_iter(), batches, rows: 0 })
+        let (mut devices, mut remaining) = (Vec::new(), VecDeque::new());
+        if !batches.is_empty() {
+            let (all_devices, links) = (shards.devices(user).await?, shards.links(user).await?);
+            devices.extend(all_devices.into_iter().map(|(id, _)| id));
+            let unmuted = links.into_iter().filter(|(_, link)| !link.muted);
+            remaining = group_by_shard(shards, unmuted.map(|(id, _)| id).collect());
+        }
+        Ok(Self { shards, user, devices, remaining, batches, rows: 0, has_skipped_shard: false })
     }
 
     /// Returns whether any message is pending. Stops reading at the first.
-    pub(super) async fn has_pending(&mut self) -> Result<bool, StoreError> {
+    pub(super) async fn has_pending(&mut self) -> bool {
         while self.batches.iter().all(|(_, batch)| batch.items.is_empty()) {
-            let Some(id) = self.remaining.next() else { return Ok(false) };
-            self.read_conversation(id).await?;
+            if self.remaining.is_empty() {
+                return false;
+            }
+            self.read_next(1).await;
         }
-        Ok(true)
+        true
     }
 
     /// Returns the batches that are not empty. Stops reading once all are full; the other pending
     /// messages are left for a later scan.
-    pub(super) async fn into_batches(mut self) -> Result<Vec<PendingBatch>, StoreError> {
-        while self.batches.iter().any(|(_, batch)| !batch.is_full()) {
-            let Some(id) = self.remaining.next() else { break };
-            self.read_conversation(id).await?;
+    pub(super) async fn take_batches(&mut self) -> Vec<PendingBatch> {
+        while !self.remaining.is_empty() {
+            let shortest = self.batches.iter().map(|(_, batch)| batch.items.len()).min();
+            match shortest.map_or(0, |len| NOTIFICATIONS_OUTSTANDING_MAX as usize - len) {
+                0 => break,
+                room => self.read_next(room).await,
+            }
         }
-        let batches = self.batches.into_iter().map(|(_, batch)| batch);
-        Ok(batches.filter(|batch| !batch.items.is_empty()).collect())
+        let batches = self.batches.drain(..).map(|(_, batch)| batch);
+        batches.filter(|batch| !batch.items.is_empty()).collect()
     }
 
-    /// Adds a conversation's newest pending message to each batch that needs it and is not full.
-    async fn read_conversation(&mut self, id: ConversationId) -> Result<(), StoreError> {
-        if self.rows >= ROWS_PER_YIELD {
+    /// Asks one local shard, or else all remote ones, for up to `limit` pending messages each.
+    async fn read_next(&mut self, limit: usize) {
+        if self.rows >= QUERY_ROWS_MAX {
             self.rows = 0;
             tokio::task::yield_now().await;
         }
-        self.rows += 1;
-        let Some(head) = self.replica.head(id)? else { return Ok(()) };
-        let notified_seq =
-            |push: &PushRegistration| push.notified_seqs.get(&id).copied().unwrap_or_default();
-        let needs = |push: &PushRegistration, batch: &PendingBatch, seq: Seq, at: Timestamp| {
-            !batch.is_full() && seq > notified_seq(push) && at >= push.created_at
+        let shards = self.shards;
+        let local = self.remaining.iter().position(|ids| shards.held(ids[0].slot()).is_some());
+        let asked: Vec<Vec<ConversationId>> = match local {
+            Some(index) => self.remaining.remove(index).into_iter().collect(),
+            None => self.remaining.drain(..).collect(),
         };
-        let oldest = self
-            .batches
-            .iter()
-            .filter(|(push, batch)| needs(push, batch, head.last_seq, head.last_at))
-            .map(|(push, _)| notified_seq(push))
-            .min();
-        let Some(oldest) = oldest else { return Ok(()) };
-        let covered_seq = oldest.max(self.delivered_seq(id)?);
-        if head.last_seq <= covered_seq {
-            return Ok(());
+        let mut queries = Vec::new();
+        for ids in &asked {
+            queries.push(shards.query(self.build_query(ids, limit)));
         }
-        let Some((seq, at)) = self.newest_from_others(id, covered_seq)? else { return Ok(()) };
+        let results = join_all(queries).await;
+        for (mut ids, result) in asked.into_iter().zip(results) {
+            let Ok(PendingMessages { conversations_read, rows, found }) = result else {
+                self.has_skipped_shard = true;
+                continue;
+            };
+            self.rows = self.rows.saturating_add(rows);
+            found.into_iter().for_each(|(id, seq, at)| self.add(id, seq, at));
+            ids.drain(..conversations_read.clamp(1, ids.len()));
+            if !ids.is_empty() {
+                self.remaining.push_front(ids);
+            }
+        }
+    }
+
+    fn build_query(&self, ids: &[ConversationId], limit: usize) -> FindPending {
+        let with_marks = |id: &ConversationId| {
+            let open = self.batches.iter().filter(|(_, batch)| !batch.is_full());
+            (*id, open.map(|(push, _)| PushMark::new(push, *id)).collect::<Vec<_>>())
+        };
+        let conversations = ids.iter().take(QUERY_ROWS_MAX).map(with_marks).collect();
+        FindPending { user: self.user.clone(), devices: self.devices.clone(), conversations, limit }
+    }
+
+    /// Adds a conversation's newest pending message to each batch that needs it and is not full.
+    fn add(&mut self, id: ConversationId, seq: Seq, at: Timestamp) {
         for (push, batch) in &mut self.batches {
-            if needs(push, batch, seq, at) {
+            if !batch.is_full() && PushMark::new(push, id).needs(seq, at) {
                 batch.items.push((id, seq));
             }
         }
-        Ok(())
+    }
+}
+
+fn group_by_shard(shards: &Shards, mut ids: Vec<ConversationId>) -> VecDeque<Vec<ConversationId>> {
+    ids.sort_by_key(ConversationId::slot);
+    let (mut groups, mut rest) = (VecDeque::new(), &ids[..]);
+    while let Some(first) = rest.first() {
+        let end = match shards.held(first.slot()) {
+            Some(shard) => shard.slots().end,
+            None => shards.router().shard_end(first.slot()),
+        };
+        let (group, later) = rest.split_at(rest.partition_point(|id| id.slot() < end));
+        groups.push_back(group.to_vec());
+        rest = later;
+    }
+    groups
+}
+
+/// Finds a user's newest pending message in each of `conversations`, in order. Ends after `limit`
+/// messages, after [`QUERY_ROWS_MAX`] rows, or at a conversation of another shard.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FindPending {
+    user: UserId,
+    devices: Vec<DeviceId>,
+    /// Each conversation with the marks of the registrations.
+    conversations: Vec<(ConversationId, Vec<PushMark>)>,
+    limit: usize,
+}
+
+/// The output of [`FindPending`].
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct PendingMessages {
+    conversations_read: usize,
+    rows: usize,
+    found: Vec<(ConversationId, Seq, Timestamp)>,
+}
+
+impl Query for FindPending {
+    const NAME: &'static str = "find_pending_pushes";
+    const IS_BACKGROUND: bool = true;
+    type Output = PendingMessages;
+
+    fn slot(&self) -> u16 {
+        self.conversations.first().map_or(0, |(id, _)| id.slot())
     }
 
-    /// Returns the highest seq in a conversation that any of the user's devices has received.
-    fn delivered_seq(&mut self, id: ConversationId) -> Result<Seq, StoreError> {
-        self.rows += self.devices.len();
-        self.devices.iter().try_fold(Seq(0), |delivered, device| {
-            let cursor = self.replica.cursor(id, *device)?;
-            Ok(cursor.map_or(delivered, |cursor| cursor.delivered.max(delivered)))
-        })
+    fn run(&self, shard: &HeldShard) -> Result<PendingMessages, QueryError> {
+        let (slots, mut output) = (shard.slots(), PendingMessages::default());
+        let in_shard = self.conversations.iter().take_while(|(id, _)| slots.contains(&id.slot()));
+        for (id, marks) in in_shard {
+            let pending = self.newest_pending(&**shard, *id, marks, &mut output.rows)?;
+            output.found.extend(pending.map(|(seq, at)| (*id, seq, at)));
+            output.conversations_read += 1;
+            if output.found.len() >= self.limit || output.rows >= QUERY_ROWS_MAX {
+                break;
+            }
+        }
+        Ok(output)
+    }
+}
+
+impl FindPending {
+    /// Returns a conversation's newest pending message, if a registration needs it.
+    fn newest_pending(
+        &self,
+        replica: &dyn Replica,
+        id: ConversationId,
+        marks: &[PushMark],
+        rows: &mut usize,
+    ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
+        *rows += 1;
+        let Some(head) = replica.head(id)? else { return Ok(None) };
+        let behind = marks.iter().filter(|mark| mark.needs(head.last_seq, head.last_at));
+        let Some(mut covered_seq) = behind.map(|mark| mark.notified).min() else { return Ok(None) };
+        for device in &self.devices {
+            *rows += 1;
+            if let Some(cursor) = replica.cursor(id, *device)? {
+                covered_seq = covered_seq.max(cursor.delivered);
+            }
+        }
+        if head.last_seq <= covered_seq {
+            return Ok(None);
+        }
+        let newest = self.newest_from_others(replica, id, covered_seq, rows)?;
+        Ok(newest.filter(|(seq, at)| marks.iter().any(|mark| mark.needs(*seq, *at))))
     }
 
     /// Returns the newest message from another user that is visible to this user, is after
     /// `covered_seq`, and was not delivered to any of the user's current or former devices.
     fn newest_from_others(
-        &mut self,
+        &self,
+        replica: &dyn Replica,
         id: ConversationId,
         covered_seq: Seq,
+        rows: &mut usize,
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
-        let Some(conversation) = self.replica.view(id, &[self.user])? else { return Ok(None) };
-        let Some(visible_from) = conversation.visible_from(self.user) else { return Ok(None) };
-        let best = conversation.user_progress(self.user).delivered;
+        let Some(conversation) = replica.view(id, &[&self.user])? else { return Ok(None) };
+        let Some(visible_from) = conversation.visible_from(&self.user) else { return Ok(None) };
+        let best = conversation.user_progress(&self.user).delivered;
         let after = covered_seq.max(best).max(Seq(visible_from.0 - 1));
         let before = Some(conversation.head.last_seq.next());
         let span = MessageRange {
@@ -149,42 +272,52 @@ impl<'a> PendingScan<'a> {
             limit: SCAN_MESSAGES_MAX,
             direction: Direction::NewestFirst,
         };
-        let messages = self.replica.messages(id, span)?;
-        self.rows += messages.len();
+        let messages = replica.messages(id, span)?;
+        *rows += messages.len();
         // MLS handshakes do not trigger notifications.
         let mut chat_messages =
             messages.iter().filter(|message| message.body.handshake().is_none());
         Ok(chat_messages
-            .find(|message| message.sender != *self.user)
+            .find(|message| message.sender != self.user)
             .map(|message| (message.seq, message.at)))
     }
 }
 
-/// Returns whether the notification's message has since been delivered to the user or is no longer
-/// visible to them.
-pub(super) fn is_obsolete(
-    replica: &dyn Replica,
-    user: &UserId,
-    notification: &PushNotification,
-) -> Result<bool, StoreError> {
-    let conversation = replica.view(notification.conversation, &[user])?;
-    let is_pending = conversation.is_some_and(|conversation| {
-        // The user is still a member, and the message is neither delivered nor expired.
-        let is_pending = |from: Seq| from <= notification.seq;
-        conversation.visible_from(user).is_some_and(is_pending)
-            && conversation.user_progress(user).delivered < notification.seq
-    });
-    Ok(!is_pending)
+/// Returns the number of messages from other users that `user` has not read in a conversation, or
+/// `None` if the notification is obsolete.
+#[derive(Serialize, Deserialize)]
+pub(super) struct CheckNotification {
+    pub(super) user: UserId,
+    pub(super) conversation: ConversationId,
+    /// If set, the notification is obsolete once this message has been delivered to the user or is
+    /// no longer visible to them.
+    pub(super) while_pending: Option<Seq>,
 }
 
-/// Returns the number of messages from other users that `user` has not read in the conversation.
-pub(super) fn unread_count(
-    replica: &dyn Replica,
-    user: &UserId,
-    id: ConversationId,
-) -> Result<u64, StoreError> {
-    let Some(conversation) = replica.view(id, &[user])? else { return Ok(0) };
-    history::unread_count(replica, id, &conversation, user)
+impl Query for CheckNotification {
+    const NAME: &'static str = "check_push_notification";
+    const IS_BACKGROUND: bool = true;
+    type Output = Option<u64>;
+
+    fn slot(&self) -> u16 {
+        self.conversation.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<u64>, QueryError> {
+        let (user, id) = (&self.user, self.conversation);
+        let Some(view) = shard.view(id, &[user])? else {
+            return Ok(self.while_pending.is_none().then_some(0));
+        };
+        // The user is still a member, and the message is neither delivered nor expired.
+        let is_pending = |seq: Seq| {
+            view.visible_from(user).is_some_and(|from| from <= seq)
+                && view.user_progress(user).delivered < seq
+        };
+        if !self.while_pending.is_none_or(is_pending) {
+            return Ok(None);
+        }
+        Ok(Some(history::unread_count(&**shard, id, &view, user)?))
+    }
 }
 
 #[cfg(test)]
@@ -201,29 +334,30 @@ mod tests {
 
     #[tokio::test]
     async fn scan_stops_at_the_first_pending_message_and_then_at_a_full_batch() {
-        let (fake, _) = fake_node();
+        let (fake, state) = fake_node();
         let (bob, pushes) = (fake.create_user("bob", 2), one_registration());
         for number in 0..2 * NOTIFICATIONS_OUTSTANDING_MAX {
             fake.send_direct(&fake.create_user(&format!("anna{number}"), 1), "bob", "hello");
         }
         fake.heads_read.store(0, Ordering::Relaxed);
-        let mut scan = PendingScan::new(&*fake, &bob.user, &pushes).expect("memory");
-        assert!(scan.has_pending().await.expect("memory"));
+        let mut scan = PendingScan::new(&state.shards, &bob.user, &pushes).await.expect("memory");
+        assert!(scan.has_pending().await);
         assert_eq!(fake.heads_read.load(Ordering::Relaxed), 1);
-        let batches = scan.into_batches().await.expect("memory");
+        let batches = scan.take_batches().await;
         assert_eq!(batches[0].items.len() as u64, NOTIFICATIONS_OUTSTANDING_MAX);
         assert_eq!(fake.heads_read.load(Ordering::Relaxed), NOTIFICATIONS_OUTSTANDING_MAX);
     }
 
     #[tokio::test]
     async fn handshakes_do_not_trigger_notifications() {
-        let (fake, _) = fake_node();
+        let (fake, state) = fake_node();
         let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
         let id = ConversationId::direct(&alice.user, &bob.user);
         let pushes = one_registration();
         let pending_items = async || {
-            let scan = PendingScan::new(&*fake, &bob.user, &pushes).expect("memory");
-            let batches = scan.into_batches().await.expect("memory");
+            let mut scan =
+                PendingScan::new(&state.shards, &bob.user, &pushes).await.expect("memory");
+            let batches = scan.take_batches().await;
             batches.into_iter().flat_map(|batch| batch.items).collect::<Vec<_>>()
         };
         fake.rekey(id, &alice, Some(user("bob")), 0);
@@ -236,9 +370,9 @@ mod tests {
         assert_eq!(pending_items().await, [(unencrypted, seq)]);
     }
 
-    #[test]
-    fn unread_count_is_exact_despite_many_own_messages() {
-        let (fake, _) = fake_node();
+    #[tokio::test]
+    async fn unread_count_is_exact_despite_many_own_messages() {
+        let (fake, state) = fake_node();
         let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
         let id = ConversationId::direct(&alice.user, &bob.user);
         let send = |from: &crate::auth::tokens::Identity, to: &str, count: u64, prefix: &str| {
@@ -249,14 +383,12 @@ mod tests {
         send(&bob, "alice", 3, "before");
         send(&alice, "bob", 1200, "much");
         send(&bob, "alice", 2, "after");
-        assert_eq!(
-            unread_count(&*fake, &user("alice"), id).expect("the fake replica cannot fail"),
-            5
-        );
-        assert_eq!(
-            unread_count(&*fake, &user("carol"), id).expect("the fake replica cannot fail"),
-            0,
-            "carol is not a member"
-        );
+        let unread = |name: &str| {
+            let query =
+                CheckNotification { user: user(name), conversation: id, while_pending: None };
+            state.shards.query(query)
+        };
+        assert_eq!(unread("alice").await, Ok(Some(5)));
+        assert_eq!(unread("carol").await, Ok(Some(0)), "carol is not a member");
     }
 }

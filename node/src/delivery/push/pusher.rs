@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{SLOTS, UserId};
+use store::StoreError;
 use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -15,6 +16,7 @@ use super::hints::PushHints;
 use super::host_limit::HostLimiter;
 use super::http_client::PushHttpClient;
 use super::job::{JobResult, PushJob};
+use super::remote_messages::{RemoteHints, RemoteMessages};
 use super::schedule::{NextRun, Timer, UserRetries};
 use super::sender::PushSender;
 use super::services::PushServices;
@@ -23,8 +25,7 @@ use crate::delivery::presence::Presence;
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::PushConfig;
 use crate::runtime::pool::yield_periodically;
-use crate::shard::history::Replica;
-use crate::shard::router::Router;
+use crate::shard::query::Shards;
 use crate::shard::work_queue::{DueQueue, LeaderSlots, LeaderSlotsSource};
 
 /// Maximum number of concurrent jobs for due timers. A job mostly waits for external servers.
@@ -53,10 +54,8 @@ pub(crate) struct PusherDeps {
     pub(crate) is_leader: IsSlotLeader,
     /// The same for all slots at once.
     pub(crate) get_leader_slots: LeaderSlotsSource,
-    /// Applied state on this node.
-    pub(crate) replica: Arc<dyn Replica>,
-    /// Routes commands to the shard leaders.
-    pub(crate) router: Router,
+    /// Reads the shards and routes commands to their leaders.
+    pub(crate) shards: Shards,
     /// Whether a user is connected to any node.
     pub(crate) presence: Presence,
     /// Sends requests to push services and webhooks.
@@ -78,8 +77,7 @@ pub(crate) struct PusherDeps {
 /// The state shared by all push jobs.
 pub(super) struct JobContext {
     pub(super) is_leader: IsSlotLeader,
-    pub(super) replica: Arc<dyn Replica>,
-    pub(super) router: Router,
+    pub(super) shards: Shards,
     pub(super) presence: Presence,
     pub(super) sender: PushSender,
     pub(super) host_limiter: HostLimiter,
@@ -92,6 +90,7 @@ pub(super) struct JobContext {
 /// The per-node task that sends push notifications.
 pub(crate) struct Pusher {
     hints: PushHints,
+    remote: RemoteMessages,
     context: Arc<JobContext>,
     get_leader_slots: LeaderSlotsSource,
     /// The slots that this node led at the last tick.
@@ -123,12 +122,9 @@ enum DeferredJob {
 
 impl Pusher {
     pub(crate) fn new(deps: PusherDeps) -> Self {
-        let PusherDeps {
-            hints, is_leader, replica, router, presence, http, clock, entropy, ..
-        } = deps;
+        let PusherDeps { hints, is_leader, shards, presence, http, clock, entropy, .. } = deps;
         let sender = PushSender {
             http,
-            replica: Arc::clone(&replica),
             clock: Arc::clone(&clock),
             entropy: Arc::clone(&entropy),
             key: deps.key,
@@ -137,8 +133,7 @@ impl Pusher {
         };
         let context = JobContext {
             is_leader,
-            replica,
-            router,
+            shards: shards.clone(),
             presence,
             sender,
             host_limiter: HostLimiter::default(),
@@ -149,6 +144,7 @@ impl Pusher {
         };
         Self {
             hints,
+            remote: RemoteMessages::new(shards),
             context: Arc::new(context),
             get_leader_slots: deps.get_leader_slots,
             leader_slots: LeaderSlots::default(),
@@ -167,6 +163,7 @@ impl Pusher {
         stop.run_until_cancelled(self.event_loop()).await;
         self.jobs.shutdown().await;
         self.scan_jobs.shutdown().await;
+        self.remote.shutdown().await;
     }
 
     async fn event_loop(&mut self) {
@@ -187,6 +184,7 @@ impl Pusher {
                 }
                 Some(result) = self.jobs.join_next() => self.handle_job_result(result),
                 Some(result) = self.scan_jobs.join_next() => self.handle_job_result(result),
+                Some(hints) = self.remote.next_hints() => self.handle_remote_hints(hints),
                 () = sleep_until_due(due) => {}
                 () = yield_now(), if can_scan => {}
             }
@@ -217,7 +215,19 @@ impl Pusher {
                 count += 1;
             }
         }
+        let mut user_slots = self.leader_slots.0.clone();
+        user_slots.retain(|slots| self.registered_slots.range(slots.clone()).next().is_some());
+        if self.remote.tick(&user_slots) {
+            self.timers.request_scan(0..SLOTS, now);
+        }
         self.timers.start_scan(now, &self.leader_slots);
+    }
+
+    fn handle_remote_hints(&mut self, RemoteHints { users, scan }: RemoteHints) {
+        let now = Instant::now();
+        let grace = NextRun { at: now + self.context.settings.grace_period(), grace_elapsed: true };
+        users.iter().for_each(|user| self.handle_hint(user, grace));
+        self.timers.request_scan(scan.into_iter().flatten(), now);
     }
 
     /// Returns how many checks are known to be due and have not started.
@@ -295,14 +305,20 @@ impl Pusher {
     /// Starts a job for the next user that the scan has found, reading at most one slot for it.
     fn scan_step(&mut self) {
         if self.scanned.is_empty()
-            && let Some(slot) = self.timers.next_slot(&*self.context.replica)
+            && let Some(slot) = self.timers.next_slot(&self.context.shards)
         {
-            self.scanned = self.context.replica.push_users(slot).unwrap_or_else(|error| {
+            match self.context.shards.held(slot).map(|shard| shard.push_users(slot)) {
+                Some(Ok(users)) => self.scanned = users,
+                // The shard was split or moved. The request waits until this node leads the slot.
+                None | Some(Err(StoreError::NotHeld { .. })) => {
+                    self.timers.request_scan([slot], Instant::now());
+                }
                 // Logging is enough: the shard's state machine uses the same tables and stops the
                 // process at its next write.
-                tracing::error!(%error, slot, "cannot scan the local replica for push registrations");
-                Vec::new()
-            });
+                Some(Err(error)) => {
+                    tracing::error!(%error, slot, "cannot scan the local replica for push registrations");
+                }
+            }
             if !self.scanned.is_empty() {
                 self.mark_registered(slot);
             }

@@ -7,15 +7,13 @@ use bytes::Bytes;
 use chat::{PushId, PushNotification, PushRegistration, PushTarget, UserId};
 use proto::spec_json::rfc3339;
 use serde_json::{Value, json};
-use store::StoreError;
 use transport::outgoing::{self, Error, Request, Response};
 
 use super::http_client::PushHttpClient;
 use super::services::{ApnsClient, FcmClient, PushServices};
 use super::vapid::VapidKeySource;
-use super::{pending, web_push, webhook};
+use super::{web_push, webhook};
 use crate::runtime::clock::{Clock, Entropy};
-use crate::shard::history::Replica;
 
 /// The result of one push attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,7 +29,6 @@ pub(super) enum PushResult {
 /// Builds and sends push requests.
 pub(super) struct PushSender {
     pub(super) http: Arc<dyn PushHttpClient>,
-    pub(super) replica: Arc<dyn Replica>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) key: VapidKeySource,
@@ -51,16 +48,8 @@ pub(super) struct PushDelivery<'a> {
 }
 
 impl PushSender {
-    /// Makes one delivery attempt.
-    ///
-    /// # Errors
-    /// If the local replica cannot be read.
-    pub(super) async fn send(&self, delivery: &PushDelivery<'_>) -> Result<PushResult, StoreError> {
-        let unread = pending::unread_count(
-            &*self.replica,
-            delivery.user,
-            delivery.notification.conversation,
-        )?;
+    /// Makes one delivery attempt. `unread` is the user's unread count in the conversation.
+    pub(super) async fn send(&self, delivery: &PushDelivery<'_>, unread: u64) -> PushResult {
         let target = &delivery.registration.target;
         let result = match self.build_request(delivery, unread) {
             Ok(request) => classify_response(target, self.http.send(request).await),
@@ -76,7 +65,7 @@ impl PushSender {
         if let PushResult::Failed(reason, _) = &result {
             tracing::info!(push = %delivery.push, number = delivery.number, %reason, "push attempt failed");
         }
-        Ok(result)
+        result
     }
 
     fn build_request(&self, delivery: &PushDelivery<'_>, unread: u64) -> Result<Request, String> {

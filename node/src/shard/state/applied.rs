@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use proto::{row, rows};
 use raft::{AppliedState, FatalError, GroupId, Position};
+use serde::{Deserialize, Serialize};
 
 /// Counters of a shard's outbox. Items are numbered from 1; those in `done + 1 .. next` are
 /// pending.
@@ -26,7 +27,7 @@ impl Default for OutboxCounters {
 }
 
 /// Which events a shard's feed has: those numbered `trimmed + 1 ..= last`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FeedBounds {
     pub(crate) last: u64,
     pub(crate) trimmed: u64,

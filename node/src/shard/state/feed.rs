@@ -9,10 +9,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{CommitInfo, FeedEvent, Outcome, Timestamp, WebhookCommand, Webhooks};
-use cluster_config::SHARDS_MAX;
 use proto::row::{self, FeedRow};
 use proto::{DecodeError, keys};
 use raft::{FatalError, GroupId};
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 use store::tables::{Batch, Direction, KeyRange, Row, Tables};
 
@@ -104,8 +104,8 @@ impl CommandExecutor {
     }
 }
 
-/// A shard's feed as this node has applied it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A shard's feed as one replica has applied it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ShardFeed {
     pub(crate) group: GroupId,
     /// The slots that the shard owns now. Its older events may refer to others.
@@ -115,35 +115,39 @@ pub(crate) struct ShardFeed {
 }
 
 impl ShardReader {
-    /// Returns the feeds of all shards that have state on this node, ordered by group.
-    pub(crate) fn feeds(&self) -> Result<Vec<ShardFeed>, StoreError> {
-        let range = keys::applied_range();
-        let range = KeyRange::new(range.start, range.end);
-        let mut feeds = Vec::new();
-        for (key, value) in
-            self.tables.scan(range, Direction::Ascending, 1 + SHARDS_MAX as usize)?
-        {
-            feeds.extend(decode_shard_feed(
-                keys::decode_applied(&key).map_err(corrupt_row)?,
-                &value,
-            )?);
-        }
-        Ok(feeds)
+    /// Returns the feed of `group`. Fails with `NotHeld` unless that shard has `slot`.
+    pub(crate) fn feed(&self, group: GroupId, slot: u16) -> Result<ShardFeed, StoreError> {
+        let value = self.tables.get(&keys::applied(group))?;
+        let feed = value.map(|value| decode_shard_feed(group, &value)).transpose()?.flatten();
+        feed.filter(|feed| feed.slots.contains(&slot)).ok_or(StoreError::NotHeld { slot })
     }
 
-    /// Returns the feed of the local shard that holds `slot`, which is probably `likely`.
-    pub(crate) fn feed_of_slot(
+    /// Returns the events numbered `after + 1 ..= end` with their times, as far as `rows_max` rows
+    /// have them. Returns `None` if some were trimmed.
+    pub(crate) fn feed_events(
         &self,
-        slot: u16,
-        likely: GroupId,
-    ) -> Result<Option<ShardFeed>, StoreError> {
-        let holds_slot = |feed: &ShardFeed| feed.slots.contains(&slot);
-        if let Some(value) = self.tables.get(&keys::applied(likely))?
-            && let Some(feed) = decode_shard_feed(likely, &value)?.filter(holds_slot)
-        {
-            return Ok(Some(feed));
+        group: GroupId,
+        after: u64,
+        end: u64,
+        rows_max: usize,
+    ) -> Result<Option<Vec<(Timestamp, FeedEvent)>>, StoreError> {
+        let mut events = Vec::new();
+        if after >= end {
+            return Ok(Some(events));
         }
-        Ok(self.feeds()?.into_iter().find(holds_slot))
+        for (last, row) in self.feed_rows(group, after, rows_max)? {
+            let numbers = (last + 1).saturating_sub(row.events.len() as u64)..;
+            let numbered = numbers.zip(row.events);
+            for (number, event) in numbered.filter(|(number, _)| after < *number && *number <= end)
+            {
+                // Numbers have no gaps, so a missing event was trimmed.
+                if number != after + 1 + events.len() as u64 {
+                    return Ok(None);
+                }
+                events.push((row.at, event));
+            }
+        }
+        Ok((!events.is_empty()).then_some(events))
     }
 
     /// Returns up to `limit` rows that have events with a number above `after`, each with the

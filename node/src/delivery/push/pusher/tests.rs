@@ -1,5 +1,7 @@
 //! Tests of the pusher: grace periods, bounds, idle cost and isolation of slow hosts.
 
+mod remote_shard;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use super::*;
 use crate::api::ApiState;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::runtime::clock::SeededEntropy;
-use crate::shard::history::MessageRange;
+use crate::shard::history::{MessageRange, Replica as _};
 use crate::shard::state::{Audience, ShardEvent, ShardListener as _};
 
 /// Response time of the slow host, just below the request timeout.
@@ -47,8 +49,7 @@ fn new_pusher(fake: &Arc<FakeCluster>, state: &ApiState, servers: &Arc<FakeServe
         hints: PushHints::default(),
         is_leader: Arc::new(|_| true),
         get_leader_slots: Arc::new(LeaderSlots::all),
-        replica: Arc::clone(fake) as _,
-        router: state.router.clone(),
+        shards: state.shards.clone(),
         presence: state.presence.clone(),
         http: Arc::clone(servers) as _,
         clock: Arc::clone(&fake.clock) as _,

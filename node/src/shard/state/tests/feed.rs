@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cluster_config::{ClusterConfig, Setting};
 use futures::future::BoxFuture;
+use parking_lot::RwLock;
 use proto::{Problem, ProblemCode};
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -16,8 +17,9 @@ use crate::api::fake::fake_node;
 use crate::delivery::feed::{EventFeed, FeedCursor, FeedTrimmer, PageQuery};
 use crate::runtime::clock::ManualClock;
 use crate::shard::meta::MetaGroup;
+use crate::shard::query::{HeldShard, Shards, TestPlacement};
 
-/// The shards of one node, whose cluster config never hears of splits.
+/// The shards of a cluster whose config never hears of splits. The reader's node holds only `GROUP`.
 struct TestFeed {
     tables: Arc<dyn Tables>,
     owners: SlotOwners,
@@ -25,6 +27,7 @@ struct TestFeed {
     config: Mutex<ClusterConfig>,
     /// The slots whose shards have no leader.
     leaderless: Mutex<Range<u16>>,
+    placement: Arc<RwLock<TestPlacement>>,
     applied: watch::Sender<()>,
 }
 
@@ -36,12 +39,15 @@ impl TestFeed {
             machines: Mutex::default(),
             config: Mutex::new(ClusterConfig::clone(&MetaGroup::config(&*fake_node().0))),
             leaderless: Mutex::new(0..0),
+            placement: Arc::default(),
             applied: watch::Sender::new(()),
         });
         node.run_in(GROUP, 0, &[]);
         let feed = EventFeed {
-            reader: ShardReader::new(Arc::clone(&node.tables)),
-            router: Router::new(node.clone()),
+            shards: Shards::with_test_placement(
+                Arc::clone(&node.placement),
+                Router::new(node.clone()),
+            ),
             meta: node.clone(),
             applied: node.applied.subscribe(),
         };
@@ -58,7 +64,20 @@ impl TestFeed {
         let entry = committed(index, entry(at_ms, commands));
         let entry = CommittedEntry { applied_membership: splits::membership(), ..entry };
         machine.apply(vec![entry]).expect("storage does not fail");
+        *self.placement.write() = self.current_placement();
         self.applied.send_replace(());
+    }
+
+    fn current_placement(&self) -> TestPlacement {
+        let (reader, mut slot) = (ShardReader::new(Arc::clone(&self.tables)), 0);
+        let mut placement = TestPlacement::default();
+        while let Some(group) = self.owners.owner(slot) {
+            let slots = reader.feed(group, slot).expect("the owner has the slot").slots;
+            slot = slots.end;
+            let shards = if group == GROUP { &mut placement.held } else { &mut placement.remote };
+            shards.push(HeldShard::for_test_slots(group, slots, Arc::clone(&self.tables), None));
+        }
+        placement
     }
 }
 
@@ -229,6 +248,39 @@ async fn waiting_reader_is_woken_by_the_next_event() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn waiting_reader_is_woken_by_a_remote_shard_and_by_a_split() {
+    let (node, feed) = TestFeed::start();
+    let slot = direct("alice", "bob").slot();
+    let mut cursor = feed.end().await.expect("available");
+    for (split, id) in [(true, "m1"), (false, "m2")] {
+        let write = async {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            if split {
+                let split = Command::Split { to: GroupId(2), slots: slot..chat::SLOTS };
+                node.run_in(GROUP, 1, &[split]);
+            }
+            node.run_in(GroupId(2), 2, &[send(id)]);
+        };
+        let (events, ()) = tokio::join!(page(&feed, &mut cursor, (9, 9999, 60_000)), write);
+        assert_eq!(field(&events.expect("a page"), "/data/messageId"), [id]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_whose_subjects_are_in_an_unreachable_shard_are_not_skipped() {
+    let (node, feed) = TestFeed::start();
+    let slot = direct("alice", "bob").slot();
+    let mut cursor = feed.end().await.expect("available");
+    let split = Command::Split { to: GroupId(2), slots: slot..chat::SLOTS };
+    node.run_in(GROUP, 1, &[send("m1"), split]);
+    let remote = std::mem::take(&mut node.placement.write().remote);
+    let refused = page(&feed, &mut cursor, LARGE).await.expect_err("the message cannot be read");
+    assert_eq!(refused.code, ProblemCode::Unavailable);
+    node.placement.write().remote = remote;
+    assert_eq!(field(&read_all(&feed, cursor, 9).await, "/data/messageId"), ["m1"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn old_events_are_trimmed_and_only_cursors_before_them_expire() {
     let (node, feed) = TestFeed::start();
     let mut start = feed.end().await.expect("available");
@@ -244,7 +296,8 @@ async fn old_events_are_trimmed_and_only_cursors_before_them_expire() {
     let refused = page(&feed, &mut start, LARGE).await.expect_err("trimmed");
     assert_eq!(refused.code, ProblemCode::CursorExpired);
     assert_eq!(field(&read_all(&feed, idle, 9).await, "/data/messageId"), ["recent"]);
-    assert_eq!(feed.reader.feed_rows(GROUP, 0, 99).expect("readable").len(), 1);
+    let reader = ShardReader::new(Arc::clone(&node.tables));
+    assert_eq!(reader.feed_rows(GROUP, 0, 99).expect("readable").len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
