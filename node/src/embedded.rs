@@ -20,7 +20,7 @@ use cluster_config::{ClusterConfig, Command, Outcome as ClusterOutcome};
 use futures::future::BoxFuture;
 use proto::keys;
 use raft::{GroupId, NodeId, Raft};
-use store::tables::{KeyRange, Tables};
+use store::tables::{Direction, KeyRange, Tables};
 use store::{BlobStore, Journal};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
@@ -226,7 +226,8 @@ pub struct GroupSummary {
 }
 
 /// A handle for tests and checkers that accesses an embedded node's Raft groups and applied state
-/// directly, bypassing sessions. All reads are local. Cheap to clone.
+/// directly, bypassing sessions. All reads are local, so a shard that the node does not hold reads
+/// as empty. Cheap to clone.
 #[derive(Clone)]
 pub struct NodeView {
     raft: Raft,
@@ -299,6 +300,14 @@ impl NodeView {
         limit: usize,
     ) -> Result<Vec<Message>, store::StoreError> {
         self.reader.messages(id, after, None, limit, false)
+    }
+
+    /// Returns the seq of a conversation's last message; 0 if this node has none.
+    ///
+    /// # Errors
+    /// If the tables cannot be read.
+    pub fn last_seq(&self, id: ConversationId) -> Result<Seq, store::StoreError> {
+        Ok(self.reader.head(id)?.map_or(Seq(0), |head| head.last_seq))
     }
 
     /// Returns the first `limit` changes of a conversation.
@@ -400,6 +409,45 @@ impl NodeView {
         Ok(rows)
     }
 
+    /// Returns the slots of each shard that has applied state in this node's tables, by group.
+    ///
+    /// # Errors
+    /// If the tables cannot be read.
+    pub fn stored_shards(&self) -> Result<BTreeMap<u32, Range<u16>>, store::StoreError> {
+        let range = keys::applied_range();
+        let rows_max = 1 + cluster_config::SHARDS_MAX as usize;
+        let range = KeyRange::new(range.start, range.end);
+        let rows = self.tables.scan(range, Direction::Ascending, rows_max)?;
+        let shards = rows.into_iter().filter_map(|(key, row)| {
+            Some((keys::decode_applied(&key).ok()?.0, state::decode_owned_slots(&row).ok()??))
+        });
+        Ok(shards.collect())
+    }
+
+    /// Names the kinds of rows that this node's tables have of a shard with these slots.
+    ///
+    /// # Errors
+    /// If the tables cannot be read.
+    pub fn stored_row_kinds(
+        &self,
+        group: u32,
+        slots: &Range<u16>,
+    ) -> Result<Vec<&'static str>, store::StoreError> {
+        let group = GroupId(group);
+        let mut kinds = Vec::new();
+        kinds.extend(self.tables.get(&keys::applied(group))?.map(|_| "applied state"));
+        for (kind, range) in [
+            ("rows", keys::slot_range(slots.start, slots.end)),
+            ("outbox items", keys::outbox_range(group)),
+            ("feed events", keys::feed_range(group)),
+            ("staged rows", keys::staging_range(group)),
+        ] {
+            let range = KeyRange::new(range.start, range.end);
+            kinds.extend(self.tables.scan(range, Direction::Ascending, 1)?.first().map(|_| kind));
+        }
+        Ok(kinds)
+    }
+
     /// Proposes to split a shard in half. The lowest bit of `choice` selects the half that becomes
     /// the new shard, and the other bits select the shard. Returns `None` unless this node leads
     /// the metadata group.
@@ -449,6 +497,12 @@ impl ClientGateway {
         (self.sessions.connection_handler())(connection)
     }
 
+    /// Returns whether the typed peer request with this name is a shard query or a read barrier.
+    #[must_use]
+    pub fn is_shard_query(&self, name: &str) -> bool {
+        self.api_state.shards.is_registered(name)
+    }
+
     /// Sends one REST request and returns the response's status and body.
     #[must_use]
     pub fn request(
@@ -493,7 +547,7 @@ impl ClientGateway {
             }
             api_state.router.linearize(user.slot()).await.ok()?;
             let identity = Identity { user: user.clone(), device: DeviceId(device) };
-            if api_state.replica.device(&user, identity.device).ok()?.is_none() {
+            if api_state.shards.device(&user, identity.device).await.ok()?.is_none() {
                 let command = UserCommand::OpenSession {
                     password_hash: String::new(),
                     address: chat::AddressDigest::default(),

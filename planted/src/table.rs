@@ -8,6 +8,9 @@
 //! - `adopted`: recovery must not adopt data that is not durable.
 //! - `damage`: recovery must not continue without the contents of a damaged journal.
 //! - `keys`: the member list that a handshake claims to know, which no client history records.
+//! - `placement`: a voter must keep its replica, and a node must delete one that has moved away.
+//! - `reads`: reads on one connection must not go back, and after the drain every node must give
+//!   the same answer, whichever shards it holds.
 //! - Part of `changes`, for `history_omits_edits`: how often a message had been edited when it
 //!   was read, which histories do not record either.
 //!
@@ -116,6 +119,8 @@ bugs! {
         "A send's predecessor is not checked, so an abandoned send can follow a later one";
     FeedOmitsNewShards, "feed_omits_new_shards", "node", "feed", "shard split",
         "The event feed never reads a shard that was split off after its cursor was issued";
+    UnheldShardReadsEmpty, "unheld_shard_reads_empty", "node", "reads", "more nodes than replicas",
+        "A node answers a query for a shard that it does not hold from its own tables";
     EditNotStored, "edit_not_stored", "node", "changes", "none",
         "An edit is acknowledged and published, but the message keeps its old text";
     DeletedContentRetained, "deleted_content_retained", "node", "changes", "none",

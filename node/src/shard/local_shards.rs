@@ -228,6 +228,14 @@ impl LocalShards {
         }
     }
 
+    /// Returns access to all local rows if the shard of `slot` is placed on other nodes. Only for
+    /// the planted bug `unheld_shard_reads_empty`.
+    pub(super) fn planted_replica(&self, slot: u16) -> Option<HeldShard> {
+        let owner = self.0.owners.owner(slot)?;
+        let is_elsewhere = self.0.state.read().placed.get(&owner) == Some(&false);
+        is_elsewhere.then(|| HeldShard::new(owner, 0..chat::SLOTS, Arc::clone(&self.0.tables), 0))
+    }
+
     /// Returns the shards that this node serves, by group id.
     pub(crate) fn served(&self) -> Vec<HeldShard> {
         let state = self.0.state.read();

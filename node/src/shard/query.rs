@@ -237,7 +237,7 @@ impl Shards {
         debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
         let (slot, linearize) = (request.target_slot(), recency == Recency::Linearizable);
         loop {
-            let shard = match self.held(slot) {
+            let shard = match self.held(slot).or_else(|| self.planted_replica(slot)) {
                 Some(shard) if !linearize => shard,
                 _ => {
                     let encode = || rpc::encode(request);
@@ -254,6 +254,18 @@ impl Shards {
                 Err(_) if shard.is_released() => {}
                 result => return result.map_err(Problem::from),
             }
+        }
+    }
+
+    /// Returns `None` unless the planted bug is active that reads any slot from the local tables.
+    fn planted_replica(&self, slot: u16) -> Option<HeldShard> {
+        if !planted::bug(planted::Bug::UnheldShardReadsEmpty) {
+            return None;
+        }
+        match &self.0.replicas {
+            Replicas::Cluster(remote) => remote.local().planted_replica(slot),
+            #[cfg(test)]
+            Replicas::Fixed(_) => None,
         }
     }
 
@@ -285,7 +297,7 @@ impl Shards {
 
     /// Returns `false` if a real node sends a request that it would not answer itself. That would
     /// otherwise go unnoticed until a cluster has more nodes than replicas.
-    fn is_registered(&self, name: &str) -> bool {
+    pub(crate) fn is_registered(&self, name: &str) -> bool {
         let registered = self.0.registered.read();
         registered.is_empty() || registered.contains(name)
     }

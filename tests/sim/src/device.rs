@@ -93,6 +93,8 @@ struct ReadRequest {
     level: ReadLevel,
     after: u64,
     requested_at: Time,
+    /// The highest seq that the connection had shown by then.
+    shown_before: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -145,6 +147,8 @@ pub(crate) struct Device {
     progress: BTreeMap<ConversationId, DeliveryProgress>,
     /// The highest delivery status received per conversation: (delivered, read).
     highest_status: BTreeMap<ConversationId, (u64, u64)>,
+    /// The highest seq that the current connection has delivered or read, per conversation.
+    shown_seqs: BTreeMap<ConversationRef, u64>,
     pending_read: Option<PendingRequest<ReadRequest>>,
     pending_confirm: Option<PendingRequest<ConfirmRequest>>,
     last_tag: u64,
@@ -188,6 +192,7 @@ impl Device {
             lanes: Vec::new(),
             progress: BTreeMap::new(),
             highest_status: BTreeMap::new(),
+            shown_seqs: BTreeMap::new(),
             pending_read: None,
             pending_confirm: None,
             last_tag: 0,
@@ -389,6 +394,7 @@ impl Device {
             last_ping: now,
         });
         self.caught_up = false;
+        self.shown_seqs.clear();
         let token = self.token.clone().expect("a device connects only after signing in");
         self.send_request(
             ctx,
@@ -509,7 +515,9 @@ impl Device {
         };
         let after = if self.rng.chance(500) { 0 } else { self.rng.below(lane.last_seq + 1) };
         let (id, at_least) = (lane.id, lane.last_seq);
-        let request = ReadRequest { conv: lane.conv, level, after, requested_at: ctx.now };
+        let shown_before = self.shown_seqs.get(&lane.conv).copied().unwrap_or(0);
+        let request =
+            ReadRequest { conv: lane.conv, level, after, requested_at: ctx.now, shown_before };
         let tag = self.next_tag();
         let node = self.node();
         let op = self.read_op(&request, Vec::new(), None, None);

@@ -58,6 +58,20 @@ pub(crate) enum Fault {
     /// A shard is split in half. The number selects the shard, and the half that becomes the new
     /// one.
     SplitShard(u64),
+    /// A shard is moved to other nodes, as soon as that is possible while the fault lasts.
+    MoveShard(ShardMove),
+}
+
+/// Which shard moves, and where. The numbers seed the choice of the shard and the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ShardMove {
+    /// One to three replicas of any shard move.
+    Away(u64),
+    /// The shard that was last asked to move returns to the nodes that it had before. This
+    /// redirects that move if it is unfinished.
+    Back,
+    /// One half of the latest split moves, as soon as no split is in progress.
+    AfterSplit(u64),
 }
 
 /// A fault with its duration and its start time, relative to the start of the fault phase.
@@ -94,11 +108,13 @@ impl Fault {
             Self::TransferLeadership(_) => "transfer",
             Self::StallRaftLane(_) => "stall-raft-lane",
             Self::SplitShard(_) => "split-shard",
+            Self::MoveShard(_) => "move-shard",
         }
     }
 
     /// Returns the nodes that count as faulty while the fault lasts.
-    fn affected_nodes(&self, nodes: usize) -> Vec<usize> {
+    fn affected_nodes(&self, settings: &Settings) -> Vec<usize> {
+        let nodes = settings.nodes;
         match self {
             Self::Kill { nodes: targets, .. }
             | Self::Pause(targets)
@@ -107,6 +123,8 @@ impl Fault {
             Self::Partition(part) => (0..nodes).filter(|node| !part.contains(node)).collect(),
             Self::OneWayPartition { node, .. } => vec![*node],
             Self::Bridge(one, _) => vec![*one],
+            // The replicas of a shard need not be neighbours.
+            Self::Ring if settings.is_partially_replicated() => (0..nodes).collect(),
             Self::Ring => Vec::new(),
             Self::FullDisk(node)
             | Self::FailedSync(node)
@@ -122,7 +140,8 @@ impl Fault {
             | Self::BlockClients(_)
             | Self::FlakyNetwork { .. }
             | Self::TransferLeadership(_)
-            | Self::SplitShard(_) => Vec::new(),
+            | Self::SplitShard(_)
+            | Self::MoveShard(_) => Vec::new(),
         }
     }
 
@@ -209,6 +228,34 @@ pub(crate) fn draw_shard_splits(settings: &Settings, rng: &mut SeededRng) -> Vec
     (0..count).map(draw_split).collect()
 }
 
+const SHARD_MOVES_MAX: u64 = 3;
+/// How long a move waits for a leader of the metadata group, and for splits to finish.
+const MOVE_TIMEOUT: Time = 5 * SECOND;
+
+/// Draws shard moves for the runs with faults that have more nodes than replicas. Half of the moves
+/// are undone, some before they end. In half of the runs a shard is split and then moved at once.
+pub(crate) fn draw_shard_moves(settings: &Settings, rng: &mut SeededRng) -> Vec<ScheduledFault> {
+    if settings.fault_mode == FaultMode::NoFaults || !settings.is_partially_replicated() {
+        return Vec::new();
+    }
+    let move_at =
+        |at, choice| ScheduledFault { at, duration: MOVE_TIMEOUT, fault: Fault::MoveShard(choice) };
+    let mut planned = Vec::new();
+    for _ in 0..rng.between(1, SHARD_MOVES_MAX) {
+        let at = rng.below(settings.fault_phase - SECOND);
+        planned.push(move_at(at, ShardMove::Away(rng.next_u64())));
+        if rng.chance(500) {
+            planned.push(move_at(at + rng.skewed(50 * MS, 4 * SECOND), ShardMove::Back));
+        }
+    }
+    if rng.chance(500) {
+        let at = rng.below(settings.fault_phase - 2 * SECOND);
+        planned.push(ScheduledFault { at, duration: MS, fault: Fault::SplitShard(rng.next_u64()) });
+        planned.push(move_at(at + 100 * MS, ShardMove::AfterSplit(rng.next_u64())));
+    }
+    planned
+}
+
 /// Draws, in half of the runs that may lose their quorum, the hardest case for one damaged disk: a
 /// minority falls behind, the majority crashes, the last batch of one of its nodes is damaged, and
 /// that node restarts together with the minority, before the nodes that have everything.
@@ -225,7 +272,7 @@ pub(crate) fn draw_damaged_majority_crash(
     }
     // A disk that is damaged anyway, if there is one, so that they remain a minority.
     let damaging = planned.iter().filter(|planned| planned.fault.corrupts_disk());
-    let damaged = damaging.flat_map(|planned| planned.fault.affected_nodes(settings.nodes)).next();
+    let damaged = damaging.flat_map(|planned| planned.fault.affected_nodes(settings)).next();
     let victim = damaged.unwrap_or_else(|| rng.index(settings.nodes));
     let mut behind: Vec<usize> = (0..settings.nodes).filter(|node| *node != victim).collect();
     behind.rotate_left(rng.index(settings.nodes - 1));
@@ -264,9 +311,10 @@ fn is_allowed(
     next: &ScheduledFault,
     damaged: &mut BTreeSet<usize>,
 ) -> bool {
-    let affected = next.fault.affected_nodes(settings.nodes);
+    let affected = next.fault.affected_nodes(settings);
     if next.fault.corrupts_disk() {
-        // No guarantee holds if more than a minority of the disks are corrupted.
+        // No guarantee holds if the disks of more than a minority of a shard's replicas can be
+        // corrupted.
         damaged.extend(&affected);
         if damaged.len() > settings.minority() {
             damaged.retain(|node| !affected.contains(node));
@@ -281,7 +329,7 @@ fn is_allowed(
     let mut faulty: BTreeSet<usize> = planned
         .iter()
         .filter(|other| recovered_at(other) > next.at)
-        .flat_map(|other| other.fault.affected_nodes(settings.nodes))
+        .flat_map(|other| other.fault.affected_nodes(settings))
         .collect();
     faulty.extend(affected);
     faulty.extend(damaged.iter());

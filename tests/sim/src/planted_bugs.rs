@@ -7,7 +7,7 @@
 
 /// Pairs of a bug name from `planted::BUGS` and its signatures. A violation must contain one of
 /// them.
-pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 40] = [
+pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("ack_before_fsync", &["exactly_once: lost"]),
     ("failed_fsync_ignored", &["fsync: "]),
     // A segment whose directory entry was lost is missing at startup. The node refuses to start,
@@ -45,6 +45,7 @@ pub const PLANTED_BUG_SIGNATURES: [(&str, &[&str]); 40] = [
     ("outbox_not_drained", &["inbox: inbox-missing"]),
     ("always_online", &["presence: stale-presence"]),
     ("feed_omits_new_shards", &["feed: feed-missing"]),
+    ("unheld_shard_reads_empty", &["reads: ", "order: stale-read"]),
     ("stale_epoch_accepted", &["epoch: two-commits"]),
     ("pre_removal_keys_accepted", &["epoch: removed-reads"]),
     ("stale_members_accepted", &["keys: "]),
@@ -76,7 +77,7 @@ mod tests {
 
     #[test]
     fn every_planted_bug_has_a_signature() {
-        for (name, signatures) in PLANTED_BUG_SIGNATURES {
+        for &(name, signatures) in PLANTED_BUG_SIGNATURES {
             assert!(planted::BUGS.iter().any(|bug| bug.name == name), "{name}");
             assert!(!signatures.is_empty(), "{name} has no signature");
         }

@@ -17,7 +17,7 @@ const REAL_TIME_TIMEOUT: Duration = Duration::from_secs(180);
 /// A departed user must be shown as offline by then: 5 s after the last frame, plus 1 s, plus that
 /// frame's network delay.
 const OFFLINE_WITHIN_NS: u64 = 7_000_000_000;
-/// Stack size of a run's thread, which hosts the runtimes of up to five nodes.
+/// Stack size of a run's thread, which hosts the runtimes of up to seven nodes.
 const STACK_BYTES: usize = 16 << 20;
 
 /// The result of one run.
@@ -237,9 +237,11 @@ fn summarize_settings(settings: &Settings) -> String {
         *kinds.entry(planned.fault.name()).or_default() += 1;
     }
     format!(
-        "{} nodes, {} shards, {:?}, {} users, {} devices, {} groups{}{}, faults {kinds:?}",
+        "{} nodes, {} shards, {} replicas, {:?}, {} users, {} devices, {} groups{}{}, faults \
+         {kinds:?}",
         settings.nodes,
         settings.shards,
+        settings.replication,
         settings.fault_mode,
         settings.users,
         settings.devices,

@@ -334,6 +334,25 @@ impl Server {
             && self.process.as_ref().is_some_and(|process| process.front.lock().is_some())
     }
 
+    /// Returns whether the node will never start again.
+    pub(crate) fn is_lost(&self) -> bool {
+        matches!(self.state, ServerState::Corrupted(_))
+    }
+
+    /// Returns the number of entries in the running node's log of `group`.
+    pub(crate) fn log_entries(&self, group: u32) -> u64 {
+        let Some(process) = &self.process else { return 0 };
+        let log = process.journal.group(group).state();
+        log.last.map_or(0, |last| (last.index + 1).saturating_sub(log.first))
+    }
+
+    /// Returns whether the node is ready and knows a shard query with this name.
+    #[cfg(test)]
+    pub(crate) fn is_shard_query(&self, name: &str) -> bool {
+        let front = self.process.as_ref().and_then(|process| process.front.lock().clone());
+        front.is_some_and(|front| front.is_shard_query(name))
+    }
+
     /// Whether the process has run for `time` and still has groups with a suspect log.
     pub(crate) fn is_suspect_after(&self, time: Time) -> bool {
         let has_run = |process: &&NodeProcess| self.network.now() >= process.started_at + time;

@@ -19,7 +19,8 @@ use crate::rng::SeededRng;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultMode {
     NoFaults,
-    /// At most a minority of the nodes is faulty at any time.
+    /// At most a minority of any shard's replicas is faulty at any time; see
+    /// [`Settings::minority`].
     Minority,
     /// Any number of nodes may be faulty at once. Only safety is required until the faults are
     /// healed.
@@ -44,6 +45,8 @@ pub struct Plan {
 pub(crate) struct Settings {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
+    /// The number of replicas of each shard.
+    pub(crate) replication: usize,
     pub(crate) shards: u32,
     pub(crate) fault_mode: FaultMode,
     pub(crate) tick: Time,
@@ -88,6 +91,12 @@ fn mailboxes(hints_max: usize, missed_every: Option<u64>) -> Option<MailboxConfi
     Some(MailboxConfig { hints_max, drop_every: missed_every })
 }
 
+/// Returns whether a seed runs with partial replication, as 3 in 13 do. The remainders leave out
+/// the early seeds that reveal most planted bugs, which therefore keep their settings.
+fn has_more_nodes_than_replicas(seed: u64) -> bool {
+    matches!(seed % 13, 3 | 6 | 10)
+}
+
 impl Settings {
     /// Draws the settings from the plan's seed, then applies the plan's limits.
     pub(crate) fn from_plan(plan: &Plan) -> Self {
@@ -105,6 +114,7 @@ impl Settings {
         let mut settings = Self {
             seed: plan.seed,
             nodes,
+            replication: nodes,
             shards: u32::try_from(rng.between(1, 4)).expect("at most 4 shards"),
             fault_mode,
             tick: *rng.pick(&[1, 1, 2]) * MS,
@@ -150,6 +160,9 @@ impl Settings {
         if SeededRng::new(plan.seed, "one command per entry").chance(150) {
             settings.entry_commands = 1;
         }
+        if has_more_nodes_than_replicas(plan.seed) {
+            settings.draw_larger_cluster();
+        }
         settings.faults = settings.draw_faults(plan);
         if settings.faults.iter().any(|planned| matches!(planned.fault, Fault::StallRaftLane(_))) {
             // A stale read is possible only until the device gives up on the stalled node.
@@ -164,6 +177,20 @@ impl Settings {
         settings
     }
 
+    /// Replaces the cluster by one of five to seven nodes with three replicas of each shard.
+    fn draw_larger_cluster(&mut self) {
+        use FaultMode::{Minority, NoFaults, Unrestricted};
+        let mut rng = SeededRng::new(self.seed, "partial replication");
+        (self.nodes, self.replication) = (5 + rng.index(3), 3);
+        self.shards = u32::try_from(rng.between(2, 4)).expect("at most 4 shards");
+        self.fault_mode =
+            *rng.pick(&[NoFaults, Minority, Minority, Minority, Unrestricted, Unrestricted]);
+        if self.nodes > 5 {
+            // Every tick runs every node, so longer ticks offset the cost of more nodes.
+            self.tick = 2 * MS;
+        }
+    }
+
     /// Draws the fault schedule for these settings, without the faults that the plan skips.
     fn draw_faults(&self, plan: &Plan) -> Vec<ScheduledFault> {
         let mut faults = faults::draw_schedule(self, &mut SeededRng::new(plan.seed, "faults"));
@@ -172,6 +199,8 @@ impl Settings {
         faults.extend(faults::draw_damaged_majority_crash(self, &faults, &mut crash_rng));
         let mut deposed_rng = SeededRng::new(plan.seed, "deposed leader");
         faults.extend(faults::draw_deposed_leader(self, &mut deposed_rng));
+        let mut move_rng = SeededRng::new(plan.seed, "moves");
+        faults.extend(faults::draw_shard_moves(self, &mut move_rng));
         let is_included =
             |(number, _): &(usize, ScheduledFault)| !plan.skipped_faults.contains(number);
         faults.into_iter().enumerate().filter(is_included).map(|(_, fault)| fault).collect()
@@ -196,9 +225,15 @@ impl Settings {
         self.is_encrypted(id) || self.faults.iter().any(is_flaky_network) || drawn()
     }
 
-    /// Returns how many nodes can fail without the cluster losing its quorum.
+    /// Returns whether each shard is on only some of the nodes.
+    pub(crate) fn is_partially_replicated(&self) -> bool {
+        self.nodes > self.replication
+    }
+
+    /// Returns how many nodes can fail without any shard losing its quorum. A move can bring any
+    /// nodes together in one shard, so this does not grow with the cluster.
     pub(crate) fn minority(&self) -> usize {
-        (self.nodes - 1) / 2
+        (self.replication - 1) / 2
     }
 
     pub(crate) fn raft_config(&self, index: usize) -> raft::Config {
@@ -233,7 +268,7 @@ impl Settings {
         }
         file.push_str(&format!(
             "[cluster]\nid = \"simulated\"\nopen_registration = true\nshards = {}\nreplication = {}\n",
-            self.shards, self.nodes
+            self.shards, self.replication
         ));
         for node in 0..self.nodes {
             file.push_str(&format!(

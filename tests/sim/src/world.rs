@@ -12,6 +12,8 @@ mod final_queries;
 mod final_read;
 mod monitor;
 mod nemesis;
+mod operator;
+mod placement;
 #[cfg(test)]
 mod scenarios;
 mod violations;
@@ -41,8 +43,8 @@ const STARTUP_TIMEOUT: Time = 60 * SECOND;
 const DRAIN_TIMEOUT: Time = 90 * SECOND;
 /// How long the workload continues after all faults are healed.
 const WORKLOAD_AFTER_HEAL: Time = 3 * SECOND;
-/// The cluster is drained once no device has received anything new, and no replica has lagged, for
-/// this long.
+/// The cluster is drained once no device has received anything new, no replica has lagged and no
+/// shard has moved for this long. Nodes may still send each other requests.
 const QUIET_PERIOD: Time = 3 * SECOND;
 /// How many entries a replica may lag and still count as caught up.
 const LAG_MAX: u64 = 8;
@@ -70,10 +72,11 @@ pub(crate) struct World {
     pending_crashes: Vec<(Time, usize, CrashKind)>,
     next_heartbeat: Vec<Time>,
     monitor: InvariantMonitor,
+    operator: operator::Operator,
     feed: feed::FeedClient,
     pub(crate) notes: Vec<String>,
     pub(crate) faults_applied: u64,
-    /// When a replica was last seen lagging.
+    /// When a replica was last seen lagging, or a shard moving.
     last_lag_at: Time,
     /// The epoch and last handshake seq that each node reported for each encrypted conversation
     /// after the drain.
@@ -95,6 +98,7 @@ impl World {
         Self {
             next_heartbeat: (0..settings.nodes as u64).map(|node| node * 7 * MS).collect(),
             monitor: InvariantMonitor::default(),
+            operator: operator::Operator::default(),
             feed: feed::FeedClient::default(),
             servers,
             devices,
@@ -122,7 +126,9 @@ impl World {
     /// Runs all phases, with `script` as the fault phase.
     fn run_with(&mut self, script: impl FnOnce(&mut Self)) {
         self.servers.iter_mut().for_each(Server::start);
-        let ready = |world: &Self| world.servers.iter().all(Server::is_ready);
+        let ready = |world: &Self| {
+            world.servers.iter().all(Server::is_ready) && world.monitor.placement.config().is_some()
+        };
         if !self.run_until(STARTUP_TIMEOUT, ready) {
             self.run_log.record_violation(self.now, "the cluster did not form");
             return;
@@ -227,26 +233,26 @@ impl World {
         false
     }
 
+    fn run_for(&mut self, time: Time) {
+        self.run_until(self.now + time, |_| false);
+    }
+
     /// Continues the workload briefly after healing, stops it, and waits until every request is
     /// answered and every message delivered.
     fn drain(&mut self) {
-        let end = self.now + WORKLOAD_AFTER_HEAL;
-        while self.now < end {
-            self.step();
-        }
+        self.run_for(WORKLOAD_AFTER_HEAL);
         self.workload_active = false;
         self.devices.iter_mut().for_each(|device| device.offline_until = 0);
         if self.has_lost_quorum() {
             self.notes.push(
-                "a majority of the nodes is permanently lost: only safety is checked".to_owned(),
+                "a majority of a shard may be permanently lost: only safety is checked".to_owned(),
             );
             self.finish_devices(false);
             return;
         }
         let drained = |world: &Self| {
-            world.servers.iter().all(|server| {
-                server.is_ready() || matches!(server.state, ServerState::Corrupted(_))
-            }) && world.devices.iter().all(Device::is_drained)
+            world.servers.iter().all(|server| server.is_ready() || server.is_lost())
+                && world.devices.iter().all(Device::is_drained)
                 && world.last_lag_at + QUIET_PERIOD < world.now
                 && world
                     .devices
@@ -269,25 +275,35 @@ impl World {
             self.finish_feed();
             self.run_final_queries();
         }
+        if self.settings.is_partially_replicated() {
+            self.check_history_on_all_nodes();
+        }
+        if done {
+            self.check_removed_replicas_are_deleted();
+            self.check_shards_are_fully_replicated();
+        }
     }
 
-    /// Returns whether every running replica is within `LAG_MAX` entries of the most advanced one.
-    /// Exact equality is not required, because a little is always being written.
-    fn replicas_caught_up(&self) -> bool {
-        let mut highest_applied = BTreeMap::<u32, u64>::new();
-        let groups: Vec<_> = self
-            .servers
-            .iter()
-            .filter_map(|server| server.view())
-            .flat_map(|view| view.groups())
-            .collect();
-        for group in &groups {
-            let known = highest_applied.entry(group.group).or_default();
-            *known = (*known).max(group.applied_index.unwrap_or(0));
-        }
-        groups.iter().all(|group| {
-            group.applied_index.unwrap_or(0) + LAG_MAX >= highest_applied[&group.group]
-        })
+    /// Returns whether no shard is to move, and every replica on a running node is within `LAG_MAX`
+    /// entries of the most advanced one. Exact equality is not required, because a little is always
+    /// being written.
+    fn replicas_are_settled(&self) -> bool {
+        let Some(config) = self.monitor.placement.config() else { return false };
+        let running = self.servers.iter().filter_map(|it| Some((it.index, it.view()?.groups())));
+        let running: Vec<_> = running.collect();
+        let is_caught_up = |group: u32| {
+            let holders = running.iter().filter(|(node, _)| self.is_placed_on(group, *node));
+            let applied = holders.map(|(_, groups)| {
+                let replica = groups.iter().find(|replica| replica.group == group)?;
+                Some(replica.applied_index.unwrap_or(0))
+            });
+            applied.collect::<Option<Vec<u64>>>().is_some_and(|applied| {
+                let highest = applied.iter().copied().max().unwrap_or(0);
+                applied.iter().all(|index| index + LAG_MAX >= highest)
+            })
+        };
+        self.pending_placement_change().is_none()
+            && config.groups().all(|group| is_caught_up(group.0))
     }
 
     fn finish_devices(&mut self, drained: bool) {
@@ -319,6 +335,7 @@ impl World {
         self.network.0.lock().now = self.now;
         self.run_due_actions();
         self.accept_loss_if_blocked();
+        self.run_operator();
         while let Some(event) = self.network.pop_due() {
             self.dispatch(event);
         }
@@ -345,7 +362,7 @@ impl World {
         self.devices = devices;
         self.open_group_lanes();
         self.poll_feed();
-        if !self.workload_active && !self.replicas_caught_up() {
+        if !self.workload_active && !self.replicas_are_settled() {
             self.last_lag_at = self.now;
         }
         self.monitor.check_nodes(self.now, &self.servers, &mut self.run_log);
@@ -469,13 +486,9 @@ impl World {
         }
     }
 
+    /// Returns whether enough nodes are lost to be a majority of some shard.
     fn has_lost_quorum(&self) -> bool {
-        let lost = self
-            .servers
-            .iter()
-            .filter(|server| matches!(server.state, ServerState::Corrupted(_)))
-            .count();
-        lost * 2 >= self.servers.len()
+        self.servers.iter().filter(|server| server.is_lost()).count() > self.settings.minority()
     }
 
     pub(crate) fn trace(&self, text: &str) {

@@ -1,6 +1,6 @@
 //! How a simulated device handles the frames that it receives.
 
-use checkers::{MessageEntry, OpKind, OpValue};
+use checkers::{ConversationRef, MessageEntry, OpKind, OpValue};
 use proto::frame::ServerFrame;
 use proto::frames;
 
@@ -102,6 +102,12 @@ impl Device {
         }
         let progress = self.progress.entry(id).or_default();
         progress.received = progress.received.max(seq);
+        self.record_shown(conv, seq);
+    }
+
+    fn record_shown(&mut self, conv: ConversationRef, seq: u64) {
+        let shown = self.shown_seqs.entry(conv).or_default();
+        *shown = seq.max(*shown);
     }
 
     fn on_status(&mut self, status: &frames::Status, ctx: &mut DeviceContext<'_>) {
@@ -183,7 +189,17 @@ impl Device {
             ctx.run_log.complete(ctx.now, pending.handle, kind, op);
             return;
         }
-        let ReadRequest { conv, level, requested_at, .. } = pending.request;
+        let ReadRequest { conv, level, requested_at, shown_before, .. } = pending.request;
+        // This holds at every consistency level, also when the node changes the replica it reads.
+        if page.last_seq < shown_before {
+            let violation = format!(
+                "reads: went-back: node {} read up to seq {} after it had shown {shown_before}",
+                self.node() + 1,
+                page.last_seq
+            );
+            ctx.run_log.record_violation(ctx.now, violation);
+        }
+        self.record_shown(conv, page.last_seq);
         if level == checkers::ReadLevel::Linearizable {
             ctx.run_log.check_linearizable_read(ctx.now, requested_at, conv, &page.messages);
         }

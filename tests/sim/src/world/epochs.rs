@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use chat::{Change, ChangeKind, ChangeNumber, ConversationId, Message, MlsContent, Seq};
 
 use super::World;
+use crate::server::ServerState;
 
 /// Messages of the current epoch and the three before it are accepted, as
 /// `docs/reference/protocol.md` specifies.
@@ -103,8 +104,8 @@ impl World {
         }
     }
 
-    /// After a replica's whole log was replayed, checks that its rows and the node's response agree
-    /// with it, and records all violations.
+    /// After a replica's whole log was replayed, checks that its rows, its node's response and the
+    /// responses of the nodes without a replica agree with it, and records all violations.
     pub(super) fn finish_epoch_check(
         &mut self,
         index: usize,
@@ -126,13 +127,20 @@ impl World {
                 .push(format!("cannot read the encryption state of {id}: {error}")),
             None => {}
         }
-        if let Some(reported_epochs) = &self.reported_epochs {
-            let reported = reported_epochs.get(&(index, id)).copied();
+        if let Some(reported_epochs) = &self.reported_epochs
+            && self.settings.is_encrypted(id)
+        {
             let expected = (checker.epoch > 0).then_some((checker.epoch, checker.last_handshake.0));
-            if reported != expected && self.settings.is_encrypted(id) {
-                checker.violations.push(format!(
-                    "{id}: the node reports {reported:?}, but the log has {expected:?}"
-                ));
+            let holders = self.holders_of(id.slot());
+            let up = self.servers.iter().filter(|server| server.state == ServerState::Up);
+            for node in up.map(|it| it.index).filter(|it| *it == index || !holders.contains(it)) {
+                let reported = reported_epochs.get(&(node, id)).copied();
+                if reported != expected {
+                    checker.violations.push(format!(
+                        "{id}: node {} reports {reported:?}, but the log has {expected:?}",
+                        node + 1
+                    ));
+                }
             }
         }
         for description in checker.violations {

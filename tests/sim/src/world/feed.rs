@@ -27,6 +27,14 @@ pub(super) struct FeedClient {
     caught_up_at: Time,
 }
 
+#[cfg(test)]
+impl FeedClient {
+    /// Gives up the request in flight, and sends the next one at `time`.
+    pub(super) fn suspend_until(&mut self, time: Time) {
+        (self.in_flight, self.next_at) = (None, time);
+    }
+}
+
 impl World {
     /// Records the response that has arrived, if any, and sends the next request when it is due.
     pub(super) fn poll_feed(&mut self) {

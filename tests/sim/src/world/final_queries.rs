@@ -2,12 +2,14 @@
 //!
 //! Reads conversation lists and encryption state at every node. Then takes one user offline
 //! permanently and reads presence. By that time the nodes must have compared their replicas.
+//!
+//! Invariant: every node gives a request the same status, whichever shards it holds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chat::ConversationId;
+use chat::{CanonicalId, ConversationId, Seq};
 use checkers::{InboxEntry, OpValue};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -47,10 +49,7 @@ impl World {
         for device in self.devices.iter_mut().filter(|device| device.belongs_to(departed)) {
             device.offline_until = Time::MAX;
         }
-        let end = self.now + OFFLINE_WAIT;
-        while self.now < end {
-            self.step();
-        }
+        self.run_for(OFFLINE_WAIT);
         let presences =
             self.query_all_nodes(users, |user| (0, format!("/v1/presence/{}", user_name(user))));
         for (node, user, body) in presences {
@@ -64,6 +63,48 @@ impl World {
             );
         }
         self.check_replicas_were_compared();
+    }
+
+    /// Checks that a read of each conversation without a read barrier ends with its last message on
+    /// every node, whether or not the node holds the conversation.
+    pub(super) fn check_history_on_all_nodes(&mut self) {
+        let ids = self.conversations();
+        let last_seqs: Vec<u64> = ids.iter().map(|id| self.last_stored_seq(*id)).collect();
+        let requesters: Vec<usize> = ids.iter().map(|id| self.member_device(*id)).collect();
+        let request_for = |index: usize| {
+            let conversation = ids[index];
+            let after = match last_seqs[index] {
+                0 | 1 => String::new(),
+                last => format!("&after_id={}", CanonicalId { conversation, seq: Seq(last - 1) }),
+            };
+            let path =
+                format!("/v1/conversations/{conversation}/messages?consistency=local{after}");
+            (requesters[index], path)
+        };
+        let mut ends = BTreeMap::new();
+        for (node, index, body) in self.query_all_nodes(ids.len(), request_for) {
+            let page = body["messages"][0]["payload"].as_array();
+            ends.insert((node, index), page.and_then(|page| page.last()?["sequence"].as_u64()));
+        }
+        for node in (0..self.servers.len()).filter(|node| self.servers[*node].is_ready()) {
+            for (index, (id, last)) in ids.iter().zip(&last_seqs).enumerate() {
+                let end = ends.get(&(node, index)).copied().flatten().unwrap_or(0);
+                if end != *last {
+                    let violation = format!(
+                        "reads: stale-history: node {} shows {id} up to seq {end} of {last}",
+                        node + 1
+                    );
+                    self.run_log.record_violation(self.now, violation);
+                }
+            }
+        }
+    }
+
+    /// Returns the highest seq that a replica of the conversation has.
+    fn last_stored_seq(&self, id: ConversationId) -> u64 {
+        let holders = self.holders_of(id.slot()).into_iter();
+        let seqs = holders.filter_map(|node| self.servers[node].view()?.last_seq(id).ok());
+        seqs.map(|seq| seq.0).max().unwrap_or(0)
     }
 
     /// Asks every node for the encryption state that a device joining a conversation would start
@@ -84,7 +125,8 @@ impl World {
 
     /// Returns the index of a device whose user is a member of the conversation.
     fn member_device(&self, id: ConversationId) -> usize {
-        let views = self.servers.iter().filter_map(|server| server.view());
+        let holders = self.holders_of(id.slot()).into_iter();
+        let views = holders.filter_map(|node| self.servers[node].view());
         let members: BTreeSet<_> = views.flat_map(|view| view.members(id)).flatten().collect();
         self.devices.iter().position(|device| members.contains(&device.user)).unwrap_or(0)
     }
@@ -105,7 +147,7 @@ impl World {
 
     /// Sends `count` GET requests to every ready node. `request_for` maps a subject in `0..count`
     /// to the requesting device and the path. Returns (node, subject, body) for each response with
-    /// status 200.
+    /// status 200. Records a violation if a node fails, or if the statuses for a subject differ.
     fn query_all_nodes(
         &mut self,
         count: usize,
@@ -124,12 +166,28 @@ impl World {
         if !self.run_until(self.now + QUERY_TIMEOUT, answered) {
             self.run_log.record_violation(self.now, "liveness: an idle node does not respond");
         }
-        let take_response = |query: &PendingQuery| {
-            let (status, body) = query.slot.lock().take()?;
-            let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
-            (status == 200).then_some((query.node, query.subject, body))
-        };
-        queries.iter().filter_map(take_response).collect()
+        let mut statuses: BTreeMap<usize, BTreeMap<usize, u16>> = BTreeMap::new();
+        let mut responses = Vec::new();
+        for PendingQuery { node, subject, slot } in queries {
+            let Some((status, body)) = slot.lock().take() else { continue };
+            statuses.entry(subject).or_default().insert(node + 1, status);
+            if status == 200 {
+                responses.push((
+                    node,
+                    subject,
+                    serde_json::from_slice(&body).unwrap_or(Value::Null),
+                ));
+            }
+        }
+        for (subject, by_node) in statuses {
+            let distinct: BTreeSet<u16> = by_node.values().copied().collect();
+            if distinct.len() > 1 || distinct.iter().any(|status| *status >= 500) {
+                let (_, path) = request_for(subject);
+                let violation = format!("reads: status: the nodes answer {path} with {by_node:?}");
+                self.run_log.record_violation(self.now, violation);
+            }
+        }
+        responses
     }
 
     fn record_conversation_list(&mut self, node: usize, user: usize, body: &Value) {

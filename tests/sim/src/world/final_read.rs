@@ -18,7 +18,7 @@ const OBSERVER_ID_BASE: u32 = 1 << 31;
 const PAGE_MESSAGES: usize = 1000;
 
 impl World {
-    /// Reads every conversation and the digest of every shard on every replica.
+    /// Reads every conversation and the digest of every shard on the nodes that it is placed on.
     pub(super) fn read_all_replicas(&mut self) {
         let mut digests: BTreeMap<(u32, u64), (usize, u64)> = BTreeMap::new();
         for index in 0..self.servers.len() {
@@ -26,7 +26,9 @@ impl World {
                 continue;
             }
             for id in self.conversations() {
-                self.read_conversation(index, id);
+                if self.holders_of(id.slot()).contains(&index) {
+                    self.read_conversation(index, id);
+                }
             }
             self.check_shard_digests(index, &mut digests);
         }
@@ -116,7 +118,9 @@ impl World {
         digests: &mut BTreeMap<(u32, u64), (usize, u64)>,
     ) {
         let Some(view) = self.servers[index].view().cloned() else { return };
-        for group in view.groups().into_iter().filter(|group| group.group != 0) {
+        let mut groups = view.groups();
+        groups.retain(|group| group.group != 0 && self.is_placed_on(group.group, index));
+        for group in groups {
             let Some(applied) = group.applied_index else { continue };
             let rows = match view.group_rows(group.group) {
                 Ok(rows) => rows,

@@ -1,12 +1,15 @@
 //! Invariants that are checked while a run is in progress: terms, applied indexes and cursors never
-//! decrease within an incarnation, a node stops only when a fault explains it, and a node stops
-//! after a failed fsync.
+//! decrease within an incarnation unless the replica is deleted, a node stops only when a fault
+//! explains it, and a node stops after a failed fsync. The `placement` module checks the same
+//! samples.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chat::ConversationId;
 use checkers::OpValue;
+use cluster_config::GroupId;
 
+use super::placement::{NodeSample, PlacementMonitor, node_id};
 use crate::network::{MS, SECOND, Time};
 use crate::run_log::RunLog;
 use crate::server::{Server, ServerState};
@@ -32,10 +35,13 @@ struct FailedFsync {
 #[derive(Default)]
 pub(crate) struct InvariantMonitor {
     next_check: Time,
-    /// The (term, leader) that a majority of nodes last reported, by shard.
+    pub(super) placement: PlacementMonitor,
+    /// The (term, leader) that a majority of its replicas last reported, by group.
     leaders: BTreeMap<u32, (u64, u64)>,
-    /// The last (term, applied index), by (node, incarnation, group).
-    last_seen: BTreeMap<(usize, u64, u32), (u64, u64)>,
+    /// The last (term, applied index) of each running group, by (node, incarnation).
+    last_seen: BTreeMap<(usize, u64), BTreeMap<u32, (u64, u64)>>,
+    /// The observer ids of cursor samples, by (node, incarnation, number of deleted replicas).
+    observers: BTreeMap<(usize, u64, u64), u32>,
     damaged: BTreeSet<usize>,
     /// For each node, the number of failed fsyncs so far, and the one that it has yet to exit for.
     failed_fsyncs: BTreeMap<usize, (u64, Option<FailedFsync>)>,
@@ -67,28 +73,29 @@ impl InvariantMonitor {
         }
         self.next_check = now + CHECK_INTERVAL;
         servers.iter().for_each(|server| self.check_failed_fsyncs(now, server, run_log));
-        for server in servers.iter().filter(|server| server.state == ServerState::Up) {
-            let (Some(view), Some(incarnation)) = (server.view(), server.incarnation()) else {
-                continue;
-            };
-            for group in view.groups() {
+        let samples = NodeSample::take_all(servers);
+        let deleted = self.placement.check(now, &samples, run_log);
+        for sample in &samples {
+            let seen = self.last_seen.entry((sample.node, sample.incarnation)).or_default();
+            let mut before = std::mem::take(seen);
+            before.retain(|group, _| !deleted.contains(&(sample.node, *group)));
+            for group in &sample.groups {
                 let applied = group.applied_index.unwrap_or(0);
-                let key = (server.index, incarnation, group.group);
-                let previous =
-                    self.last_seen.insert(key, (group.term, applied)).unwrap_or_default();
+                seen.insert(group.group, (group.term, applied));
+                let previous = before.get(&group.group).copied().unwrap_or_default();
                 if group.term < previous.0 || applied < previous.1 {
                     run_log.record_violation(
                         now,
                         format!(
                             "the term or applied index of node {} decreased: {group:?} after \
                              {previous:?}",
-                            server.index + 1
+                            sample.node + 1
                         ),
                     );
                 }
             }
         }
-        self.record_leaders(now, servers, run_log);
+        self.record_leaders(now, servers.len(), &samples, run_log);
         self.check_divergences(now, servers, run_log);
     }
 
@@ -137,7 +144,8 @@ impl InvariantMonitor {
     }
 
     /// Records every replica's cursors, which must not decrease within an incarnation. Each
-    /// incarnation of each node is a separate observer.
+    /// incarnation of each node is a separate observer. So is a node that has deleted a replica,
+    /// because it may get the shard again and replay its log.
     pub(crate) fn sample_cursors(
         &mut self,
         now: Time,
@@ -145,17 +153,13 @@ impl InvariantMonitor {
         conversations: &[ConversationId],
         run_log: &mut RunLog,
     ) {
-        for server in servers.iter().filter(|server| server.state == ServerState::Up) {
-            let (Some(view), Some(incarnation)) = (server.view(), server.incarnation()) else {
-                continue;
-            };
-            let incarnation = u32::try_from(incarnation).expect("the incarnation fits in u32");
-            let observer = OBSERVER_ID_BASE
-                + incarnation * 16
-                + u32::try_from(server.index).expect("the node index fits in u32");
-            for id in conversations {
+        for sample in NodeSample::take_all(servers) {
+            let key = (sample.node, sample.incarnation, self.placement.deletions(sample.node));
+            let count = u32::try_from(self.observers.len()).expect("the count fits in u32");
+            let observer = *self.observers.entry(key).or_insert(OBSERVER_ID_BASE + count);
+            for id in conversations.iter().filter(|id| sample.has_slot(id.slot())) {
                 // Read errors are ignored: the node detects a failing disk itself.
-                let cursors = view.cursors(*id).unwrap_or_default();
+                let cursors = sample.view.cursors(*id).unwrap_or_default();
                 for (device, cursor) in cursors {
                     let conv = run_log.conversation_ref(*id);
                     let device_ref = run_log.device_ref(cursor.user.as_str(), device.0);
@@ -167,26 +171,44 @@ impl InvariantMonitor {
                         read,
                         is_final: false,
                     };
-                    run_log.observe_as(now, observer, server.index, op);
+                    run_log.observe_as(now, observer, sample.node, op);
                 }
             }
         }
     }
 
-    /// Records the leader that a majority of nodes report for each shard. Skipped once a disk may
-    /// be corrupted, because its node may have forgotten a vote.
-    fn record_leaders(&mut self, now: Time, servers: &[Server], run_log: &mut RunLog) {
+    /// Records the leader that a majority of its replicas report for each group. Skipped while a
+    /// shard moves, because two majorities need not overlap then, and once a disk may be corrupted,
+    /// because its node may have forgotten a vote.
+    fn record_leaders(
+        &mut self,
+        now: Time,
+        nodes: usize,
+        samples: &[NodeSample<'_>],
+        run_log: &mut RunLog,
+    ) {
         if self.has_damage() {
             return;
         }
+        let config = self.placement.config();
+        let replicas_of = |group: u32| match (GroupId(group), config) {
+            (group, _) if group.is_meta() => (0..nodes).map(node_id).collect(),
+            (group, Some(config)) if config.move_target(group).is_none() => {
+                let parent = config.pending_split_into(group).map(|(parent, _)| parent);
+                config.replicas(parent.unwrap_or(group)).to_vec()
+            }
+            _ => Vec::new(),
+        };
         let mut reports: BTreeMap<(u32, u64, u64), usize> = BTreeMap::new();
-        for server in servers.iter().filter(|server| server.state == ServerState::Up) {
-            for group in server.view().iter().flat_map(|view| view.groups()) {
+        for sample in samples {
+            for group in &sample.groups {
                 let Some(leader) = group.leader else { continue };
-                *reports.entry((group.group, group.term, leader)).or_default() += 1;
+                if replicas_of(group.group).contains(&node_id(sample.node)) {
+                    *reports.entry((group.group, group.term, leader)).or_default() += 1;
+                }
             }
         }
-        reports.retain(|_, count| *count * 2 > servers.len());
+        reports.retain(|(group, ..), count| *count * 2 > replicas_of(*group).len());
         for (shard, term, leader) in reports.into_keys() {
             if self.leaders.insert(shard, (term, leader)) != Some((term, leader)) {
                 let node = u8::try_from(leader).expect("the node id fits in u8");

@@ -90,6 +90,10 @@ impl World {
                 true
             }
             Fault::SplitShard(number) => self.split_shard(*number),
+            Fault::MoveShard(choice) => {
+                self.operator.pending_moves.push((until, *choice));
+                true
+            }
             Fault::Partition(_)
             | Fault::OneWayPartition { .. }
             | Fault::Bridge(..)
@@ -311,7 +315,7 @@ impl World {
     /// waits for all other voters, even for one that is permanently lost. If the write was only
     /// torn by a crash, telling the node to accept the loss must lose nothing.
     pub(super) fn accept_loss_if_blocked(&mut self) {
-        if !self.servers.iter().any(|server| matches!(server.state, ServerState::Corrupted(_))) {
+        if !self.servers.iter().any(Server::is_lost) {
             return;
         }
         for node in 0..self.servers.len() {
@@ -333,6 +337,7 @@ impl World {
             self.heal_fault(&planned);
         }
         self.network.heal();
+        self.operator.pending_moves.clear();
         for (_, node, crash) in std::mem::take(&mut self.pending_crashes) {
             if self.is_running(node) {
                 self.crash_node(node, crash);

@@ -1,6 +1,8 @@
 //! Regression scenarios: cases that a seed once drew, scripted so that they outlive changes to what
 //! seeds draw. Each script fails unless its case occurs; the history then goes through all checks.
 
+mod partial_replication;
+
 use std::sync::Once;
 use std::time::Duration;
 
@@ -31,6 +33,7 @@ fn settings() -> Settings {
     Settings {
         seed: 1,
         nodes: 3,
+        replication: 3,
         shards: 1,
         fault_mode: FaultMode::Unrestricted,
         tick: 2 * MS,
@@ -99,10 +102,6 @@ fn direct() -> ConversationId {
 impl World {
     fn wait_for(&mut self, what: &'static str, condition: impl Fn(&Self) -> bool) -> Outcome {
         ensure(what, self.run_until(self.now + TIMEOUT, condition))
-    }
-
-    fn run_for(&mut self, time: Time) {
-        self.run_until(self.now + time, |_| false);
     }
 
     fn inject(&mut self, fault: Fault, duration: Time) {

@@ -41,5 +41,8 @@ impl World {
             DRAIN_TIMEOUT / SECOND
         );
         self.run_log.record_violation(self.now, violation);
+        if let Some(change) = self.pending_placement_change() {
+            self.run_log.record_violation(self.now, format!("placement: unfinished: {change}"));
+        }
     }
 }

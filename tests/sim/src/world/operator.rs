@@ -1,0 +1,111 @@
+//! The simulated operator's commands to the metadata group: shard moves, and the repair of a node
+//! that is permanently lost.
+
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, Command, GroupId, NodeId, Setting};
+
+use super::World;
+use crate::faults::ShardMove;
+use crate::network::{MS, Time};
+use crate::rng::SeededRng;
+use crate::server::{Server, ServerState};
+
+/// How often the operator retries what it could not propose.
+const RETRY_INTERVAL: Time = 20 * MS;
+/// The shortest allowed delay before the cluster replaces the replicas of an unreachable node.
+const REPAIR_AFTER: Duration = Duration::from_secs(10);
+
+/// A shard and the voters that it is to have.
+type MoveTarget = (GroupId, Vec<NodeId>);
+
+#[derive(Default)]
+pub(super) struct Operator {
+    /// The moves that are still to be proposed, each with the time at which it is given up.
+    pub(super) pending_moves: Vec<(Time, ShardMove)>,
+    /// The shard that was last asked to move, and its voters before that.
+    previous: Option<MoveTarget>,
+    next_at: Time,
+}
+
+impl World {
+    /// Proposes the pending moves. Once a node is lost, shortens the delay before its replicas are
+    /// replaced, if other nodes can take them.
+    pub(super) fn run_operator(&mut self) {
+        if !self.settings.is_partially_replicated() || self.now < self.operator.next_at {
+            return;
+        }
+        self.operator.next_at = self.now + RETRY_INTERVAL;
+        if self.servers.iter().any(Server::is_lost)
+            && self.cluster_config().settings.repair_after != REPAIR_AFTER
+        {
+            self.propose(&Command::ChangeSetting(Setting::RepairAfter(REPAIR_AFTER)));
+        }
+        let now = self.now;
+        self.operator.pending_moves.retain(|(until, _)| *until > now);
+        // One at a time, because each move makes the config that the others would expect stale.
+        let mut pending = self.operator.pending_moves.iter().enumerate();
+        let next = pending.find_map(|(position, (_, choice))| {
+            let previous = self.operator.previous.as_ref();
+            Some((position, choose_target(self.cluster_config(), *choice, previous)?))
+        });
+        let Some((position, (group, to))) = next else { return };
+        let from = self.cluster_config().target_voters(group).to_vec();
+        if self.propose_move(group, to) {
+            self.operator.pending_moves.remove(position);
+            self.operator.previous = Some((group, from));
+        }
+    }
+
+    /// Proposes to move a shard; see [`Self::propose`].
+    pub(super) fn propose_move(&self, group: GroupId, to: Vec<NodeId>) -> bool {
+        self.propose(&Command::MoveShard { group, to, if_epoch: self.cluster_config().epoch })
+    }
+
+    /// Proposes a command on the leader of the metadata group, and ignores its outcome. Returns
+    /// whether a running node was that leader.
+    pub(super) fn propose(&self, command: &Command) -> bool {
+        let up = self.servers.iter().filter(|server| server.state == ServerState::Up);
+        let leaders = up.filter_map(|server| {
+            let view = server.view()?;
+            let meta = view.groups().into_iter().find(|it| it.group == GroupId::META.0)?;
+            meta.is_leader.then_some((meta.term, server, view))
+        });
+        let Some((_, server, view)) = leaders.max_by_key(|(term, ..)| *term) else { return false };
+        self.trace(&format!("the operator proposes {command:?}"));
+        server.spawn(view.propose(command));
+        true
+    }
+}
+
+/// Returns the shard to move and its new voters, or `None` if the move is not possible yet.
+fn choose_target(
+    config: &ClusterConfig,
+    choice: ShardMove,
+    previous: Option<&MoveTarget>,
+) -> Option<MoveTarget> {
+    let (seed, groups) = match choice {
+        ShardMove::Back => {
+            return previous.filter(|(group, _)| config.shards[group].splitting.is_none()).cloned();
+        }
+        ShardMove::Away(seed) => (seed, config.shards.keys().copied().collect()),
+        ShardMove::AfterSplit(_) if config.shard_groups().count() > config.shards.len() => {
+            return None;
+        }
+        ShardMove::AfterSplit(seed) => {
+            let (newest, shard) = config.shards.last_key_value()?;
+            (seed, vec![*newest, shard.parent?])
+        }
+    };
+    let mut rng = SeededRng::new(seed, "move");
+    let group: GroupId = *rng.pick(&groups);
+    let mut to = config.target_voters(group).to_vec();
+    let mut others: Vec<_> = config.nodes.keys().copied().filter(|id| !to.contains(id)).collect();
+    let replaced = (*rng.pick(&[1_usize, 1, 1, 2, 3])).min(others.len());
+    let (first, count) = (rng.index(to.len()), to.len());
+    for step in 0..replaced {
+        let chosen = rng.index(others.len());
+        to[(first + step) % count] = others.swap_remove(chosen);
+    }
+    config.shards[&group].splitting.is_none().then_some((group, to))
+}
