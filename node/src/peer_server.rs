@@ -96,7 +96,12 @@ impl PeerServer {
     /// of arrival.
     fn handle_propose(&self, propose: Propose) -> BoxFuture<'static, Result<Bytes, String>> {
         let submitted = match self.raft.group(GroupId(propose.group)) {
-            Some(group) => group.submit(propose.command),
+            Some(group) => match group.leader() {
+                (leader, term) if propose.term != 0 && propose.term != term => {
+                    Err(ProposeError::NotLeader { leader })
+                }
+                _ => group.submit(propose.command),
+            },
             None => Err(ProposeError::NotLeader { leader: None }),
         };
         let wake_batcher = self.wake_batcher.clone();

@@ -15,6 +15,7 @@ pub(crate) mod problems;
 pub(crate) mod proposals;
 pub(crate) mod query;
 pub(crate) mod remote_shards;
+pub(crate) mod replica_status;
 pub(crate) mod router;
 pub(crate) mod rpc;
 pub(crate) mod state;

@@ -68,7 +68,7 @@ pub(crate) async fn export(
             sleep(EXPORT_INTERVAL).await;
             let is_sampled = |message| trace_id(message).1.is_multiple_of(settings.sample_one_in);
             let messages =
-                tracer.applied_between(next_export_window(&mut from, clock.now_us()), is_sampled);
+                tracer.reached_between(next_export_window(&mut from, clock.now_us()), is_sampled);
             let spans: Vec<Value> =
                 messages.iter().flat_map(|records| build_spans(node, records)).collect();
             for spans in spans.chunks(SPANS_MAX) {

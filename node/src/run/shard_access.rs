@@ -10,6 +10,7 @@ use crate::node_handle::NodeHandle;
 use crate::shard::local_shards::LocalShards;
 use crate::shard::query::{self, QueryServer, Shards};
 use crate::shard::remote_shards::RemoteShards;
+use crate::shard::replica_status;
 use crate::shard::router::{RaftRouter, Router, SlotOwners};
 
 /// A node's access to the shards of its cluster. Cheap to clone.
@@ -30,6 +31,7 @@ impl RunningNode {
         owners.apply_config(cluster);
         local.apply_config(cluster);
         let remote = RemoteShards::new(id, peers.clone(), owners.clone(), local.clone());
+        replica_status::serve(&handlers, id, raft.clone(), peers.clone());
         let router = RaftRouter::new(id, raft, peers, owners.clone(), remote.clone());
         let shards = Shards::new(Router::new(Arc::new(router)), remote.clone());
         let (clear_handlers, stop) = (handlers.clear_on_drop(), self.stop.clone());

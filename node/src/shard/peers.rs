@@ -152,10 +152,22 @@ impl PeerClient {
         group: GroupId,
         command: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, ProposeError>> {
+        self.forward_in_term(to, group, 0, command)
+    }
+
+    /// Like [`PeerClient::forward`], but the receiver accepts the command only in `term`, unless
+    /// that is 0.
+    pub(crate) fn forward_in_term(
+        &self,
+        to: u64,
+        group: GroupId,
+        term: u64,
+        command: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, ProposeError>> {
         let Some(network) = self.network.get() else {
             return Box::pin(async { Err(ProposeError::NotLeader { leader: None }) });
         };
-        let propose = Propose { group: group.0, command };
+        let propose = Propose { group: group.0, command, term };
         let request = ForwardRequest { request: Some(forward_request::Request::Propose(propose)) };
         let call = network.call(to, Lane::Forward, request.encode_to_vec().into(), FORWARD_TIMEOUT);
         Box::pin(async move { decode_forward_result(call.await) })

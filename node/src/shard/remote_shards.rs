@@ -10,21 +10,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
 use raft::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use transport::peer::{PeerError, code};
 
 use super::local_shards::{HeldShard, Holding, LocalShards};
 use super::peers::PeerClient;
-use super::router::{ROUTE_TIMEOUT, RouteError, SlotOwners, UNAVAILABLE};
+use super::router::{RouteError, SlotOwners, UNAVAILABLE};
 use super::rpc;
 
 /// The name of the request that only runs a read barrier.
 pub(super) const READ_BARRIER: &str = "read_barrier";
-/// How long one replica may take for a read without a barrier before the next is asked.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long a reachable replica may take for a read before the next is asked too. Longer than a
+/// failover, during which no replica can complete a read barrier.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
+/// How often to check that a replica that has not answered yet is still reachable.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause before all replicas are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a replica that is behind is checked.
@@ -111,14 +115,15 @@ impl RemoteShards {
     /// Finds a replica for `read`, and sends it there unless it is this node's.
     ///
     /// # Errors
-    /// `Unavailable` if no replica answers by `deadline`, or at once if none is reachable.
+    /// `Unavailable` if no replica answers by `deadline`, or sooner if none is reachable, or if
+    /// the read needs a barrier and no quorum is reachable.
     pub(super) async fn route(
         &self,
         read: &ShardRead<'_>,
         deadline: Instant,
     ) -> Result<Routed, RouteError> {
         let catch_up_until = Instant::now() + CATCH_UP_TIMEOUT;
-        while Instant::now() < deadline {
+        loop {
             match self.local.holding(read.slot) {
                 Holding::Held(shard) => return Ok(Routed::Local(shard)),
                 Holding::Behind if Instant::now() < catch_up_until => {
@@ -133,14 +138,49 @@ impl RemoteShards {
             if candidates.is_empty() && !self.owners.serving_replicas(group).contains(&self.node) {
                 break;
             }
-            for node in candidates {
-                if let Some(result) = self.ask(node, group, read, deadline).await? {
-                    return Ok(Routed::Remote(result));
-                }
+            // Boxed, so that the future of a local read stays small.
+            if let Some(result) = Box::pin(self.ask_any(candidates, group, read, deadline)).await? {
+                return Ok(Routed::Remote(result));
+            }
+            let is_reachable = |node: NodeId| node == self.node || self.peers.is_alive(node.0);
+            if Instant::now() >= deadline
+                || read.linearize && !self.owners.is_quorum_reachable(group, is_reachable)
+            {
+                break;
             }
             sleep(RETRY_INTERVAL).await;
         }
         Err(UNAVAILABLE)
+    }
+
+    /// Sends `read` to one of `candidates` after another, and returns the first answer. A slow one
+    /// may still answer after the next has been asked.
+    async fn ask_any(
+        &self,
+        candidates: Vec<NodeId>,
+        group: GroupId,
+        read: &ShardRead<'_>,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, RouteError> {
+        let (mut untried, mut pending) = (candidates.into_iter(), FuturesUnordered::new());
+        loop {
+            if let Some(node) = untried.next() {
+                pending.push(self.ask(node, group, read, deadline));
+            }
+            match timeout(HEDGE_DELAY, pending.next()).await {
+                Ok(Some(Ok(None))) | Err(_) => {}
+                Ok(Some(answered)) => return answered,
+                Ok(None) => return Ok(None),
+            }
+        }
+    }
+
+    /// Resolves once the failure detector considers `node` dead. A request to a paused or
+    /// partitioned node would otherwise wait for its timeout.
+    async fn wait_until_unreachable(&self, node: NodeId) {
+        while self.peers.is_alive(node.0) {
+            sleep(LIVENESS_CHECK_INTERVAL).await;
+        }
     }
 
     /// Sends `read` to `node`. Returns `None` if another replica should be asked.
@@ -153,15 +193,19 @@ impl RemoteShards {
     ) -> Result<Option<Bytes>, RouteError> {
         let ShardRead { slot, name, linearize, .. } = *read;
         let started_at = Instant::now();
-        let timeout = if linearize { ROUTE_TIMEOUT } else { ATTEMPT_TIMEOUT };
-        let timeout = timeout.min(deadline.saturating_duration_since(started_at));
-        if timeout.is_zero() {
+        let time_left = deadline.saturating_duration_since(started_at);
+        if time_left.is_zero() {
             return Err(UNAVAILABLE);
         }
         let min_index = self.local.min_index(group);
         let header = RequestHeader { slot, group: group.0, min_index, linearize };
         let request = [rpc::encode(&header), (read.encode)()].concat().into();
-        let response = match self.peers.send_typed(node, name, request, timeout).await {
+        let response = tokio::select! {
+            biased;
+            response = self.peers.send_typed(node, name, request, time_left) => response,
+            () = self.wait_until_unreachable(node) => Err(PeerError::Lost),
+        };
+        let response = match response {
             Ok(response) => response,
             Err(PeerError::Refused(code)) if code == code::TOO_LARGE || code == code::MALFORMED => {
                 tracing::error!(%node, name, code, "a replica cannot answer a shard query");

@@ -6,6 +6,7 @@
 //! and the caller may safely repeat the same command.
 
 mod group_client;
+mod leader_cache;
 mod order;
 mod owners;
 mod raft_router;
@@ -88,7 +89,7 @@ pub(crate) type OutcomeFuture = BoxFuture<'static, Result<Outcome, RouteError>>;
 /// The implementation behind a [`Router`]: [`RaftRouter`] in production, fakes in tests.
 pub(crate) trait RouterBackend: Send + Sync + 'static {
     /// Submits `command` to the shard that owns `slot`. It is enqueued before this returns, so
-    /// commands for one slot are proposed in call order.
+    /// commands for one slot are proposed in call order while this node knows their leader.
     fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture;
 
     /// Like `submit`, but commands for one slot that share `order` also keep their order across

@@ -114,9 +114,11 @@ impl MessageTracer {
         stripe.iter().filter(|record| record.message == message).copied().collect()
     }
 
-    /// Returns the records of each message that was applied on this node within `window_us` and
-    /// satisfies `is_wanted`. Scans all records, so it is meant to be called about once a second.
-    pub(crate) fn applied_between(
+    /// Returns the records of each message that reached this node within `window_us` and
+    /// satisfies `is_wanted`. A message reaches a replica when it is applied, and another node when
+    /// it is first acknowledged or delivered there. Scans all records, so it is meant to be called
+    /// about once a second.
+    pub(crate) fn reached_between(
         &self,
         window_us: Range<u64>,
         is_wanted: impl Fn(CanonicalId) -> bool,
@@ -125,7 +127,7 @@ impl MessageTracer {
         for stripe in self.0.iter() {
             let stripe = stripe.lock();
             let is_match = |record: &&StageRecord| {
-                record.stage == Stage::Applied
+                marks_arrival(record)
                     && window_us.contains(&record.first_us)
                     && is_wanted(record.message)
             };
@@ -136,10 +138,19 @@ impl MessageTracer {
                     by_message.entry(record.message).and_modify(|records| records.push(*record));
                 }
             }
-            all.extend(by_message.into_values());
+            all.extend(by_message.into_values().filter(|records| {
+                let applied = records.iter().find(|record| record.stage == Stage::Applied);
+                let first = applied.or_else(|| records.iter().find(|record| marks_arrival(record)));
+                first.is_some_and(|record| window_us.contains(&record.first_us))
+            }));
         }
         all
     }
+}
+
+/// Returns whether `record` can be the first that a node makes of a message.
+fn marks_arrival(record: &StageRecord) -> bool {
+    matches!(record.stage, Stage::Applied | Stage::Acknowledged | Stage::Delivered)
 }
 
 fn push_record(
@@ -265,9 +276,18 @@ mod tests {
             tracer.record(message(seq), Stage::Applied, now);
             tracer.record(message(seq), Stage::FannedOut, now + 15);
         }
-        let found = tracer.applied_between(20..40, |found| found != message(3));
+        let found = tracer.reached_between(20..40, |found| found != message(3));
         assert_eq!(found, [tracer.records_for(message(2))]);
         assert_eq!(found[0].len(), 2);
+    }
+
+    #[test]
+    fn message_of_a_remote_shard_is_selected_once() {
+        let tracer = MessageTracer::default();
+        tracer.record(message(1), Stage::Acknowledged, 10);
+        tracer.record(message(1), Stage::Delivered, 30);
+        assert_eq!(tracer.reached_between(0..20, |_| true), [tracer.records_for(message(1))]);
+        assert!(tracer.reached_between(20..40, |_| true).is_empty());
     }
 
     #[test]

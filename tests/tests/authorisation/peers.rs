@@ -189,7 +189,10 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
     let forward = [
         (
             "propose",
-            forward_request::Request::Propose(wire::Propose { group: 77, command: Bytes::new() }),
+            forward_request::Request::Propose(wire::Propose {
+                group: 77,
+                ..wire::Propose::default()
+            }),
         ),
         (
             "presence",

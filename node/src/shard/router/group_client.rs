@@ -1,4 +1,8 @@
 //! Sends commands and reads to the leader of one group, on this node or another.
+//!
+//! The leader is named by this node's replica of the group or, for a shard that is served
+//! elsewhere, by the leader cache. The choice is made again for every attempt, so a command that
+//! waits while a replica is added or removed still finds the leader.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -10,7 +14,8 @@ use raft::{Group, GroupId, NodeId, ProposeError, Raft, ReadError};
 use tokio::time::Instant;
 
 use super::RouteError;
-use super::order::{OrderTicket, poll_until};
+use super::leader_cache::LeaderCache;
+use super::order::{LeaderTerm, OrderTicket, poll_until};
 use crate::shard::peers::PeerClient;
 
 /// How long a command may wait for a leader. It is longer than any failover, and shorter than the
@@ -33,41 +38,51 @@ struct Submission {
 }
 
 type ProposeFuture = BoxFuture<'static, Result<Bytes, ProposeError>>;
+/// The leader to which a command was submitted, and its response.
+type Attempt = (LeaderTerm, ProposeFuture);
 
 impl Submission {
     /// Enqueues the command at the current leader. Returns `None` if it must wait for earlier
     /// commands; `waker` is then woken when it should try again.
-    fn try_submit(&self, waker: &Waker) -> Option<ProposeFuture> {
-        let GroupClient { node, peers, group } = &self.client;
-        let (leader, term) = group.leader();
-        if !self.ticket.try_start((group.id(), leader, term), waker) {
+    fn try_submit(&self, waker: &Waker) -> Option<Attempt> {
+        let GroupClient { node, peers, .. } = &self.client;
+        let view = self.client.view();
+        let (group, leader, term) = view.leader();
+        if !self.ticket.try_start((group, leader, term), waker) {
             return None;
         }
-        let future: ProposeFuture = match leader {
-            Some(leader) if leader == *node => match group.submit(self.command.clone()) {
-                Ok(pending) => Box::pin(pending),
-                Err(error) => Box::pin(async { Err(error) }),
-            },
-            Some(leader) => peers.forward(leader.0, group.id(), self.command.clone()),
-            None => Box::pin(async { Err(ProposeError::NotLeader { leader: None }) }),
+        let command = self.command.clone();
+        let future: ProposeFuture = match (leader, view) {
+            (Some(leader), LeaderView::Replica(replica)) if leader == *node => {
+                match replica.submit(command) {
+                    Ok(pending) => Box::pin(pending),
+                    Err(error) => Box::pin(async { Err(error) }),
+                }
+            }
+            (Some(leader), _) => peers.forward_in_term(leader.0, group, term, command),
+            (None, _) => Box::pin(async { Err(ProposeError::NotLeader { leader: None }) }),
         };
-        Some(future)
+        Some(((group, leader, term), future))
     }
 
     /// Waits for the outcome. Resubmits the command only if it was certainly not proposed.
     async fn wait_for_outcome(
         self,
-        mut first: Option<ProposeFuture>,
+        mut first: Option<Attempt>,
         deadline: Instant,
     ) -> Result<Bytes, RouteError> {
         loop {
-            let future = match first.take() {
-                Some(future) => future,
+            let (target, future) = match first.take() {
+                Some(attempt) => attempt,
                 None => {
                     poll_until(deadline, |waker| self.try_submit(waker)).await.ok_or(UNAVAILABLE)?
                 }
             };
-            let hint = match future.await {
+            let result = future.await;
+            if let Err(error) = &result {
+                self.client.report_failure(target, error);
+            }
+            let hint = match result {
                 Ok(outcome) => return Ok(outcome),
                 Err(ProposeError::NotLeader { leader }) => leader,
                 Err(ProposeError::Unavailable) => return Err(UNAVAILABLE),
@@ -83,6 +98,8 @@ impl Submission {
                     return Err(UNAVAILABLE);
                 }
                 Err(ProposeError::Unknown) => return Err(RouteError::Unknown),
+                // Another node's replica has stopped, so its group is about to get a new leader.
+                Err(ProposeError::Stopped) if target.1 != Some(self.client.node) => None,
                 Err(ProposeError::Stopped) => return Err(RouteError::Stopped),
             };
             self.ticket.requeue();
@@ -98,7 +115,32 @@ impl Submission {
 pub(crate) struct GroupClient {
     node: NodeId,
     peers: PeerClient,
-    group: Group,
+    destination: Destination,
+}
+
+enum Destination {
+    /// A group that runs on this node.
+    Replica(Group),
+    /// A shard, wherever it runs.
+    Shard(GroupId, LeaderCache),
+}
+
+/// What names the leader for one attempt.
+enum LeaderView<'a> {
+    Replica(Group),
+    Cache(GroupId, &'a LeaderCache),
+}
+
+impl LeaderView<'_> {
+    fn leader(&self) -> LeaderTerm {
+        match self {
+            Self::Replica(replica) => {
+                let (leader, term) = replica.leader();
+                (replica.id(), leader, term)
+            }
+            Self::Cache(group, leaders) => leaders.leader(*group),
+        }
+    }
 }
 
 impl GroupClient {
@@ -109,7 +151,37 @@ impl GroupClient {
         peers: &PeerClient,
         group: GroupId,
     ) -> Option<Self> {
-        Some(Self { node, peers: peers.clone(), group: raft.group(group)? })
+        let destination = Destination::Replica(raft.group(group)?);
+        Some(Self { node, peers: peers.clone(), destination })
+    }
+
+    /// Creates a client for the shard `group`, which need not run on this node.
+    pub(super) fn for_shard(
+        node: NodeId,
+        peers: &PeerClient,
+        leaders: &LeaderCache,
+        group: GroupId,
+    ) -> Self {
+        Self { node, peers: peers.clone(), destination: Destination::Shard(group, leaders.clone()) }
+    }
+
+    fn view(&self) -> LeaderView<'_> {
+        match &self.destination {
+            Destination::Replica(replica) => LeaderView::Replica(replica.clone()),
+            Destination::Shard(group, leaders) => match leaders.informed_replica(*group) {
+                Some(replica) => LeaderView::Replica(replica),
+                None => LeaderView::Cache(*group, leaders),
+            },
+        }
+    }
+
+    /// Makes the next command look the leader up again, unless `error` shows that `target` leads.
+    fn report_failure(&self, target: LeaderTerm, error: &ProposeError) {
+        let leads =
+            matches!(error, ProposeError::Overloaded { .. } | ProposeError::LowDiskSpace { .. });
+        if !leads && let Destination::Shard(_, leaders) = &self.destination {
+            leaders.forget(target);
+        }
     }
 
     /// Submits `command` and resolves to its encoded outcome. It is enqueued before this returns if
@@ -128,8 +200,9 @@ impl GroupClient {
     /// Waits until this node has applied all previously acknowledged writes. Reads have no side
     /// effects, so this retries as long as a leader can still be elected.
     pub(crate) async fn linearize(self, deadline: Instant) -> Result<(), RouteError> {
+        let LeaderView::Replica(replica) = self.view() else { return Err(UNAVAILABLE) };
         loop {
-            match tokio::time::timeout_at(deadline, self.group.ensure_linearizable()).await {
+            match tokio::time::timeout_at(deadline, replica.ensure_linearizable()).await {
                 Ok(Ok(())) => return Ok(()),
                 Ok(Err(ReadError::Stopped)) => return Err(RouteError::Stopped),
                 Ok(Err(ReadError::Unavailable))
@@ -142,7 +215,10 @@ impl GroupClient {
 
     /// Returns whether enough voters are reachable to elect a leader.
     fn is_quorum_reachable(&self) -> bool {
-        let voters = self.group.status().voters;
+        let voters = match self.view() {
+            LeaderView::Replica(replica) => replica.status().voters,
+            LeaderView::Cache(group, leaders) => return leaders.is_quorum_reachable(group),
+        };
         let alive = voters
             .iter()
             .filter(|voter| **voter == self.node || self.peers.is_alive(voter.0))
@@ -153,23 +229,40 @@ impl GroupClient {
     /// Waits until the group has a reachable leader. Returns `false` at `deadline` or when the
     /// quorum is lost.
     async fn wait_for_leader(&self, hint: Option<NodeId>, deadline: Instant) -> bool {
-        // A leader hint may be newer than this node's view, so retry sooner. Still wait briefly, or
-        // two nodes that each take the other for the leader would spin.
-        let delay = if hint.is_some() { NOT_LEADER_DELAY / 4 } else { NOT_LEADER_DELAY };
-        tokio::time::sleep(delay).await;
-        let mut watch = self.group.watch();
-        let reachable = |leader: NodeId| leader == self.node || self.peers.is_alive(leader.0);
-        loop {
-            let leader_found = watch.wait_for(|status| status.leader.is_some_and(reachable));
-            let check_at = deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL);
-            match tokio::time::timeout_at(check_at, leader_found)
-                .await
-                .map(|leader_found| leader_found.is_ok())
-            {
-                Ok(has_leader) => return has_leader,
-                Err(_) if check_at == deadline || !self.is_quorum_reachable() => return false,
-                Err(_) => {}
+        if matches!(self.view(), LeaderView::Replica(_)) {
+            // A leader hint may be newer than the replica's view, so retry sooner. Still wait
+            // briefly, or two nodes that each take the other for the leader would spin. The cache
+            // needs no pause: it has forgotten the leader, and limits its own lookups.
+            let delay = if hint.is_some() { NOT_LEADER_DELAY / 4 } else { NOT_LEADER_DELAY };
+            tokio::time::sleep(delay).await;
+        }
+        let is_reachable = |leader: NodeId| leader == self.node || self.peers.is_alive(leader.0);
+        while Instant::now() < deadline {
+            let view = self.view();
+            if view.leader().1.is_some_and(is_reachable) {
+                return true;
+            }
+            if !self.is_quorum_reachable() {
+                break;
+            }
+            match view {
+                LeaderView::Replica(replica) => {
+                    let mut watch = replica.watch();
+                    let found = watch.wait_for(|status| status.leader.is_some_and(is_reachable));
+                    let check_at = deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL);
+                    // The channel cannot close: `replica` has its sender.
+                    let _ = tokio::time::timeout_at(check_at, found).await;
+                }
+                LeaderView::Cache(group, leaders) => {
+                    // Boxed, so that the future of every command does not grow by a lookup.
+                    let lookup = Box::pin(leaders.look_up(group, hint));
+                    let _ = tokio::time::timeout_at(deadline, lookup).await;
+                }
             }
         }
+        false
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,6 +7,10 @@
 //! Invariant: a command is submitted only when every earlier command for its slot has completed, or
 //! was submitted to the same leader in the same term. A new leader gets one command at a time until
 //! it has accepted one, because other nodes may learn of its leadership before it does.
+//!
+//! A forwarded command names the term, and is rejected in any other. It therefore does not matter
+//! how old this node's knowledge of the leader is, or whether it comes from a local replica or from
+//! the leader cache.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;

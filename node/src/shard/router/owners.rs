@@ -6,15 +6,17 @@
 //!   newly split-off group, which has a higher id, so stale information never reverts an owner.
 //! * No two state machines on this node hold the same slot, so each row has a single writer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use cluster_config::{ClusterConfig, SLOTS};
+use cluster_config::{ClusterConfig, SLOTS, Split};
 use parking_lot::Mutex;
 use raft::{FatalError, GroupId, NodeId};
 use tokio::sync::watch;
+
+use crate::shard::replica_status::has_quorum;
 
 /// The owning group of each slot. Cheap to clone.
 #[derive(Clone)]
@@ -25,8 +27,10 @@ struct Inner {
     highest: Box<[AtomicU32]>,
     /// The slots that each local state machine holds.
     held: Mutex<BTreeMap<GroupId, Range<u16>>>,
-    /// The voters of each group according to the cluster config.
-    voters: Mutex<BTreeMap<GroupId, Vec<NodeId>>>,
+    /// The current and the target voters of each group according to the cluster config.
+    voters: Mutex<BTreeMap<GroupId, [BTreeSet<NodeId>; 2]>>,
+    /// The unfinished splits in the cluster config, by parent.
+    splits: Mutex<BTreeMap<GroupId, Split>>,
     /// The nodes that answer reads of each group according to the cluster config.
     serving: Mutex<BTreeMap<GroupId, Vec<NodeId>>>,
     /// A counter that is incremented on every update.
@@ -36,19 +40,29 @@ struct Inner {
 impl Default for SlotOwners {
     fn default() -> Self {
         let highest = (0..SLOTS).map(|_| AtomicU32::new(0)).collect();
-        let (held, voters, serving) = Default::default();
-        Self(Arc::new(Inner { highest, held, voters, serving, version: watch::Sender::new(0) }))
+        let (held, voters, splits, serving) = Default::default();
+        let version = watch::Sender::new(0);
+        Self(Arc::new(Inner { highest, held, voters, splits, serving, version }))
     }
 }
 
 impl SlotOwners {
     /// Updates the owners and voters from the cluster config.
     pub(crate) fn apply_config(&self, config: &ClusterConfig) {
-        config.shards.iter().for_each(|(group, shard)| self.raise_owner(*group, &shard.slots));
-        let voters = config.shards.iter().map(|(id, shard)| (*id, shard.replicas.clone()));
+        let voters = config.shard_groups().map(|group| {
+            // A new group inherits its parent's voters.
+            let listed = config.pending_split_into(group).map_or(group, |(parent, _)| parent);
+            let sets = [config.replicas(listed), config.target_voters(listed)];
+            (group, sets.map(|voters| voters.iter().copied().collect::<BTreeSet<_>>()))
+        });
         *self.0.voters.lock() = voters.collect();
+        let splits = config.shards.iter();
+        let splits = splits.filter_map(|(id, shard)| Some((*id, shard.splitting.clone()?)));
+        *self.0.splits.lock() = splits.collect();
         let serving = config.shard_groups().map(|group| (group, config.serving_replicas(group)));
         *self.0.serving.lock() = serving.collect();
+        // Last, so that the replicas of every owner are known.
+        config.shards.iter().for_each(|(group, shard)| self.raise_owner(*group, &shard.slots));
         self.notify();
     }
 
@@ -59,10 +73,36 @@ impl SlotOwners {
         (group != 0).then_some(GroupId(group))
     }
 
-    /// Returns the voters of `group` in the latest cluster config; empty if that does not list the
-    /// group yet.
-    pub(crate) fn voters(&self, group: GroupId) -> Vec<NodeId> {
-        self.0.voters.lock().get(&group).cloned().unwrap_or_default()
+    /// Returns the current and the target voters of `group` in the latest cluster config; empty if
+    /// that does not list the group yet.
+    pub(crate) fn possible_voters(&self, group: GroupId) -> BTreeSet<NodeId> {
+        self.0.voters.lock().get(&group).into_iter().flatten().flatten().copied().collect()
+    }
+
+    /// Returns `false` if neither the current nor the target voters of `group` have a reachable
+    /// majority. The cluster config does not say how far a move has got.
+    pub(crate) fn is_quorum_reachable(
+        &self,
+        group: GroupId,
+        is_reachable: impl Fn(NodeId) -> bool,
+    ) -> bool {
+        let sets = self.0.voters.lock().get(&group).cloned();
+        sets.is_none_or(|sets| sets.iter().any(|voters| has_quorum(voters, &is_reachable)))
+    }
+
+    /// Returns whether the latest cluster config lists `group` without `node` among its serving
+    /// replicas.
+    pub(crate) fn is_served_elsewhere(&self, group: GroupId, node: NodeId) -> bool {
+        self.0.serving.lock().get(&group).is_some_and(|nodes| !nodes.contains(&node))
+    }
+
+    /// Records that `group` has answered a command for `slot` with `Moved`. That proves that its
+    /// split is committed, which the cluster config says only once the new group is serving.
+    pub(crate) fn learn_moved(&self, group: GroupId, slot: u16) {
+        let split = self.0.splits.lock().get(&group).cloned();
+        if let Some(split) = split.filter(|split| split.slots.contains(&slot)) {
+            self.learn_owner(split.to, &split.slots);
+        }
     }
 
     /// Returns [`ClusterConfig::serving_replicas`] of the latest cluster config.
@@ -178,6 +218,18 @@ mod tests {
         owners.raise_owner(NEW, &(5..10));
         assert_eq!((owners.owner(7), owners.owner(8)), (Some(NEW), Some(NEWER)));
         assert_eq!(owners.owner(SLOTS), None);
+    }
+
+    #[test]
+    fn moved_command_reveals_the_group_of_an_unfinished_split() {
+        let owners = SlotOwners::default();
+        owners.raise_owner(OLD, &(0..10));
+        owners.0.splits.lock().insert(OLD, Split { to: NEW, slots: 5..10 });
+        owners.0.serving.lock().insert(NEW, vec![NodeId(1)]);
+        owners.learn_moved(OLD, 4);
+        assert_eq!(owners.owner(7), Some(OLD), "that slot is not part of the split");
+        owners.learn_moved(OLD, 7);
+        assert_eq!([4, 5, 9].map(|slot| owners.owner(slot)), [Some(OLD), Some(NEW), Some(NEW)]);
     }
 
     #[test]

@@ -44,6 +44,7 @@ pub(super) fn samples() -> Vec<Sample> {
         request: Some(peer::forward_request::Request::Propose(peer::Propose {
             group: 7,
             command: Bytes::from_static(&[9]),
+            term: 0,
         })),
     };
     let failure = peer::ForwardResponse {
