@@ -88,9 +88,9 @@ pub(crate) async fn fetch_text(address: &Address, path: &str) -> Result<String, 
     Ok(String::from_utf8_lossy(&body).into_owned())
 }
 
-/// Returns whether the node passes its readiness check.
+/// Returns whether the node is ready and knows a leader for every shard.
 pub(crate) async fn is_ready(address: &Address) -> bool {
-    matches!(send_request(address, Method::GET, "/readyz", None, "").await, Ok((200, _)))
+    matches!(send_request(address, Method::GET, "/readyz?shards=all", None, "").await, Ok((200, _)))
 }
 
 /// Injects a two-way network partition between a node and the nodes in `from`. An empty list heals

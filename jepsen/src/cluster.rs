@@ -35,7 +35,7 @@ pub use plan::{
     PEER_PORT, RESOURCE_PREFIX, RUN_ID_CHARS_MAX,
 };
 use probe::NodeIdMap;
-pub use probe::{ClusterProbe, NodeStatus, PeerStatus, ShardStatus};
+pub use probe::{ClusterProbe, NodeStatus, PeerStatus, RemoteShard, ShardStatus};
 pub(crate) use probe::{SNAPSHOTS_RECEIVED, http_get, sum_counter};
 pub use time::now_ns;
 pub(crate) use time::{poll_until, sleep};

@@ -3,17 +3,18 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use api_types::cluster::{PeerStatus, ReplicaRole, ShardStatus};
+use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus};
 use chat::UserId;
 use cluster_config::{ClusterConfig, NodeState};
 use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use raft::{NodeId, Raft};
+use raft::{Group, GroupId, NodeId, Raft};
 use tokio::sync::watch;
 
-use crate::admin::monitor::RoundTrips;
+use crate::admin::monitor::{RemoteReports, RoundTrips};
 use crate::admin::operations::{AdminBackend, ServingState};
 use crate::backup::BackupService;
 use crate::cleanup::CleanupHints;
@@ -34,6 +35,7 @@ use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
+use crate::shard::replica_status::has_quorum;
 use crate::shard::rpc::RpcHandlers;
 use crate::shard::trace::MessageTracer;
 
@@ -89,6 +91,10 @@ pub(crate) struct NodeHandle {
     pub(crate) trace: MessageTracer,
     /// Recent round trips to the other nodes.
     pub(crate) round_trips: RoundTrips,
+    /// What the replicas of the shards that this node does not serve last reported.
+    pub(crate) remote_reports: RemoteReports,
+    /// Whether this node's groups have caught up since it started.
+    pub(crate) caught_up: Arc<AtomicBool>,
 }
 
 impl NodeHandle {
@@ -127,6 +133,8 @@ impl NodeHandle {
             ),
             trace: MessageTracer::default(),
             round_trips: RoundTrips::default(),
+            remote_reports: RemoteReports::default(),
+            caught_up: Arc::default(),
         }
     }
 }
@@ -148,13 +156,30 @@ impl AdminBackend for NodeHandle {
         self.cluster_config().map(|config| config.level().0)
     }
 
-    fn expected_groups(&self) -> Option<usize> {
-        self.cluster_config().map(|config| config.groups().count())
+    fn expected_groups(&self) -> Option<BTreeSet<u32>> {
+        let config = self.cluster_config()?;
+        let served = config.groups().filter(|group| self.serves(&config, *group));
+        Some(served.map(|group| group.0).collect())
+    }
+
+    fn remote_shards(&self) -> Vec<RemoteShardStatus> {
+        let Some(config) = self.cluster_config() else { return Vec::new() };
+        let status = |group: GroupId| {
+            let (leader, term) = self.remote_reports.leader(group);
+            let leader = leader.filter(|node| *node == self.id || self.peers.is_alive(node.0));
+            let replicas = config.replicas(group).iter().map(|node| node.0).collect();
+            RemoteShardStatus { group: group.0, replicas, leader: leader.map(|node| node.0), term }
+        };
+        config.groups().filter(|group| !self.serves(&config, *group)).map(status).collect()
+    }
+
+    fn caught_up_flag(&self) -> &AtomicBool {
+        &self.caught_up
     }
 
     fn shards(&self) -> Vec<ShardStatus> {
-        let groups = self.raft.groups().into_iter().filter_map(|id| self.raft.group(id));
-        groups
+        self.assigned_groups()
+            .into_iter()
             .map(|group| {
                 let status = group.status();
                 let is_reachable = |node: NodeId| node == self.id || self.peers.is_alive(node.0);
@@ -274,15 +299,25 @@ impl AdminBackend for NodeHandle {
     }
 }
 
-/// Returns whether a majority of `voters` is reachable.
-fn has_quorum(voters: &BTreeSet<NodeId>, is_reachable: impl Fn(NodeId) -> bool) -> bool {
-    voters.iter().filter(|node| is_reachable(**node)).count() * 2 > voters.len()
-}
-
 impl NodeHandle {
     /// Returns the latest cluster config applied on this node.
     fn cluster_config(&self) -> Option<Arc<ClusterConfig>> {
         self.cluster.get()?.borrow().clone()
+    }
+
+    fn serves(&self, config: &ClusterConfig, group: GroupId) -> bool {
+        group.is_meta() || config.serving_replicas(group).contains(&self.id)
+    }
+
+    /// Returns the running groups, except replicas that were moved away and await their removal.
+    fn assigned_groups(&self) -> Vec<Group> {
+        let mut groups = self.raft.groups();
+        if let Some(config) = self.cluster_config() {
+            let voting = config.voting_groups(self.id);
+            // A group that a split has just created is not among the shards yet.
+            groups.retain(|group| !config.shards.contains_key(group) || voting.contains(group));
+        }
+        groups.into_iter().filter_map(|id| self.raft.group(id)).collect()
     }
 
     /// Returns whether any other node is reachable, so that clients could move there.
@@ -290,15 +325,20 @@ impl NodeHandle {
         self.peer_ids().into_iter().any(|node| self.peers.is_alive(node))
     }
 
-    /// Returns whether this node is serving and could stop without any group losing its quorum.
-    /// Only voters that are reachable and not about to stop count.
+    /// Returns whether this node is serving and could stop without any of its groups losing its
+    /// quorum. Only voters that are reachable and not about to stop count.
     pub(crate) fn can_stop_safely(&self) -> bool {
         let is_available = |node: NodeId| {
             node != self.id && self.peers.is_alive(node.0) && !self.peers.health(node.0).leaving
         };
-        let mut groups = self.raft.groups().into_iter().filter_map(|id| self.raft.group(id));
+        let expected = self.expected_groups().unwrap_or_default();
+        let keeps_quorum = |group: &Group| {
+            let voters = group.status().voters;
+            let is_being_added = !expected.contains(&group.id().0) && !voters.contains(&self.id);
+            is_being_added || has_quorum(&voters, is_available)
+        };
         *self.serving_state.borrow() == ServingState::Serving
-            && groups.all(|group| has_quorum(&group.status().voters, is_available))
+            && self.assigned_groups().iter().all(keeps_quorum)
     }
 
     /// Returns the ids of the other nodes; empty until the cluster config is known.
@@ -348,20 +388,5 @@ impl RemotePresence for NodeHandle {
             let queries = others.into_iter().map(|node| peers.is_user_online(node, &user));
             queries.collect::<FuturesUnordered<_>>().any(std::future::ready).await
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn quorum_requires_a_strict_majority_of_voters() {
-        let is_majority = |voters: u64, reachable: &[u64]| {
-            let voters = (1..=voters).map(NodeId).collect();
-            has_quorum(&voters, |node| reachable.contains(&node.0))
-        };
-        assert!(is_majority(3, &[1, 3]) && is_majority(1, &[1]));
-        assert!(!is_majority(3, &[1, 9]) && !is_majority(4, &[1, 2]));
     }
 }

@@ -326,6 +326,7 @@ impl RunningNode {
             node: Arc::clone(&operations_state.node),
             peers: self.node.peers.clone(),
             round_trips: self.node.round_trips.clone(),
+            remote_reports: self.node.remote_reports.clone(),
         };
         let monitor = monitor.run(self.config.clone());
         let stop = self.stop.clone();
@@ -413,7 +414,7 @@ impl RunningNode {
         // detected separately.
         self.tasks.spawn_finite("peers", peers.track_membership(id, config_rx, self.stop.clone()));
         boot::register_identity(&meta, id, self.fingerprint).await?;
-        // From here on, readiness expects all groups in the cluster config.
+        // From here on, readiness expects the groups that the cluster config assigns here.
         assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
         let access = self.build_shard_access(&cluster);
         let owners = access.owners.clone();

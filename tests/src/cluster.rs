@@ -312,7 +312,7 @@ impl Cluster {
         String::from_utf8(response.body).expect("text")
     }
 
-    /// Waits until a node's `/readyz` reports that it is ready.
+    /// Waits until a node is ready and knows a leader for every shard.
     ///
     /// # Panics
     /// If the node exits or is not ready in time.
@@ -321,13 +321,13 @@ impl Cluster {
         let running = self.running[usize::try_from(node).expect("small") - 1].as_ref();
         let running = running.expect("the node is running");
         let ready = async {
-            while self.probe(node, "/readyz").await != Some(200) {
+            while self.probe(node, "/readyz?shards=all").await != Some(200) {
                 assert!(!running.task.is_finished(), "node {node} exited before it was ready");
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
         if tokio::time::timeout(READY_TIMEOUT, ready).await.is_err() {
-            let (_, reason) = http::json(address, "GET", "/readyz", None, None).await;
+            let (_, reason) = http::json(address, "GET", "/readyz?shards=all", None, None).await;
             panic!("node {node} is not ready within {READY_TIMEOUT:?}: {reason}");
         }
     }

@@ -62,7 +62,8 @@ impl ProcessCluster {
     }
 
     async fn wait_ready(&self, node: u64) {
-        wait_until(async || self.cluster.probe(node, "/readyz").await == Some(200)).await;
+        wait_until(async || self.cluster.probe(node, "/readyz?shards=all").await == Some(200))
+            .await;
     }
 
     /// Returns the cluster's addresses, directories and certificates.

@@ -15,7 +15,7 @@ pub struct ShardPlacement {
     pub voters: Vec<u64>,
 }
 
-/// A Raft group, as the cluster config and the responding node describe it.
+/// A Raft group, as the cluster config and one of its replicas describe it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ShardInfo {
@@ -41,8 +41,22 @@ pub struct ShardInfo {
     pub voters_in_force: Vec<u64>,
     /// The replicas that do not vote.
     pub learners: Vec<u64>,
-    /// The index of the last entry that the responding node applied.
+    /// The index of the last entry that the responding node applied or, if it does not hold the
+    /// shard, the replica that it asked.
     pub applied: Option<u64>,
+    /// How far each replica is behind the leader; empty if the leader did not respond.
+    #[serde(default)]
+    pub lag: Vec<ReplicaLag>,
+}
+
+/// How far one replica is behind its leader.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ReplicaLag {
+    /// The replica's node.
+    pub node: u64,
+    /// The number of log entries that it lacks.
+    pub entries: u64,
 }
 
 /// A shard split in progress.
@@ -126,7 +140,7 @@ pub struct ShardExplanation {
     pub evidence: Vec<String>,
     /// What the operator should do next, if anything.
     pub next: Option<String>,
-    /// The node that responded.
+    /// The node that made the diagnosis: the responding node, or a replica that it asked.
     pub answered_by: u64,
 }
 

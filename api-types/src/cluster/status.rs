@@ -23,8 +23,11 @@ pub struct NodeStatus {
     /// All cluster members, including this node.
     #[serde(default)]
     pub nodes: Vec<PeerStatus>,
-    /// The Raft groups that run on this node.
+    /// The Raft groups that are assigned to this node and run on it.
     pub shards: Vec<ShardStatus>,
+    /// The shards that only other nodes serve.
+    #[serde(default)]
+    pub remote_shards: Vec<RemoteShardStatus>,
     /// The number of shards that have a single voter although they should have more.
     #[serde(default)]
     pub single_voters: usize,
@@ -121,6 +124,20 @@ impl ShardStatus {
     pub fn effective_leader(&self) -> Option<u64> {
         self.leader.filter(|_| self.quorum)
     }
+}
+
+/// A shard that the reporting node does not serve, as its replicas described it about a second ago.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RemoteShardStatus {
+    /// The group id.
+    pub group: u32,
+    /// The voters in the cluster config.
+    pub replicas: Vec<u64>,
+    /// The leader, if it has a quorum and the reporting node reaches it.
+    pub leader: Option<u64>,
+    /// The current term; 0 if no replica responded.
+    pub term: u64,
 }
 
 /// A node's role in a Raft group.

@@ -9,6 +9,7 @@ use client::RestError;
 
 use crate::admin::{admin_client, admin_client_supporting, join_ids, print_response};
 use crate::args::{AdminArgs, FreezeShardArgs, ShardArgs, SplitShardArgs, TransferShardArgs};
+use crate::commands::status::format_lag;
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::output::{or_dash, print_table};
 use crate::wait;
@@ -30,6 +31,7 @@ fn print_shard(ShardResponse { shard, dry_run }: &ShardResponse) {
         row!["current voters", join_ids(&shard.voters_in_force)],
         row!["configured voters", join_ids(&shard.voters)],
         row!["learners", join_ids(&shard.learners)],
+        row!["entries behind", format_lag(shard.lag.iter().map(|lag| (lag.node, lag.entries)))],
         row!["frozen", if shard.frozen { "yes" } else { "no" }],
     ];
     rows.extend(shard.moving.as_ref().map(|voters| row!["moving to voters", join_ids(voters)]));

@@ -122,6 +122,12 @@ fn reaches_half(node: &NodeStatus) -> bool {
     node.nodes.iter().filter(|other| other.alive).count() * 2 >= node.nodes.len()
 }
 
+/// Returns whether a node runs `group`, other than as a replica that a move adds or removes.
+fn serves(node: &NodeStatus, group: u32) -> bool {
+    node.shards.iter().any(|shard| shard.group == group)
+        && node.remote_shards.iter().all(|shard| shard.group != group)
+}
+
 /// Queries the operations ports from the command line. Without any, it queries those of the context
 /// and then, through the admin API, all other nodes.
 async fn query_once(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
@@ -206,7 +212,8 @@ impl ClusterStatus {
     }
 
     /// Returns, for each group, the highest reported term, the leader in that term, and the nodes
-    /// that host the group.
+    /// that host the group. A shard that no responding node serves is described by what they last
+    /// heard from its replicas.
     pub(crate) fn shards(&self) -> BTreeMap<u32, (u64, Option<u64>, Vec<u64>)> {
         let mut shards: BTreeMap<u32, (u64, Option<u64>, Vec<u64>)> = BTreeMap::new();
         for node in self.responding() {
@@ -219,7 +226,27 @@ impl ClusterStatus {
                 }
             }
         }
+        for remote in self.responding().flat_map(|node| &node.remote_shards) {
+            if !self.responding().any(|node| serves(node, remote.group)) {
+                let entry = shards.entry(remote.group).or_default();
+                entry.2.clone_from(&remote.replicas);
+                if (remote.term, remote.leader.is_some()) > (entry.0, entry.1.is_some()) {
+                    (entry.0, entry.1) = (remote.term, remote.leader);
+                }
+            }
+        }
         shards
+    }
+
+    /// Returns how many entries each responding replica of `group` has applied less than the one
+    /// that has applied most.
+    fn lag(&self, group: u32) -> BTreeMap<u64, u64> {
+        let applied = self.responding().filter_map(|node| {
+            Some((node.node, node.shards.iter().find(|shard| shard.group == group)?.applied))
+        });
+        let applied: BTreeMap<u64, u64> = applied.collect();
+        let highest = applied.values().copied().max().unwrap_or(0);
+        applied.into_iter().map(|(node, index)| (node, highest - index)).collect()
     }
 
     /// Counts the groups without a reachable leader.
@@ -237,12 +264,17 @@ impl ClusterStatus {
         self.shards().values().filter(|(_, leader, _)| !is_led(*leader)).count()
     }
 
-    /// Returns whether at least half of the nodes are low on disk space, so that new messages are
-    /// refused.
+    /// Returns whether at least half of the nodes, or most replicas of one shard, are low on disk
+    /// space, so that new messages are refused.
     fn is_out_of_space(&self) -> bool {
         let low = self.responding().filter(|node| node.disk.low).count();
         let node_count = self.responding().map(|node| node.nodes.len()).max().unwrap_or(0);
+        let is_low = |id: &&u64| self.responding().any(|node| node.node == **id && node.disk.low);
+        let mut remote_shards = self.responding().flat_map(|node| &node.remote_shards);
         low > 0 && low * 2 >= node_count
+            || remote_shards.any(|shard| {
+                shard.replicas.iter().filter(is_low).count() * 2 > shard.replicas.len()
+            })
     }
 
     /// Returns the node that reports the most shards with a single voter, if there are any. Such a
@@ -383,7 +415,7 @@ impl ClusterStatus {
         );
         let low = match self.is_out_of_space() {
             true => {
-                "disk space is low here and on at least half of the nodes: new messages are \
+                "disk space is low here and on too many replicas of a shard: new messages are \
                  refused"
             }
             false => "disk space is low, so the node does not lead any shard",
@@ -553,22 +585,45 @@ pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
         let list: Vec<Value> = shards
             .iter()
             .map(|(group, (term, leader, nodes))| {
-                json!({ "group": group, "term": term, "leader": leader, "nodes": nodes })
+                let lag = cluster.lag(*group).into_iter();
+                let lag: Vec<Value> =
+                    lag.map(|(node, entries)| json!({ "node": node, "entries": entries })).collect();
+                json!({ "group": group, "term": term, "leader": leader, "nodes": nodes, "lag": lag })
             })
             .collect();
         outln!("{}", json!({ "schema": "synod/shards/v1", "shards": list }));
         return Ok(Exit::Ok);
     }
     let rows = shards.into_iter().map(|(group, (term, leader, nodes))| {
-        row![group, term, join_ids(leader.as_slice()), join_ids(&nodes)]
+        row![
+            group,
+            term,
+            join_ids(leader.as_slice()),
+            join_ids(&nodes),
+            format_lag(cluster.lag(group))
+        ]
     });
-    print_table(&["group", "term", "leader", "hosted on"], rows);
+    print_table(&["group", "term", "leader", "hosted on", "entries behind"], rows);
     Ok(Exit::Ok)
+}
+
+/// Formats pairs of a node and its lag as `node 2: 17`, leaving out the nodes that do not lag.
+/// Returns `0` if none does, and `-` if there are no pairs.
+pub(crate) fn format_lag(lag: impl IntoIterator<Item = (u64, u64)>) -> String {
+    let lag: Vec<(u64, u64)> = lag.into_iter().collect();
+    let lagging = lag.iter().filter(|(_, entries)| *entries > 0);
+    let lagging: Vec<String> =
+        lagging.map(|(node, entries)| format!("node {node}: {entries}")).collect();
+    match (lag.is_empty(), lagging.is_empty()) {
+        (true, _) => "-".to_owned(),
+        (false, true) => "0".to_owned(),
+        (false, false) => lagging.join(", "),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use api_types::cluster::{PeerStatus, ReplicaRole, ShardStatus};
+    use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus};
 
     use super::*;
     use crate::operations::NodeRequestError;
@@ -667,6 +722,26 @@ mod tests {
         let shards = cluster.shards();
         assert_eq!(shards[&0], (4, Some(2), vec![1, 2]));
         assert_eq!(shards[&1].1, Some(2));
+    }
+
+    #[test]
+    fn shard_that_no_responding_node_serves_is_listed_and_counts_for_health() {
+        let with = |leader| {
+            let remote = RemoteShardStatus { group: 1, replicas: vec![7, 8, 9], leader, term: 4 };
+            let status = node(1, &[(0, 1, Some(1))], true);
+            cluster_of(vec![NodeStatus { remote_shards: vec![remote], ..status }], false)
+        };
+        assert_eq!(with(Some(9)).shards()[&1], (4, Some(9), vec![7, 8, 9]));
+        assert_eq!(with(Some(9)).health(), Health::Healthy);
+        assert_eq!(with(None).health(), Health::Unhealthy);
+    }
+
+    #[test]
+    fn lag_is_measured_from_the_replica_that_applied_most() {
+        let mut nodes = [1, 2].map(|id| node(id, &[(0, 1, Some(1))], true));
+        nodes[0].shards[0].applied = 18;
+        let cluster = cluster_of(nodes.into(), false);
+        assert_eq!([0, 1].map(|group| format_lag(cluster.lag(group))), ["node 2: 17", "-"]);
     }
 
     #[test]

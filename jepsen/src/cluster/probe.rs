@@ -32,6 +32,18 @@ pub struct NodeStatus {
     pub nodes: Vec<PeerStatus>,
     /// The node's Raft groups.
     pub shards: Vec<ShardStatus>,
+    /// The shards that only other nodes serve.
+    #[serde(default, rename = "remoteShards")]
+    pub remote_shards: Vec<RemoteShard>,
+}
+
+/// A shard that the reporting node does not serve.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct RemoteShard {
+    /// The group id.
+    pub group: u32,
+    /// The ids of its voters.
+    pub replicas: Vec<u64>,
 }
 
 /// One node's view of another.
@@ -106,10 +118,10 @@ impl ClusterProbe {
         Ok(status)
     }
 
-    /// Returns whether the node's readiness check passes.
+    /// Returns whether the node is ready and knows a leader for every shard.
     #[must_use]
     pub fn is_ready(&self, node: u8) -> bool {
-        matches!(self.request(node, "/readyz"), Ok((200, _)))
+        matches!(self.request(node, "/readyz?shards=all"), Ok((200, _)))
     }
 
     /// Returns whether the node's liveness check passes.
@@ -137,8 +149,8 @@ impl ClusterProbe {
         claimed_leaders(&statuses, |id| self.ids.node_number(id))
     }
 
-    /// Returns each group's leader and term as reported by a majority of nodes. Omits groups
-    /// without such a majority.
+    /// Returns each group's leader and term as reported by a majority of its replicas. Omits
+    /// groups without such a majority.
     #[must_use]
     pub fn majority_leaders(&self) -> BTreeMap<u32, (u8, u64)> {
         let nodes: Vec<u8> = self.namespaces.keys().copied().collect();
@@ -205,7 +217,8 @@ fn claimed_leaders(
     leaders
 }
 
-/// Returns the leaders and terms that more than half of all `nodes` report.
+/// Returns the leaders and terms that more than half of a group's replicas report. A group that no
+/// node reports as remote runs on all `nodes`.
 fn majority_leaders(
     statuses: &[NodeStatus],
     nodes: usize,
@@ -216,7 +229,12 @@ fn majority_leaders(
         let Some(leader) = shard.leader.and_then(&node_number) else { continue };
         *votes.entry((shard.group, leader, shard.term)).or_default() += 1;
     }
-    let majority = votes.into_iter().filter(|(_, count)| count * 2 > nodes);
+    let remote = statuses.iter().flat_map(|status| &status.remote_shards);
+    let replicas: BTreeMap<u32, usize> =
+        remote.map(|shard| (shard.group, shard.replicas.len())).collect();
+    let majority = votes
+        .into_iter()
+        .filter(|((group, ..), count)| count * 2 > replicas.get(group).copied().unwrap_or(nodes));
     majority.map(|((group, leader, term), _)| (group, (leader, term))).collect()
 }
 
@@ -236,6 +254,7 @@ mod tests {
             node,
             connections: 0,
             nodes: vec![],
+            remote_shards: vec![],
             shards: vec![ShardStatus { group: 3, leader, term, applied: 1, last: 1 }],
         };
         let majority_leaders = |statuses: &[NodeStatus], nodes| {
@@ -245,6 +264,10 @@ mod tests {
         let statuses = [status_naming(1, Some(1), 5), two.clone(), three];
         assert_eq!(majority_leaders(&statuses, 3), BTreeMap::from([(3, (2, 6))]));
         assert_eq!(majority_leaders(&statuses, 5), BTreeMap::new());
+        let remote_shards = vec![RemoteShard { group: 3, replicas: vec![1, 2, 3] }];
+        let gateway = NodeStatus { shards: vec![], remote_shards, ..status_naming(4, None, 0) };
+        let with_gateway = [statuses.as_slice(), &[gateway]].concat();
+        assert_eq!(majority_leaders(&with_gateway, 5), BTreeMap::from([(3, (2, 6))]));
         assert_eq!(
             majority_leaders(&[status_naming(1, Some(1), 5), two.clone()], 3),
             BTreeMap::new()
@@ -258,6 +281,7 @@ mod tests {
             node,
             connections: 0,
             nodes: vec![],
+            remote_shards: vec![],
             shards: vec![
                 ShardStatus { group: 3, leader: Some(node), term, applied: 1, last: 1 },
                 ShardStatus { group: 4, leader: Some(9), term, applied: 1, last: 1 },

@@ -47,15 +47,18 @@ pub(super) fn check_partition_reported(cluster: &LocalCluster, node: u64) -> Res
 }
 
 /// Waits until `node` has applied everything that any other node had applied at the time of the
-/// call.
+/// call, in the groups that are assigned to it.
 pub(super) fn wait_until_caught_up(cluster: &LocalCluster, node: u64) -> Result<(), String> {
     let mut targets = Vec::new();
     for other in cluster.node_ids().into_iter().filter(|other| *other != node) {
         targets.extend(cluster.applied_indexes(other)?);
     }
     cluster.wait_until("the node has caught up", |cluster| {
+        let is_ready = cluster.is_ready(node)?;
         let applied = cluster.applied_indexes(node)?;
-        Ok(targets.iter().all(|(group, index)| applied.get(group) >= Some(index)))
+        let has_applied =
+            |(group, index): &(u64, u64)| applied.get(group).is_none_or(|own| own >= index);
+        Ok(is_ready && targets.iter().all(has_applied))
     })
 }
 

@@ -342,6 +342,12 @@ impl LocalCluster {
         shards.iter().map(|shard| parse(shard).ok_or(format!("no index in {shard}"))).collect()
     }
 
+    /// Returns whether a node is ready, runs all of its groups and knows every shard's leader.
+    pub(super) fn is_ready(&self, node: u64) -> Result<bool, String> {
+        let readiness = serde_json::from_slice::<Value>(&self.fetch(node, "/readyz?shards=all")?);
+        Ok(readiness.map_err(|e| format!("node {node}: {e}"))?["ready"] == true)
+    }
+
     /// Fetches `path` from a node's operations port.
     fn fetch(&self, node: u64, path: &str) -> Result<Vec<u8>, String> {
         let operations = self.address(self.instances[self.position(node)?].number, 2);

@@ -21,6 +21,7 @@ mod openapi;
 mod outcomes;
 mod overview;
 mod placement;
+mod shard_status;
 mod split;
 mod token_keys;
 mod upgrade;
@@ -39,6 +40,7 @@ use raft::Raft;
 use tokio::runtime::Handle;
 
 pub(crate) use openapi::openapi;
+pub(crate) use shard_status::serve_diagnoses;
 
 use crate::admin::operations::OperationsState;
 use crate::api::problems::{self, ApiError};

@@ -2,8 +2,8 @@
 //!
 //! * `GET /metrics`: metrics in the Prometheus text format.
 //! * `GET /livez`: liveness probe.
-//! * `GET /readyz`: readiness probe. Succeeds if clients are served and every local group knows a
-//!   leader and has applied an entry.
+//! * `GET /readyz`: readiness probe. Succeeds if the node serves clients, has caught up since it
+//!   started, and reaches the majority. With `?shards=all`, every shard must also have a leader.
 //! * `GET /status`: this node's view of the cluster.
 //! * `POST /fault`: partitions this node from others, for demos and tests. The config file must
 //!   enable it.
@@ -28,14 +28,17 @@ mod sampled;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use api_types::cluster::{
-    DiskStatus, NodeReadiness, NodeStatus, OperationsError, Partition, PeerStatus, ShardStatus,
+    DiskStatus, NodeReadiness, NodeStatus, OperationsError, Partition, PeerStatus,
+    RemoteShardStatus, ShardStatus,
 };
-use axum::extract::{Json, State};
+use axum::extract::{Json, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
+use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -51,6 +54,7 @@ use crate::shard::meta::MetaClient;
 /// Maximum number of connections. A further one evicts the oldest connection of the busiest
 /// address.
 const CONNECTIONS_MAX: usize = 32;
+const META_GROUP: u32 = raft::GroupId::META.0;
 
 /// Whether this node accepts clients. It only moves to later variants.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
@@ -76,10 +80,15 @@ pub(crate) trait AdminBackend: Send + Sync + 'static {
     fn feature_level(&self) -> Option<u32> {
         None
     }
-    /// Returns how many groups this node should run, or `None` until the cluster config is known.
-    fn expected_groups(&self) -> Option<usize>;
-    /// Returns the status of each group that runs on this node.
+    /// Returns the metadata group and the shards that this node should serve, or `None` until the
+    /// cluster config is known. Replicas that a move adds or removes are not included.
+    fn expected_groups(&self) -> Option<BTreeSet<u32>>;
+    /// Returns the status of each group that is assigned to this node and runs on it.
     fn shards(&self) -> Vec<ShardStatus>;
+    /// Returns the shards that are not among the expected groups.
+    fn remote_shards(&self) -> Vec<RemoteShardStatus>;
+    /// Returns the flag that [`has_caught_up`] sets.
+    fn caught_up_flag(&self) -> &AtomicBool;
     /// Returns how many shards have a single voter although they should have more, and the command
     /// that the operator should run next.
     fn single_voters(&self) -> (usize, String) {
@@ -203,22 +212,42 @@ fn router(state: OperationsState) -> axum::Router {
         .with_state(state)
 }
 
+/// The query of `GET /readyz`.
+#[derive(Deserialize)]
+struct ReadinessQuery {
+    shards: Option<RequiredShards>,
+}
+
+/// The shards that must have a leader for a node to count as ready.
+#[derive(Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum RequiredShards {
+    All,
+}
+
 /// `GET /readyz`. The status code carries the result because probes ignore the body.
-async fn readyz(State(state): State<OperationsState>) -> Response {
-    let ready = readiness(&*state.node);
+async fn readyz(
+    State(state): State<OperationsState>,
+    Query(query): Query<ReadinessQuery>,
+) -> Response {
+    let reasons = not_ready_reasons(&*state.node, query.shards);
+    let ready = NodeReadiness { ready: reasons.is_empty(), reasons };
     let status = if ready.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(ready)).into_response()
 }
 
 /// Returns whether the node is ready, and the reasons if it is not.
 pub(crate) fn readiness(node: &dyn AdminBackend) -> NodeReadiness {
-    let reasons = not_ready_reasons(node);
+    let reasons = not_ready_reasons(node, None);
     NodeReadiness { ready: reasons.is_empty(), reasons }
 }
 
 /// Returns the reasons why the node is not ready, in one sentence each.
-fn not_ready_reasons(node: &dyn AdminBackend) -> Vec<String> {
-    let (mut reasons, shards) = (Vec::new(), node.shards());
+///
+/// A node that has caught up stays ready while a shard has no leader, unless `required` says
+/// otherwise: it still serves all other shards, and no other node could serve that one.
+fn not_ready_reasons(node: &dyn AdminBackend, required: Option<RequiredShards>) -> Vec<String> {
+    let mut reasons = Vec::new();
     match node.serving_state() {
         ServingState::Serving => {}
         ServingState::Starting => reasons.push("clients are not served yet".to_owned()),
@@ -232,21 +261,69 @@ fn not_ready_reasons(node: &dyn AdminBackend) -> Vec<String> {
     if node.is_draining() {
         reasons.push("this node is draining or being decommissioned".to_owned());
     }
-    match node.expected_groups() {
-        None => reasons.push("the cluster config is not known yet".to_owned()),
-        Some(expected) if shards.len() < expected => {
-            reasons.push(format!("only {} of {expected} groups are running", shards.len()));
-        }
-        Some(_) => {}
+    let Some(expected) = node.expected_groups() else {
+        reasons.push("the cluster config is not known yet".to_owned());
+        return reasons;
+    };
+    let shards = node.shards();
+    reasons.extend(match required {
+        Some(RequiredShards::All) => group_problems(&expected, &shards, |_| true),
+        None if has_caught_up(node) => group_problems(&[META_GROUP].into(), &shards, |_| true),
+        None => group_problems(&expected, &shards, can_elect_or_is_meta),
+    });
+    let is_meta_led = |shard: &&ShardStatus| shard.group == META_GROUP && shard.leader.is_some();
+    if shards.iter().find(is_meta_led).is_some_and(|meta| !meta.quorum) {
+        reasons.push("this node cannot reach a majority of the metadata group".to_owned());
     }
-    for shard in shards {
-        if shard.leader.is_none() {
-            reasons.push(format!("group {} has no known leader", shard.group));
-        } else if shard.applied == 0 {
-            reasons.push(format!("group {} has applied nothing yet", shard.group));
-        }
+    if required.is_some() {
+        let leaderless = node.remote_shards().into_iter().filter(|shard| shard.leader.is_none());
+        reasons.extend(leaderless.map(|shard| no_leader_reason(shard.group)));
     }
     reasons
+}
+
+/// Returns whether, at some time since the node started, each of its groups had applied an entry
+/// and knew a leader if one could be elected. A rolling restart must not go on before that.
+pub(crate) fn has_caught_up(node: &dyn AdminBackend) -> bool {
+    let flag = node.caught_up_flag();
+    if !flag.load(Ordering::Relaxed)
+        && let Some(expected) = node.expected_groups()
+        && group_problems(&expected, &node.shards(), can_elect_or_is_meta).is_empty()
+    {
+        flag.store(true, Ordering::Relaxed);
+    }
+    flag.load(Ordering::Relaxed)
+}
+
+/// Returns whether a starting node waits for the leader of `shard`.
+fn can_elect_or_is_meta(shard: &ShardStatus) -> bool {
+    shard.quorum || shard.group == META_GROUP
+}
+
+/// Describes those of `groups` that do not run, have applied nothing, or lack a leader although
+/// they satisfy `needs_leader`.
+fn group_problems(
+    groups: &BTreeSet<u32>,
+    shards: &[ShardStatus],
+    needs_leader: impl Fn(&ShardStatus) -> bool,
+) -> Vec<String> {
+    let running: Vec<_> = shards.iter().filter(|shard| groups.contains(&shard.group)).collect();
+    let mut problems = Vec::new();
+    if running.len() < groups.len() {
+        problems.push(format!("only {} of {} groups are running", running.len(), groups.len()));
+    }
+    for shard in running {
+        if shard.leader.is_none() && needs_leader(shard) {
+            problems.push(no_leader_reason(shard.group));
+        } else if shard.applied == 0 {
+            problems.push(format!("group {} has applied nothing yet", shard.group));
+        }
+    }
+    problems
+}
+
+fn no_leader_reason(group: u32) -> String {
+    format!("group {group} has no known leader")
 }
 
 async fn status(State(state): State<OperationsState>) -> Response {
@@ -265,6 +342,7 @@ pub(crate) fn node_status(node: &dyn AdminBackend) -> NodeStatus {
         now_ms: node.now_ms(),
         nodes: node.peers(),
         shards: node.shards(),
+        remote_shards: node.remote_shards(),
         single_voters,
         single_voters_next,
         damaged: node.damage_reports(),

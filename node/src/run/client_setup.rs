@@ -99,7 +99,7 @@ impl RunningNode {
         let (peers, raft) = (self.node.peers.clone(), self.node.raft.clone());
         let backups = self.node.backups.get().cloned().expect("set before clients are served");
         let readiness = readiness::router(Arc::clone(&operations_state.node));
-        let admin_state = AdminState {
+        let admin_state = Arc::new(AdminState {
             api: Arc::clone(&api_state),
             tables: Arc::clone(&self.tables),
             meta,
@@ -108,10 +108,11 @@ impl RunningNode {
             backups,
             trace: self.node.trace.clone(),
             operations: operations_state,
-        };
+        });
+        cluster_api::serve_diagnoses(&self.node.handlers, Arc::clone(&admin_state));
         let rest = api::router(api_state)
             .layer(axum::Extension(api::ExtraPaths(crate::admin_openapi)))
-            .merge(cluster_api::router(Arc::new(admin_state)));
+            .merge(cluster_api::router(admin_state));
         let rest = rest.merge(readiness);
         let listener =
             client_listener::serve(config, rest, sessions.connection_handler(), self.stop.clone())

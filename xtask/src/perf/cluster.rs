@@ -86,8 +86,9 @@ impl Cluster {
         for node in 0..NODES {
             let child = cluster.spawn(node, if node == 0 { "" } else { &join })?;
             cluster.nodes.push(child);
-            cluster
-                .wait_until("a node is ready", |cluster| cluster.get(node, "/readyz").map(drop))?;
+            cluster.wait_until("a node is ready", |cluster| {
+                cluster.get(node, "/readyz?shards=all").map(drop)
+            })?;
         }
         let claim = format!("operator claim {} --name perf", field("claim")?);
         let retention = format!("settings set message_retention={}", options.retention);
@@ -233,7 +234,9 @@ impl Cluster {
         self.nodes[0].wait()?;
         let started = Instant::now();
         self.nodes[0] = self.spawn(0, "")?;
-        self.wait_until("the node is ready again", |cluster| cluster.get(0, "/readyz").map(drop))?;
+        self.wait_until("the node is ready again", |cluster| {
+            cluster.get(0, "/readyz?shards=all").map(drop)
+        })?;
         Ok(started.elapsed())
     }
 

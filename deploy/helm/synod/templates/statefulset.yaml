@@ -72,6 +72,7 @@ spec:
             httpGet: { path: /livez, port: operations }
             periodSeconds: 5
             failureThreshold: 120
+          # A restarted node is ready once its shards have leaders, which paces a rolling update.
           readinessProbe:
             httpGet: { path: /readyz, port: operations }
             periodSeconds: 5

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use api_types::cluster::{
-    AppliedPlan, ApplyPlanRequest, ChangeShardRequest, ClusterNodeState, NodeStateChange,
-    PendingSplit, PlanStep, RebalancePlan, SetNodeStateRequest, ShardExplanation, ShardInfo,
-    ShardList, ShardMove, ShardPlacement, ShardResponse,
+    AppliedPlan, ApplyPlanRequest, ChangeShardRequest, ClusterNodeState, NodeStateChange, PlanStep,
+    RebalancePlan, SetNodeStateRequest, ShardExplanation, ShardInfo, ShardList, ShardMove,
+    ShardPlacement, ShardResponse,
 };
 use axum::Json;
 use axum::extract::State;
@@ -17,10 +17,10 @@ use cluster_config::{
 };
 use proto::{Problem, ProblemCode};
 
+use super::shard_status::{collect_reports, explain_group, shard_info};
 use super::{AdminState, Operator, outcomes};
 use crate::api::extract::{ApiJson, PathParam, invalid_field};
 use crate::api::problems::{self, ApiError};
-use crate::control::membership::explain::{Explanation, GroupFacts, explain};
 
 /// Set a node's state
 ///
@@ -200,7 +200,10 @@ pub(super) async fn shards(
     Operator(_): Operator,
 ) -> Result<Json<ShardList>, ApiError> {
     let config = admin.meta.config();
-    let shards = config.groups().map(|group| shard_info(&admin, &config, group)).collect();
+    let groups: Vec<GroupId> = config.groups().collect();
+    let reports = collect_reports(&admin, &config, &groups).await;
+    let describe = |group| shard_info(NodeId(admin.api.node), &config, group, &reports);
+    let shards = groups.into_iter().map(describe).collect();
     Ok(Json(ShardList { epoch: config.epoch, shards }))
 }
 
@@ -220,7 +223,7 @@ pub(super) async fn shard(
 ) -> Result<Json<ShardResponse>, ApiError> {
     let config = admin.meta.config();
     let group = parse_group(&config, &group)?;
-    Ok(Json(ShardResponse { shard: shard_info(&admin, &config, group), dry_run: None }))
+    Ok(Json(ShardResponse { shard: describe_group(&admin, &config, group).await, dry_run: None }))
 }
 
 /// Diagnose a shard
@@ -240,15 +243,7 @@ pub(super) async fn explain_shard(
     // Use the local config: operators call this when quorum may be lost.
     let config = admin.meta.config();
     let group = parse_group(&config, &group)?;
-    let Explanation { verdict, evidence, next } = explain(&observe_group(&admin, &config, group));
-    Ok(Json(ShardExplanation {
-        group: group.0,
-        verdict: verdict.code().to_owned(),
-        health: verdict.health(),
-        evidence,
-        next,
-        answered_by: admin.api.node,
-    }))
+    Ok(Json(explain_group(&admin, &config, group).await))
 }
 
 /// Transfer or freeze a shard
@@ -290,7 +285,8 @@ pub(super) async fn change_shard(
             }
         };
     }
-    Ok(Json(ShardResponse { shard: shard_info(&admin, &config, group), dry_run: Some(dry_run) }))
+    let shard = describe_group(&admin, &config, group).await;
+    Ok(Json(ShardResponse { shard, dry_run: Some(dry_run) }))
 }
 
 /// Builds a move that keeps the voters but lists `leader` first, making it the preferred leader.
@@ -332,26 +328,9 @@ pub(super) fn parse_group(config: &ClusterConfig, group: &str) -> Result<GroupId
     Ok(group)
 }
 
-fn shard_info(admin: &AdminState, config: &ClusterConfig, group: GroupId) -> ShardInfo {
-    let shard = config.shards.get(&group);
-    let status = admin.raft.group(group).map(|group| group.status()).unwrap_or_default();
-    ShardInfo {
-        group: group.0,
-        slots: shard.map(|shard| [shard.slots.start, shard.slots.end]),
-        voters: raw_ids(config.replicas(group)),
-        moving: config.move_target(group).map(raw_ids),
-        frozen: shard.is_some_and(|shard| shard.frozen),
-        splitting: shard.and_then(|shard| shard.splitting.as_ref()).map(|split| PendingSplit {
-            to: split.to.0,
-            slots: [split.slots.start, split.slots.end],
-        }),
-        parent: shard.and_then(|shard| shard.parent).map(|parent| parent.0),
-        leader: status.leader.map(|node| node.0),
-        term: status.term,
-        voters_in_force: status.voters.iter().map(|node| node.0).collect(),
-        learners: status.learners.iter().map(|node| node.0).collect(),
-        applied: status.applied_index,
-    }
+async fn describe_group(admin: &AdminState, config: &ClusterConfig, group: GroupId) -> ShardInfo {
+    let reports = collect_reports(admin, config, &[group]).await;
+    shard_info(NodeId(admin.api.node), config, group, &reports)
 }
 
 /// Describes the shard `group`, which must exist in `config`.
@@ -359,46 +338,6 @@ pub(super) fn shard_placement(config: &ClusterConfig, group: GroupId) -> ShardPl
     let shard = &config.shards[&group];
     let slots = [shard.slots.start, shard.slots.end];
     ShardPlacement { group: group.0, slots, voters: raw_ids(&shard.replicas) }
-}
-
-fn observe_group<'a>(
-    admin: &AdminState,
-    config: &'a ClusterConfig,
-    group: GroupId,
-) -> GroupFacts<'a> {
-    let running = admin.raft.group(group);
-    let status = running.as_ref().map(|group| group.status()).unwrap_or_default();
-    let this_node = NodeId(admin.api.node);
-    let nodes_where = |predicate: &dyn Fn(NodeId) -> bool| {
-        config.nodes.keys().copied().filter(|id| predicate(*id)).collect()
-    };
-    GroupFacts {
-        group,
-        config,
-        local_node: this_node,
-        reachable: nodes_where(&|id| id == this_node || admin.peers.is_alive(id.0)),
-        leader: status.leader,
-        voters: status.voters,
-        changing: status.in_joint_consensus,
-        last_index: status.last_index.map_or(0, |index| index + 1),
-        applied_index: status.applied_index.map_or(0, |index| index + 1),
-        lag: running.map(|group| group.replication_lag()).unwrap_or_default(),
-        full_disks: nodes_where(&|id| match id == this_node {
-            true => admin.raft.journal_stats().disk_low,
-            false => admin.peers.health(id.0).disk_low,
-        }),
-        slow_disks: nodes_where(&|id| match id == this_node {
-            true => admin.raft.health().slow_disk,
-            false => admin.peers.health(id.0).disk_slow,
-        }),
-        damage: admin.operations.node.damage_reports(),
-        divergence: admin
-            .operations
-            .node
-            .divergences()
-            .into_iter()
-            .find(|divergence| divergence.group == group),
-    }
 }
 
 pub(super) fn raw_ids(nodes: &[NodeId]) -> Vec<u64> {

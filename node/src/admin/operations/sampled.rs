@@ -37,7 +37,7 @@ pub(super) fn samples(node: &dyn AdminBackend, uptime_seconds: f64) -> Vec<Sampl
 fn node_samples(node: &dyn AdminBackend, uptime_seconds: f64) -> Vec<Sample> {
     let version = vec![("version", env!("CARGO_PKG_VERSION").to_owned())];
     let node_labels = vec![("cluster", node.cluster_name()), ("node", node.node_id().to_string())];
-    let ready = not_ready_reasons(node).is_empty();
+    let ready = not_ready_reasons(node, None).is_empty();
     let mut samples = vec![
         labelled("synod_build_info", version, 1.0),
         labelled("synod_node_info", node_labels, 1.0),
@@ -73,15 +73,19 @@ fn group_samples(node: &dyn AdminBackend) -> Vec<Sample> {
         labelled("synod_groups", vec![("role", label.to_owned())], count as f64)
     };
     let mut samples: Vec<Sample> = roles.into_iter().map(role_sample).collect();
-    let has_leader = |shard: &&ShardStatus| shard.leader.is_some() && shard.quorum;
-    let leaderless = shards.len() - shards.iter().filter(has_leader).count();
+    // A replica that a move adds or removes may not know the leader, so its shard counts as remote.
+    let remote = node.remote_shards();
+    let is_served = |shard: &&ShardStatus| remote.iter().all(|other| other.group != shard.group);
+    let leaders = shards.iter().filter(is_served).map(ShardStatus::effective_leader);
+    let leaders = leaders.chain(remote.iter().map(|shard| shard.leader));
+    let leaderless = leaders.filter(Option::is_none).count();
     let lag = shards.iter().map(|shard| shard.last.saturating_sub(shard.applied)).max();
     samples.push(sample("synod_groups_without_leader", leaderless as f64));
     samples.push(sample("synod_apply_lag_entries", lag.unwrap_or(0) as f64));
     samples.push(sample("synod_groups_diverged", node.divergences().len() as f64));
     // Until the cluster config is known, report the running count so that no alert fires.
     // `synod_ready` covers that state.
-    let expected = node.expected_groups().unwrap_or(shards.len());
+    let expected = node.expected_groups().map_or(shards.len(), |groups| groups.len());
     samples.push(sample("synod_groups_expected", expected as f64));
     samples
 }

@@ -10,9 +10,12 @@ use tower::ServiceExt as _;
 
 use super::*;
 
+#[derive(Default)]
 struct FakeNode {
     serving_state: ServingState,
     shards: Vec<ShardStatus>,
+    remote_shards: Vec<RemoteShardStatus>,
+    caught_up: AtomicBool,
     faults_enabled: bool,
     partitioned_from: parking_lot::Mutex<BTreeSet<u64>>,
 }
@@ -27,8 +30,14 @@ impl AdminBackend for FakeNode {
     fn cluster_name(&self) -> String {
         "test".to_owned()
     }
-    fn expected_groups(&self) -> Option<usize> {
-        Some(2)
+    fn expected_groups(&self) -> Option<BTreeSet<u32>> {
+        Some([0, 1].into())
+    }
+    fn remote_shards(&self) -> Vec<RemoteShardStatus> {
+        self.remote_shards.clone()
+    }
+    fn caught_up_flag(&self) -> &AtomicBool {
+        &self.caught_up
     }
     fn shards(&self) -> Vec<ShardStatus> {
         self.shards.clone()
@@ -70,7 +79,7 @@ fn node(shards: Vec<ShardStatus>, faults: bool) -> Arc<FakeNode> {
         serving_state: ServingState::Serving,
         shards,
         faults_enabled: faults,
-        partitioned_from: Default::default(),
+        ..FakeNode::default()
     })
 }
 
@@ -91,7 +100,7 @@ fn get_request(path: &str) -> Request<Body> {
 }
 
 #[tokio::test]
-async fn ready_requires_a_leader_and_an_applied_entry_in_every_group() {
+async fn starting_node_needs_a_leader_and_an_applied_entry_in_its_groups() {
     let healthy = node(vec![shard(0, Some(1), 4), shard(1, Some(2), 9)], false);
     assert_eq!(send_request(healthy, get_request("/readyz")).await.0, StatusCode::OK);
 
@@ -108,18 +117,49 @@ async fn ready_requires_a_leader_and_an_applied_entry_in_every_group() {
 }
 
 #[tokio::test]
+async fn leaderless_shard_fails_only_the_check_of_all_shards() {
+    let leaderless = shard(1, None, 9);
+    let remote = RemoteShardStatus { group: 2, replicas: vec![2, 3, 4], leader: None, term: 0 };
+    // A node that has caught up before, and one that starts while the shard has no quorum.
+    for (has_caught_up, quorum) in [(true, true), (false, false)] {
+        let learner = shard(2, None, 0);
+        let node = Arc::new(FakeNode {
+            serving_state: ServingState::Serving,
+            shards: vec![
+                shard(0, Some(1), 4),
+                ShardStatus { quorum, ..leaderless.clone() },
+                learner,
+            ],
+            remote_shards: vec![remote.clone()],
+            caught_up: AtomicBool::new(has_caught_up),
+            ..FakeNode::default()
+        });
+        assert_eq!(send_request(Arc::clone(&node), get_request("/readyz")).await.0, StatusCode::OK);
+        assert!(node.caught_up.load(Ordering::Relaxed));
+        let (status, body) = send_request(node, get_request("/readyz?shards=all")).await;
+        let reasons = json!(["group 1 has no known leader", "group 2 has no known leader"]);
+        assert_eq!((status, &body["reasons"]), (StatusCode::SERVICE_UNAVAILABLE, &reasons));
+    }
+}
+
+#[test]
+fn node_in_a_minority_is_not_ready() {
+    for leader in [None, Some(1)] {
+        let meta = ShardStatus { quorum: false, ..shard(0, leader, 4) };
+        let node = node(vec![meta, shard(1, Some(1), 9)], false);
+        node.caught_up.store(true, Ordering::Relaxed);
+        assert!(!readiness(&*node).ready, "leader {leader:?}");
+    }
+}
+
+#[tokio::test]
 async fn ready_requires_that_clients_are_served() {
     for (clients, reason) in [
         (ServingState::Starting, "clients are not served yet"),
         (ServingState::Stopping, "this node is stopping and redirects its clients"),
     ] {
         let shards = vec![shard(0, Some(1), 4), shard(1, Some(2), 9)];
-        let node = Arc::new(FakeNode {
-            serving_state: clients,
-            shards,
-            faults_enabled: false,
-            partitioned_from: Default::default(),
-        });
+        let node = Arc::new(FakeNode { serving_state: clients, shards, ..FakeNode::default() });
         let (status, body) = send_request(node, get_request("/readyz")).await;
         assert_eq!((status, &body["reasons"]), (StatusCode::SERVICE_UNAVAILABLE, &json!([reason])));
     }

@@ -189,12 +189,15 @@ const RAFT: &[Metric] = &[
     ),
     gauge("synod_groups", "Raft groups on this node, by its role in them.")
         .with_labels(&[("role", "`leader`, `follower`, `learner`")]),
-    gauge("synod_groups_expected", "Groups that this node should run."),
+    gauge("synod_groups_expected", "Groups that this node should serve."),
     gauge(
         "synod_groups_diverged",
         "Groups whose replicas are known to this node to have diverged.",
     ),
-    gauge("synod_groups_without_leader", "Groups on this node without a leader that has a quorum."),
+    gauge(
+        "synod_groups_without_leader",
+        "Groups of the cluster for which this node knows no leader that has a quorum.",
+    ),
     gauge("synod_apply_lag_entries", "Log entries not yet applied, in the group that lags most."),
 ];
 

@@ -96,8 +96,14 @@ fn fake_samples() -> Vec<sampled::Sample> {
         fn cluster_name(&self) -> String {
             "a \"quoted\\ name".to_owned()
         }
-        fn expected_groups(&self) -> Option<usize> {
-            Some(2)
+        fn expected_groups(&self) -> Option<BTreeSet<u32>> {
+            self.0.expected_groups()
+        }
+        fn remote_shards(&self) -> Vec<super::RemoteShardStatus> {
+            vec![super::RemoteShardStatus { group: 2, replicas: vec![2], leader: None, term: 0 }]
+        }
+        fn caught_up_flag(&self) -> &super::AtomicBool {
+            &self.0.caught_up
         }
         fn shards(&self) -> Vec<super::ShardStatus> {
             self.0.shards.clone()
@@ -126,12 +132,8 @@ fn fake_samples() -> Vec<sampled::Sample> {
         }
     }
     let shards = vec![shard(0, Some(1), 4), shard(1, None, 9)];
-    let node = FakeNode {
-        serving_state: super::ServingState::Serving,
-        shards,
-        faults_enabled: false,
-        partitioned_from: Default::default(),
-    };
+    let node =
+        FakeNode { serving_state: super::ServingState::Serving, shards, ..FakeNode::default() };
     sampled::samples(&CompleteNode(node), 12.5)
 }
 
@@ -199,7 +201,7 @@ fn samples_are_rendered_in_the_prometheus_text_format() {
         "synod_ready 0",
         "synod_uptime_seconds 12.5",
         "synod_groups{role=\"follower\"} 2",
-        "synod_groups_without_leader 1",
+        "synod_groups_without_leader 2",
         "synod_peer_up{peer=\"2\"} 0",
         "synod_disk_free_bytes 1",
         "synod_certificate_expires_timestamp_seconds{certificate=\"peer\"} 1795406840",
