@@ -402,6 +402,8 @@ pub enum UserEvent {
     Created,
     /// The set of users who may see this user's presence changed.
     VisibilityChanged,
+    /// The user started or stopped hiding their read receipts.
+    SettingsChanged,
     /// The display name or the custom data changed.
     ProfileChanged,
     /// The account was suspended, or its suspension was lifted.
@@ -594,7 +596,8 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::ListBlock { other, entry } => lists::list_block(user, at, other, *entry),
         UserCommand::Configure { hide_read } if *hide_read != user.hide_read => {
             user.hide_read = *hide_read;
-            accepted(at, None, UserWriteSet { settings: true, ..UserWriteSet::default() })
+            let writes = UserWriteSet { settings: true, ..UserWriteSet::default() };
+            accepted(at, Some(UserEvent::SettingsChanged), writes)
         }
         UserCommand::Configure { .. } => no_op(at),
         UserCommand::HidePresence { hidden } => hide_presence(user, at, *hidden),

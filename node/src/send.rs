@@ -9,20 +9,24 @@
 //! 3. `submit` hands it to the router.
 //!
 //! The rules that depend on the conversation's state are applied by `chat` when the command commits.
+//!
+//! For a connection, `check` reads nothing from other nodes in a known conversation: the sender's
+//! settings and usage are in [`Profiles`], and [`ConversationLists`] remembers direct conversations.
 
 mod hook;
 mod mls_validation;
 mod outcome;
 mod policy;
 mod proposal;
+mod queries;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::limits::ATTACHMENTS_MAX;
 use chat::{
-    AssetId, Command, ConversationHead, ConversationId, ConversationKind, LinkTarget, Outcome,
-    SendMessage, Seq, UserId,
+    AssetId, Command, ConversationHead, ConversationId, LinkTarget, Outcome, SendMessage, Seq,
+    UserId,
 };
 use proto::{Destination, Problem, ProblemCode};
 
@@ -33,18 +37,20 @@ pub(crate) use self::outcome::{
 };
 pub(crate) use self::policy::Policies;
 pub(crate) use self::proposal::{Proposal, SubmittedMessage};
+pub(crate) use self::queries::register_queries;
+use self::queries::{IsStored, ReadHeadForMember};
 use crate::assets::{AssetService, referenced_assets};
 use crate::runtime::clock::Entropy;
 use crate::shard::config_watch::{FeatureLevelSource, require_encryption_support};
 use crate::shard::conversation_lists::ConversationLists;
-use crate::shard::history::Replica;
-use crate::shard::problems::{from_route, from_store};
-use crate::shard::router::{CommandOrder, OutcomeFuture, RouteError, Router};
+use crate::shard::profiles::Profiles;
+use crate::shard::query::{Recency, Shards};
+use crate::shard::router::{CommandOrder, OutcomeFuture, RouteError};
 
 /// Checks and submits the commands that users send to conversations.
 pub(crate) struct SendPipeline {
-    pub(crate) router: Router,
-    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) shards: Shards,
+    pub(crate) profiles: Profiles,
     pub(crate) lists: Arc<ConversationLists>,
     pub(crate) assets: AssetService,
     pub(crate) hook: HookClient,
@@ -54,31 +60,46 @@ pub(crate) struct SendPipeline {
 }
 
 impl SendPipeline {
-    /// Runs both stages that precede submission, for a caller that has a single proposal.
+    /// Runs both stages that precede submission, for a single proposal that did not come over a
+    /// connection.
     ///
     /// # Errors
     /// As for [`Self::check`] and [`Self::approve`].
     pub(crate) async fn prepare(&self, proposal: &mut Proposal) -> Result<(), Problem> {
-        self.check(proposal).await?;
+        self.run_checks(proposal, false).await?;
         if self.needs_approval(proposal) {
             Box::pin(self.approve(proposal)).await?;
         }
         Ok(())
     }
 
-    /// Runs the quick checks, and completes the command with what its shard cannot know. Only a
-    /// refusal, or a message that starts a direct conversation, may wait for other nodes.
+    /// Runs the quick checks of a connection's proposal, and completes the command with what its
+    /// shard cannot know. Only a refusal, the first message in a direct conversation through this
+    /// node, or a miss in the profile cache may wait for other nodes.
     ///
     /// # Errors
     /// The problem to answer with. Nothing was proposed.
     pub(crate) async fn check(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        self.run_checks(proposal, true).await
+    }
+
+    async fn run_checks(
+        &self,
+        proposal: &mut Proposal,
+        over_connection: bool,
+    ) -> Result<(), Problem> {
         let id = proposal.conversation;
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
-            // Uses this node's copy of the user's record. If that cannot be read, the receipt is
-            // hidden.
-            *hidden = self.replica.settings(user).map_or(true, |settings| settings.hide_read);
+            *hidden = self.profiles.hides_read(user, over_connection).await?;
         }
-        if let Err(problem) = self.policies.check(proposal).await {
+        let mut new_peer = proposal.new_direct_peer.as_ref();
+        if let Command::Send(message) = &proposal.command
+            && new_peer.is_some()
+            && self.lists.direct_exists(id, &message.sender).await?
+        {
+            new_peer = None;
+        }
+        if let Err(problem) = self.policies.check(proposal, new_peer).await {
             Box::pin(self.refuse_unless_duplicate(proposal, problem)).await?;
         }
         let Command::Send(message) = &proposal.command else { return Ok(()) };
@@ -86,7 +107,7 @@ impl SendPipeline {
             require_encryption_support((self.feature_level)())?;
             mls_validation::validate_handshake(id, encrypted)?;
         }
-        if let Some(receiver) = &proposal.new_direct_peer {
+        if let Some(receiver) = new_peer {
             Box::pin(self.lists.check_direct_conversation(id, &message.sender, receiver)).await?;
         }
         Ok(())
@@ -117,7 +138,7 @@ impl SendPipeline {
 
     async fn ask_hook(&self, proposal: &Proposal) -> Result<(), Problem> {
         let Some(author) = hook::author(proposal) else { return Ok(()) };
-        if !self.hook.is_set() || self.is_stored(proposal)? {
+        if !self.hook.is_set() || self.is_stored(proposal, Recency::Monotonic).await? {
             return Ok(());
         }
         // A sender is a member of the direct conversation that its receiver implies.
@@ -155,28 +176,24 @@ impl SendPipeline {
         proposal: &Proposal,
         problem: Problem,
     ) -> Result<(), Problem> {
-        let slot = proposal.conversation.slot();
-        self.router.linearize(slot).await.map_err(|error| from_route(&error))?;
-        if self.is_stored(proposal)? { Ok(()) } else { Err(problem) }
+        match self.is_stored(proposal, Recency::Linearizable).await? {
+            true => Ok(()),
+            false => Err(problem),
+        }
     }
 
-    /// Returns whether the local replica has a message or change with the proposal's device and id.
-    fn is_stored(&self, proposal: &Proposal) -> Result<bool, Problem> {
-        let id = proposal.conversation;
-        let is_stored = match &proposal.command {
-            Command::Send(message) => self
-                .replica
-                .locate_message(id, &message.message_id)
-                .map(|sends| sends.iter().any(|send| send.device == message.device)),
-            Command::Change(change) => {
-                self.replica.has_change(id, &change.change_id, change.device)
-            }
-            _ => Ok(false),
+    /// Returns whether the conversation has a message or change with the proposal's device and id.
+    async fn is_stored(&self, proposal: &Proposal, recency: Recency) -> Result<bool, Problem> {
+        let (id, device, is_change) = match &proposal.command {
+            Command::Send(message) => (message.message_id.clone(), message.device, false),
+            Command::Change(change) => (change.change_id.clone(), change.device, true),
+            _ => return Ok(false),
         };
-        is_stored.map_err(|error| from_store(&error))
+        let query = IsStored { conversation: proposal.conversation, id, device, is_change };
+        self.shards.query_with(recency, query).await
     }
 
-    /// Checks that `user` is a member on this node, and returns the conversation's head. Only a
+    /// Checks that `user` is a member, and returns the conversation's head. Only a
     /// refusal is linearizable.
     ///
     /// # Errors
@@ -186,19 +203,15 @@ impl SendPipeline {
         id: ConversationId,
         user: &UserId,
     ) -> Result<ConversationHead, Problem> {
-        let member = || self.replica.member(id, user).map_err(|error| from_store(&error));
-        let mut is_member = member()?.is_some();
-        if !is_member {
-            self.router.linearize(id.slot()).await.map_err(|error| from_route(&error))?;
-            is_member = member()?.is_some();
+        let query = || ReadHeadForMember { id, user: user.clone() };
+        match self.shards.query(query()).await {
+            Err(Problem {
+                code: ProblemCode::NotAMember | ProblemCode::NoSuchConversation,
+                ..
+            }) => {}
+            result => return result,
         }
-        match self.replica.head(id).map_err(|error| from_store(&error))? {
-            Some(head) if is_member => Ok(head),
-            Some(ConversationHead {
-                kind: ConversationKind::Group { .. }, deleted: false, ..
-            }) => Err(Problem::from_code(ProblemCode::NotAMember)),
-            _ => Err(Problem::from_code(ProblemCode::NoSuchConversation)),
-        }
+        self.shards.query_with(Recency::Linearizable, query()).await
     }
 
     /// Submits a prepared proposal. It is enqueued, after the earlier ones of `order`, before this
@@ -210,7 +223,7 @@ impl SendPipeline {
         let id = proposal.conversation;
         let command = proto::encode_conversation_command(id, &proposal.command);
         let _span = tracing::debug_span!("route", slot = id.slot()).entered();
-        let routed = self.router.submit_ordered(order, id.slot(), command);
+        let routed = self.shards.router().submit_ordered(order, id.slot(), command);
         match (proposal.new_direct_peer, proposal.command) {
             (Some(receiver), Command::Send(message)) => {
                 let (lists, members) = (Arc::clone(&self.lists), [message.sender, receiver]);
@@ -244,6 +257,7 @@ async fn await_and_add_to_lists(
     if let Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) = &result
         && commit.seq == Seq(1)
     {
+        lists.remember_direct(id);
         let peer_link = |user: &UserId| LinkTarget::Peer(user.clone());
         let (sender_link, receiver_link) = (peer_link(&receiver), peer_link(&sender));
         lists.add_to_lists(id, &[(sender, sender_link), (receiver, receiver_link)]).await;

@@ -12,6 +12,7 @@ pub(crate) mod names;
 pub(crate) mod peer_network;
 pub(crate) mod peers;
 pub(crate) mod problems;
+pub(crate) mod profiles;
 pub(crate) mod proposals;
 pub(crate) mod query;
 pub(crate) mod remote_shards;

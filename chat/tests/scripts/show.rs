@@ -169,6 +169,7 @@ pub(crate) fn overlay(overlay: Option<&Overlay>) -> Vec<String> {
 fn user_event(event: &UserEvent) -> String {
     match event {
         UserEvent::VisibilityChanged => "  event: visibility changed".to_owned(),
+        UserEvent::SettingsChanged => "  event: settings changed".to_owned(),
         UserEvent::Created => "  event: created".to_owned(),
         UserEvent::ProfileChanged => "  event: profile changed".to_owned(),
         UserEvent::StateChanged { state } => format!("  event: state is {state:?}"),

@@ -51,7 +51,7 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
                 return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
             }
             let identity = Identity::backend(named_user(&request.headers)?);
-            state.authenticator.check_session_active(&identity).await?;
+            state.authenticator.check_request_session(&identity).await?;
             return Ok(Self(identity));
         }
         let verified = state.authenticator.verify_token(token).await?;
@@ -59,7 +59,7 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
             let detail = format!("only an API key may send the header {USER_HEADER}");
             return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
         }
-        state.authenticator.ensure_session(&verified).await?;
+        state.authenticator.ensure_request_session(&verified).await?;
         let identity = verified.identity().clone();
         mark_connection_authenticated(&request.extensions, identity.user.as_str());
         if let Some(throttle) = request.extensions.get::<RequestThrottle>() {

@@ -212,13 +212,15 @@ pub(crate) fn session_context(
     let tokens = TokenService::new(Arc::new(Arc::new(KeySet::new(&[seed]))));
     let router = Router::new(route);
     let replica: Arc<dyn Replica> = fake.clone();
+    let shards = Shards::for_test(Arc::clone(&replica), router.clone());
     let clock: Arc<dyn crate::runtime::clock::Clock> = fake.clock.clone();
     let other_nodes: Arc<dyn RemotePresence> = Arc::new(NoOtherNodes);
+    let profile_cache = session_registry.profile_cache().clone();
     let authenticator = Authenticator::new(
         tokens,
         Issuers::default(),
-        router.clone(),
-        replica.clone(),
+        shards.clone(),
+        profile_cache,
         clock.clone(),
     );
     let presence = Presence::new(
@@ -233,10 +235,11 @@ pub(crate) fn session_context(
     let no_config = tokio::sync::watch::channel(None).1;
     let cluster = Arc::clone(fake);
     let settings = Arc::new(move || cluster.settings.lock().clone());
+    let profiles = authenticator.profiles.clone();
     let pipeline = SendPipeline {
-        policies: crate::send::Policies::new(settings, router.clone(), Arc::clone(&replica)),
-        router: router.clone(),
-        replica: Arc::clone(&replica),
+        policies: crate::send::Policies::new(settings, shards.clone(), profiles.clone()),
+        shards: shards.clone(),
+        profiles,
         lists: Arc::clone(&authenticator.lists),
         assets: assets.clone(),
         hook: HookClient::new(no_config, Arc::new(crate::NoPushHttpClient), Arc::clone(&clock)),
@@ -245,7 +248,7 @@ pub(crate) fn session_context(
     };
     SessionContext {
         pipeline: Arc::new(pipeline),
-        history: HistoryReader::new(Arc::clone(&replica), router.clone()),
+        history: HistoryReader::new(shards.clone()),
         typing: TypingNotifier::new(session_registry.clone(), Arc::clone(&replica)),
         node: 1,
         background: BackgroundRuntime::default(),
@@ -256,7 +259,7 @@ pub(crate) fn session_context(
         trace: MessageTracer::default(),
         feature_level: Arc::new(|| FeatureLevel::MAX),
         entropy,
-        shards: Shards::for_test(Arc::clone(&replica), router.clone()),
+        shards,
         router,
         replica,
         lists: Arc::clone(&authenticator.lists),

@@ -6,7 +6,7 @@ use proto::Problem;
 use super::{ApiState, problems};
 use crate::shard::history::Consistency;
 pub(crate) use crate::shard::proposals::require_accepted;
-use crate::shard::proposals::{ProposalResult, propose, propose_to_user};
+use crate::shard::proposals::{ProposalResult, propose};
 use crate::shard::router::RouteError;
 
 impl ApiState {
@@ -16,7 +16,7 @@ impl ApiState {
         user: &UserId,
         command: &UserCommand,
     ) -> Result<ProposalResult, Problem> {
-        propose_to_user(&self.router, user, command).await
+        self.authenticator.propose(user, command).await
     }
 
     /// Proposes a command to a conversation's shard.

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{AccountOrigin, AccountState, Outcome, Refusal, Timestamp, UserCommand};
+use chat::{AccountOrigin, AccountState, Outcome, Refusal, Timestamp, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
 
 use super::issuers::{ExternalToken, Issuers};
@@ -17,11 +17,10 @@ use super::problems::from_token;
 use super::tokens::{Identity, TokenService};
 use crate::runtime::clock::Clock;
 use crate::shard::conversation_lists::ConversationLists;
-use crate::shard::history::{self, Replica};
 use crate::shard::names::NameRegistry;
-use crate::shard::problems;
-use crate::shard::proposals::{propose_to_user, require_accepted};
-use crate::shard::router::Router;
+use crate::shard::profiles::{Profile, ProfileCache, Profiles};
+use crate::shard::proposals::{ProposalResult, propose_to_user, require_accepted};
+use crate::shard::query::Shards;
 
 /// A token with a valid signature whose session has not been checked yet.
 pub(crate) enum VerifiedToken {
@@ -40,6 +39,17 @@ impl VerifiedToken {
         }
     }
 
+    /// Returns whether `profile` admits the token, and the token changes nothing in it.
+    fn is_settled_by(&self, profile: &Profile) -> bool {
+        let Identity { user, device } = self.identity();
+        let is_active = profile.check_session(user, *device).is_ok();
+        let Self::External(ExternalToken { issued_at, name, .. }) = self else { return is_active };
+        let (display_name, applied) = (&profile.display_name, profile.issuer_name.as_ref());
+        is_active
+            && profile.device(*device).is_some_and(|device| !device.is_revoked(*issued_at))
+            && name.as_ref().is_none_or(|claim| !claim.is_news(display_name, applied))
+    }
+
     /// How long the token keeps a connection open from `now`. `None` for this cluster's own tokens:
     /// such a connection ends with its session, which the cluster controls.
     pub(crate) fn lifetime(&self, now: Timestamp) -> Option<Duration> {
@@ -54,8 +64,8 @@ impl VerifiedToken {
 pub(crate) struct Authenticator {
     pub(crate) tokens: TokenService,
     pub(crate) issuers: Issuers,
-    pub(crate) router: Router,
-    pub(crate) replica: Arc<dyn Replica>,
+    shards: Shards,
+    pub(crate) profiles: Profiles,
     /// Supplies the initial cursors of a device that an external token introduces.
     pub(crate) lists: Arc<ConversationLists>,
     pub(crate) names: NameRegistry,
@@ -66,13 +76,14 @@ impl Authenticator {
     pub(crate) fn new(
         tokens: TokenService,
         issuers: Issuers,
-        router: Router,
-        replica: Arc<dyn Replica>,
+        shards: Shards,
+        profile_cache: ProfileCache,
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let names = NameRegistry { router: router.clone(), replica: replica.clone() };
-        let lists = ConversationLists::new(router.clone(), replica.clone(), clock.clone());
-        Self { tokens, issuers, router, replica, lists: Arc::new(lists), names, clock }
+        let names = NameRegistry { shards: shards.clone() };
+        let lists = ConversationLists::new(shards.clone(), clock.clone());
+        let profiles = Profiles::new(shards.clone(), profile_cache);
+        Self { tokens, issuers, shards, profiles, lists: Arc::new(lists), names, clock }
     }
 
     /// Verifies `token` against the trusted issuer that it names, or otherwise against the
@@ -98,6 +109,21 @@ impl Authenticator {
         }
     }
 
+    /// Like [`Self::ensure_session`], for a single request. A cached profile may admit it.
+    ///
+    /// # Errors
+    /// As for [`Self::ensure_session`].
+    pub(crate) async fn ensure_request_session(
+        &self,
+        verified: &VerifiedToken,
+    ) -> Result<(), Problem> {
+        let user = &verified.identity().user;
+        match self.profiles.is_admitted(user, |profile| verified.is_settled_by(profile)) {
+            true => Ok(()),
+            false => self.ensure_session(verified).await,
+        }
+    }
+
     /// Checks that the token's session exists. For an external token, opens the session if
     /// necessary.
     ///
@@ -108,9 +134,12 @@ impl Authenticator {
         let is_ended = |problem: &Problem| problem.code == ProblemCode::SessionEnded;
         match verified {
             VerifiedToken::External(external) if checked.as_ref().is_err_and(is_ended) => {
-                self.open_external_session(external).await?;
+                Box::pin(self.open_external_session(external)).await?;
             }
-            _ => checked.and_then(|()| self.check_not_revoked(verified))?,
+            _ => {
+                checked?;
+                self.check_not_revoked(verified).await?;
+            }
         }
         self.apply_name_claim(verified).await;
         Ok(())
@@ -124,14 +153,14 @@ impl Authenticator {
             return;
         };
         let user = &identity.user;
-        // An account that was just created may not have reached the local replica.
-        if let Ok(Some(account)) = self.replica.user(user)
+        // An account that was just created may not have reached the replica.
+        if let Ok(Some(account)) = self.shards.user(user).await
             && !claim.is_news(&account.display_name, account.issuer_name.as_ref())
         {
             return;
         }
         let command = UserCommand::SetIssuerName(claim.clone());
-        if let Err(problem) = propose_to_user(&self.router, user, &command).await {
+        if let Err(problem) = self.propose(user, &command).await {
             tracing::debug!(%user, detail = %problem.detail, "cannot apply a token's name claim");
         }
     }
@@ -140,13 +169,12 @@ impl Authenticator {
     /// device has signed in again since.
     ///
     /// # Errors
-    /// [`ProblemCode::SessionEnded`] for such a token, or a storage failure.
-    pub(crate) fn check_not_revoked(&self, verified: &VerifiedToken) -> Result<(), Problem> {
+    /// [`ProblemCode::SessionEnded`] for such a token, or if the device cannot be read.
+    pub(crate) async fn check_not_revoked(&self, verified: &VerifiedToken) -> Result<(), Problem> {
         let VerifiedToken::External(ExternalToken { identity, issued_at, .. }) = verified else {
             return Ok(());
         };
-        let device = self.replica.device(&identity.user, identity.device);
-        match device.map_err(|error| problems::from_store(&error))? {
+        match self.shards.device(&identity.user, identity.device).await? {
             Some(device) if device.is_revoked(*issued_at) => {
                 Err(Problem::from_code(ProblemCode::SessionEnded))
             }
@@ -154,12 +182,40 @@ impl Authenticator {
         }
     }
 
-    /// Checks that the account is active and the device still has a session.
+    /// Checks that the account is active and the device still has a session. A connection must use
+    /// this, because it may have missed the event that ended its session.
     ///
     /// # Errors
-    /// As for [`history::check_session`].
+    /// As for [`Profiles::check_session`].
     pub(crate) async fn check_session_active(&self, identity: &Identity) -> Result<(), Problem> {
-        history::check_session(&*self.replica, &self.router, &identity.user, identity.device).await
+        self.profiles.check_session(&identity.user, identity.device).await
+    }
+
+    /// Like [`Self::check_session_active`], for a single request. A cached profile may admit it.
+    ///
+    /// # Errors
+    /// As for [`Profiles::check_session`].
+    pub(crate) async fn check_request_session(&self, identity: &Identity) -> Result<(), Problem> {
+        let Identity { user, device } = identity;
+        match self
+            .profiles
+            .is_admitted(user, |profile| profile.check_session(user, *device).is_ok())
+        {
+            true => Ok(()),
+            false => self.check_session_active(identity).await,
+        }
+    }
+
+    /// Proposes a command to a user's shard, and drops the user's cached profile, so that a session
+    /// that it ends is refused by this node at once.
+    pub(crate) async fn propose(
+        &self,
+        user: &UserId,
+        command: &UserCommand,
+    ) -> Result<ProposalResult, Problem> {
+        let result = propose_to_user(self.shards.router(), user, command).await;
+        self.profiles.invalidate(user);
+        result
     }
 
     /// Opens the session for an external token, creating the account if needed.
@@ -171,8 +227,7 @@ impl Authenticator {
             let detail = "the account with this name was not created by the token's issuer";
             Problem::new(ProblemCode::Unauthenticated, detail)
         };
-        let account =
-            self.replica.user(&identity.user).map_err(|error| problems::from_store(&error))?;
+        let account = self.shards.user(&identity.user).await?;
         // The shard checks this too; refusing here keeps such requests out of the log.
         if account
             .as_ref()
@@ -188,7 +243,7 @@ impl Authenticator {
             let origin = AccountOrigin::Issuer(issuer.clone());
             // No password matches an empty hash.
             let create = UserCommand::Create { password_hash: String::new(), origin };
-            match propose_to_user(&self.router, &identity.user, &create).await?.outcome {
+            match self.propose(&identity.user, &create).await?.outcome {
                 // A concurrent request created the account, or a group has this name. The next
                 // command tells which.
                 Outcome::Refused(Refusal::NameTaken) => {}
@@ -203,7 +258,7 @@ impl Authenticator {
             issued_at: *issued_at,
             start_seqs: self.lists.initial_cursors(&identity.user).await?,
         };
-        match propose_to_user(&self.router, &identity.user, &admit).await?.outcome {
+        match self.propose(&identity.user, &admit).await?.outcome {
             Outcome::Refused(Refusal::NoSuchDevice | Refusal::UserDeleted) => {
                 Err(Problem::from_code(ProblemCode::SessionEnded))
             }

@@ -158,6 +158,7 @@ impl Fanout {
     }
 
     fn publish_user_event(&self, user: &UserId, event: &UserEvent) {
+        self.registry.profile_cache().on_event(user, event);
         match event {
             UserEvent::SessionEnded { device }
             | UserEvent::SessionOpened { evicted: Some(device), .. } => {
@@ -178,6 +179,7 @@ impl Fanout {
             }
             UserEvent::Created
             | UserEvent::ProfileChanged
+            | UserEvent::SettingsChanged
             | UserEvent::StateChanged { .. }
             | UserEvent::VisibilityChanged
             | UserEvent::CleanupPending

@@ -277,8 +277,9 @@ impl RunningNode {
         let (session_registry, clock) =
             (self.node.session_registry.clone(), Arc::clone(&self.clock));
         let other_nodes: Arc<dyn RemotePresence> = Arc::new(self.node.clone());
+        let profile_cache = session_registry.profile_cache().clone();
         let authenticator =
-            Authenticator::new(tokens, issuers, router.clone(), replica.clone(), clock.clone());
+            Authenticator::new(tokens, issuers, shards.clone(), profile_cache, clock.clone());
         let presence = Presence::new(
             session_registry.clone(),
             Arc::clone(&other_nodes),
@@ -286,14 +287,15 @@ impl RunningNode {
             router.clone(),
             Arc::clone(&clock),
         );
+        let profiles = authenticator.profiles.clone();
         let pipeline = SendPipeline {
             policies: Policies::new(
                 settings_source(config_rx.clone()),
-                router.clone(),
-                Arc::clone(&replica),
+                shards.clone(),
+                profiles.clone(),
             ),
-            router: router.clone(),
-            replica: Arc::clone(&replica),
+            shards: shards.clone(),
+            profiles,
             lists: Arc::clone(&authenticator.lists),
             assets: assets.clone(),
             hook: HookClient::new(
@@ -306,7 +308,7 @@ impl RunningNode {
         };
         SessionContext {
             pipeline: Arc::new(pipeline),
-            history: HistoryReader::new(Arc::clone(&replica), router.clone()),
+            history: HistoryReader::new(shards.clone()),
             typing: TypingNotifier::new(session_registry.clone(), Arc::clone(&replica)),
             node: self.config.node,
             background: self.background.clone(),

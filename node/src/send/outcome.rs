@@ -9,14 +9,15 @@ use proto::spec_json::DeliveryStatus;
 use proto::{Problem, ProblemCode};
 use tokio::time::timeout;
 
+use super::queries::ReadStatus;
 use crate::auth::rate_limits::OVERLOAD_RETRY_AFTER;
 use crate::runtime::stats;
-use crate::shard::history::{DeliveryStatuses, MessageRange, Replica};
 use crate::shard::problems;
+use crate::shard::query::Shards;
 use crate::shard::router::{Certainty, RouteError, Router};
 use crate::shard::trace::MessageTracer;
 
-/// How long the response to a duplicate waits for the local replica to catch up.
+/// How long the response to a duplicate waits for a read barrier.
 const DUPLICATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Retry delay suggested after a stale grant. By then this node has seen the conversation's new
 /// fence.
@@ -81,23 +82,23 @@ pub(crate) async fn catch_up_for_duplicate(router: &Router, slot: u16) -> Result
     }
 }
 
-/// Returns the status to put in a message's acknowledgement: `known`, advanced by what the local
-/// replica has. Reads several rows, so a new message that no member has received uses
-/// `known` as it is.
-pub(crate) fn acknowledged_status(
-    replica: &dyn Replica,
+/// Returns the status to put in a message's acknowledgement: `known`, advanced by a monotonic read.
+/// That reads several rows, so a new message that no member has received uses `known` as it is.
+///
+/// # Errors
+/// `unknown_outcome` if the read fails. The message is stored, and the client retries.
+pub(crate) async fn acknowledged_status(
+    shards: &Shards,
     id: CanonicalId,
     known: DeliveryStatus,
-) -> DeliveryStatus {
-    let message = replica.messages(id.conversation, MessageRange::single(id.seq));
-    let Some(message) = message.unwrap_or_default().pop() else { return known };
-    let Ok(view) = replica.view(id.conversation, &[&message.sender]) else { return known };
-    let current = DeliveryStatuses::new(view).status_of(&message);
-    DeliveryStatus {
+) -> Result<DeliveryStatus, Problem> {
+    let current = shards.query(ReadStatus::from(id)).await;
+    let current = current.map_err(|_| problems::from_route(&RouteError::Unknown))?;
+    Ok(current.map_or(known, |current| DeliveryStatus {
         delivered: current.delivered || known.delivered,
         read: current.read || known.read,
         counts: current.counts,
-    }
+    }))
 }
 
 /// Records that a new message is acknowledged at `now_us`, `latency` after its request arrived.

@@ -4,23 +4,24 @@
 //! backend is exempt from both.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use chat::limits::ROW_OVERHEAD_BYTES;
 use chat::{Command, ConversationId, DeviceId, LinkTarget, MessageOp, Refusal, UserId};
 use cluster_config::Policy;
-use futures::future::try_join3;
+use futures::future::{try_join, try_join3};
 use parking_lot::Mutex;
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use super::Proposal;
+use super::queries::{AreBothMembers, HasReacted};
 use crate::auth::tokens::Identity;
 use crate::shard::config_watch::SettingsSource;
-use crate::shard::history::Replica;
-use crate::shard::problems::{from_route, from_store};
-use crate::shard::router::Router;
+use crate::shard::history::batch::read_keys;
+use crate::shard::problems::from_route;
+use crate::shard::profiles::Profiles;
+use crate::shard::query::{Recency, Shards};
 
 /// How long a user's usage is estimated from one read. This also bounds the cache, to the users who
 /// wrote through this node in that time.
@@ -36,14 +37,14 @@ struct UsageCache {
 /// Decides what the cluster settings allow a user to do.
 pub(crate) struct Policies {
     settings: SettingsSource,
-    router: Router,
-    replica: Arc<dyn Replica>,
+    shards: Shards,
+    profiles: Profiles,
     usage: Mutex<UsageCache>,
 }
 
 impl Policies {
-    pub(crate) fn new(settings: SettingsSource, router: Router, replica: Arc<dyn Replica>) -> Self {
-        Self { settings, router, replica, usage: Mutex::default() }
+    pub(crate) fn new(settings: SettingsSource, shards: Shards, profiles: Profiles) -> Self {
+        Self { settings, shards, profiles, usage: Mutex::default() }
     }
 
     /// Returns the storage quota that binds `caller`, in bytes.
@@ -87,11 +88,16 @@ impl Policies {
         }
     }
 
-    /// Checks a message or change. Usually reads no row and does not wait.
+    /// Checks a message or change. `new_peer` is the receiver, if it may start a direct conversation.
+    /// Usually reads no row and does not wait.
     ///
     /// # Errors
     /// `policy_denied` or `quota_exceeded`, even for a retry of a stored message.
-    pub(super) async fn check(&self, proposal: &Proposal) -> Result<(), Problem> {
+    pub(super) async fn check(
+        &self,
+        proposal: &Proposal,
+        new_peer: Option<&UserId>,
+    ) -> Result<(), Problem> {
         let (user, device, content) = match &proposal.command {
             Command::Send(message) => (&message.sender, message.device, message.body.byte_len()),
             Command::Change(change) => match &change.op {
@@ -104,7 +110,7 @@ impl Policies {
         };
         let settings = (self.settings)();
         let is_backend = || device == DeviceId::backend(user);
-        if let Some(receiver) = &proposal.new_direct_peer
+        if let Some(receiver) = new_peer
             && settings.start_direct != Policy::Anyone
             && !is_backend()
         {
@@ -113,7 +119,8 @@ impl Policies {
         let (cost, limit) = (ROW_OVERHEAD_BYTES + content as u64, settings.storage_quota_bytes);
         if self.admit_from_cache(user, cost, limit)
             || is_backend()
-            || self.removes_reaction(proposal)?
+            || self.profiles.charge(user, cost, limit)
+            || Box::pin(self.removes_reaction(proposal)).await?
         {
             return Ok(());
         }
@@ -134,25 +141,24 @@ impl Policies {
 
     /// Returns the user's usage if it is below `limit`. Only a refusal is linearizable.
     async fn require_space(&self, user: &UserId, limit: u64) -> Result<u64, Problem> {
-        let read = || self.replica.storage(user).map_err(|error| from_store(&error));
-        let mut used = read()?.total();
+        let mut used = self.shards.storage(user).await?.total();
         if used >= limit {
             self.linearize(user.slot()).await?;
-            used = read()?.total();
+            used = self.shards.storage(user).await?.total();
         }
         if used < limit { Ok(used) } else { Err(Refusal::QuotaExceeded { limit }.into()) }
     }
 
     /// Taking back a reaction counts as deleting. Removing one that is not there still stores a
     /// change, so it does not.
-    fn removes_reaction(&self, proposal: &Proposal) -> Result<bool, Problem> {
+    async fn removes_reaction(&self, proposal: &Proposal) -> Result<bool, Problem> {
         let Command::Change(change) = &proposal.command else { return Ok(false) };
         if !matches!(&change.op, MessageOp::React(reaction) if reaction.is_empty()) {
             return Ok(false);
         }
-        let overlays = self.replica.overlays(proposal.conversation, change.seq, change.seq);
-        let overlays = overlays.map_err(|error| from_store(&error))?;
-        Ok(overlays.values().any(|overlay| overlay.reactions.contains_key(&change.by)))
+        let query =
+            HasReacted { id: proposal.conversation, seq: change.seq, user: change.by.clone() };
+        self.shards.query(query).await
     }
 
     /// Checks that the two users already have a conversation, or that `policy` lets `sender` start
@@ -164,16 +170,12 @@ impl Policies {
         receiver: &UserId,
     ) -> Result<(), Problem> {
         let id = ConversationId::direct(sender, receiver);
-        let exists =
-            || self.replica.head(id).map(|head| head.is_some()).map_err(|error| from_store(&error));
-        if exists()? {
-            return Ok(());
-        }
         let [one, two, three] =
             [id.slot(), sender.slot(), receiver.slot()].map(|slot| self.linearize(slot));
         try_join3(one, two, three).await?;
+        let exists = self.shards.head(id).await?.is_some();
         match policy {
-            _ if exists()? => Ok(()),
+            _ if exists => Ok(()),
             Policy::Anyone => Ok(()),
             Policy::Contacts
                 if sender == receiver || self.share_group(sender, receiver).await? =>
@@ -192,26 +194,29 @@ impl Policies {
     }
 
     async fn share_group(&self, one: &UserId, other: &UserId) -> Result<bool, Problem> {
-        let groups = |user| -> Result<BTreeSet<ConversationId>, Problem> {
-            let links = self.replica.links(user).map_err(|error| from_store(&error))?.into_iter();
-            Ok(links
-                .filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)))
-                .map(|(id, _)| id)
-                .collect())
-        };
-        for id in &groups(one)? & &groups(other)? {
-            // A list may still name a group that its user has left.
-            self.linearize(id.slot()).await?;
-            let member = |user| self.replica.member(id, user).map_err(|error| from_store(&error));
-            if member(one)?.is_some() && member(other)?.is_some() {
+        let (ones, others) = try_join(self.groups_of(one), self.groups_of(other)).await?;
+        let shared: Vec<ConversationId> = ones.intersection(&others).copied().collect();
+        // A list may still name a group that its user has left.
+        let read = AreBothMembers(one.clone(), other.clone());
+        // The first one usually decides, so the other groups' shards are not needed.
+        let (first, rest) = shared.split_at(shared.len().min(1));
+        for groups in [first, rest] {
+            if read_keys(&self.shards, Recency::Linearizable, &read, groups).await?.contains(&true)
+            {
                 return Ok(true);
             }
         }
         Ok(false)
     }
 
+    async fn groups_of(&self, user: &UserId) -> Result<BTreeSet<ConversationId>, Problem> {
+        let links = self.shards.links(user).await?.into_iter();
+        let groups = links.filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
+        Ok(groups.map(|(id, _)| id).collect())
+    }
+
     async fn linearize(&self, slot: u16) -> Result<(), Problem> {
-        self.router.linearize(slot).await.map_err(|error| from_route(&error))
+        self.shards.router().linearize(slot).await.map_err(|error| from_route(&error))
     }
 }
 

@@ -111,7 +111,7 @@ pub(super) async fn reauthenticate(
     token: String,
 ) -> Result<TokenExpiry, Problem> {
     let claimed = context.authenticator.verify_token(&token).await?;
-    context.authenticator.check_not_revoked(&claimed)?;
+    context.authenticator.check_not_revoked(&claimed).await?;
     match claimed.lifetime(context.clock.now()).filter(|_| *claimed.identity() == identity) {
         Some(lifetime) => {
             let at = Instant::now() + lifetime;

@@ -10,25 +10,34 @@
 //! conversation's shard makes the same idempotent updates through its outbox, in case this node
 //! fails.
 
+mod listing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use chat::limits::CONVERSATIONS_MAX;
 use chat::{
-    ChangeNumber, ConversationId, GroupId, LinkTarget, Seq, Timestamp, UserCommand, UserId,
+    ChangeNumber, ConversationId, DeviceId, GroupId, LinkTarget, Seq, Timestamp, UserCommand,
+    UserId,
 };
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use lru::LruCache;
 use parking_lot::Mutex;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
 use tokio::time::{Instant, timeout};
 
-use super::history::{self, Consistency, HistoryReader, Replica};
+pub(crate) use listing::{ConversationSummary, LastMessage, SortKey};
+
+use super::history::batch::{Batch, KeyRead, read_keys};
+use super::history::{self, Replica};
 use super::problems;
-use super::router::Router;
+use super::query::{QueryServer, Recency, Shards};
 use crate::runtime::clock::Clock;
-use crate::runtime::pool::{AccountLocks, yield_periodically};
+use crate::runtime::pool::AccountLocks;
+use listing::ReadUserList;
 
 /// Entries reserved for the list's own user, and for conversations created on other nodes that this
 /// one has not seen yet.
@@ -49,9 +58,9 @@ const CACHE_ENTRIES_MAX: usize = 16_384;
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lists that are updated concurrently.
 const UPDATE_CONCURRENCY: usize = 64;
-/// Slots linearized concurrently when a new device signs in: enough to be fast, few enough not to
-/// delay messages.
-const LINEARIZE_CONCURRENCY: usize = 64;
+/// Most direct conversations in other nodes' shards that are remembered to exist, at about 60 bytes
+/// each.
+const KNOWN_DIRECT_MAX: usize = 131_072;
 
 const _: () = assert!(
     NEW_GROUPS_PER_DAY_MAX * 3 < CONVERSATIONS_MAX - RESERVED_ENTRIES,
@@ -121,27 +130,72 @@ impl ListSizeCache {
     }
 }
 
+/// Answers the queries of this module for other nodes.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<Batch<ReadIsMember>>();
+    server.register::<Batch<CountList>>();
+    server.register::<Batch<ReadInitialCursor>>();
+    listing::register_queries(server);
+}
+
 /// Checks, updates and scans the conversation lists of users.
 pub(crate) struct ConversationLists {
-    router: Router,
-    replica: Arc<dyn Replica>,
-    history: HistoryReader,
+    shards: Shards,
     clock: Arc<dyn Clock>,
     list_sizes: ListSizeCache,
+    /// Direct conversations in shards that this node does not hold. They are never deleted, so an
+    /// entry cannot become stale.
+    known_direct: Mutex<LruCache<ConversationId, ()>>,
     /// Held while a request reads whole conversation lists, so that one account occupies one task
     /// with such work however many requests it sends.
     pub(crate) scan_locks: AccountLocks,
 }
 
 impl ConversationLists {
-    pub(crate) fn new(router: Router, replica: Arc<dyn Replica>, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(shards: Shards, clock: Arc<dyn Clock>) -> Self {
         Self {
-            history: HistoryReader::new(Arc::clone(&replica), router.clone()),
-            router,
-            replica,
+            shards,
             clock,
             list_sizes: ListSizeCache::default(),
+            known_direct: Mutex::new(LruCache::unbounded()),
             scan_locks: AccountLocks::default(),
+        }
+    }
+
+    /// Returns whether the direct conversation `id` of `user` exists, in a monotonic read. Another
+    /// node is asked only until the answer is `true`.
+    ///
+    /// # Errors
+    /// If the conversation's shard is unavailable.
+    pub(crate) async fn direct_exists(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<bool, Problem> {
+        if let Some(shard) = self.shards.held(id.slot())
+            && let Ok(member) = shard.member(id, user)
+        {
+            return Ok(member.is_some());
+        }
+        if self.known_direct.lock().get(&id).is_some() {
+            return Ok(true);
+        }
+        let exists = Box::pin(self.shards.member(id, user)).await?.is_some();
+        if exists {
+            self.remember_direct(id);
+        }
+        Ok(exists)
+    }
+
+    /// Records that the direct conversation `id` exists.
+    pub(crate) fn remember_direct(&self, id: ConversationId) {
+        if self.shards.held(id.slot()).is_some() {
+            return;
+        }
+        let mut known = self.known_direct.lock();
+        known.put(id, ());
+        if known.len() > KNOWN_DIRECT_MAX {
+            known.pop_lru();
         }
     }
 
@@ -157,24 +211,23 @@ impl ConversationLists {
         receiver: &UserId,
     ) -> Result<(), Problem> {
         // If the conversation exists, so do its users.
-        if self.history.is_member(sender, id)? {
+        if self.direct_exists(id, sender).await? {
             return Ok(());
         }
-        let account = history::find_account(&*self.replica, &self.router, receiver).await?;
+        let account = history::find_account(&self.shards, receiver).await?;
         let account = account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?;
         if account.state == chat::AccountState::Deleted {
             // The conversation may exist after all, and only it can recognise a retry.
-            self.history.catch_up(id, Consistency::Linearizable).await?;
-            return match self.history.is_member(sender, id)? {
+            return match self.is_member_now(id, sender).await? {
                 true => Ok(()),
                 false => Err(Problem::from_code(ProblemCode::UserDeleted)),
             };
         }
-        self.check_list_capacity(id, (sender, AddReason::OwnAction)).await?;
+        let mut users = vec![sender.clone()];
         if receiver != sender {
-            self.check_list_capacity(id, (receiver, AddReason::DirectMessage)).await?;
+            users.push(receiver.clone());
         }
-        Ok(())
+        self.check_capacity(id, sender, &users, AddReason::DirectMessage).await
     }
 
     /// Checks that group `id` fits on the lists of `members` and of `by`, who creates the group or
@@ -188,16 +241,15 @@ impl ConversationLists {
         by: &UserId,
         members: &BTreeSet<UserId>,
     ) -> Result<(), Problem> {
-        self.check_list_capacity(id, (by, AddReason::OwnAction)).await?;
-        for member in members {
-            let _scan = self.scan_locks.lock(by).await;
-            if member != by {
-                self.check_list_capacity(id, (member, AddReason::AddedToGroup)).await?;
-            }
-            // Yield, because there may be a thousand long lists to scan.
-            tokio::task::yield_now().await;
-        }
-        Ok(())
+        let mut users = vec![by.clone()];
+        users.extend(members.iter().filter(|member| *member != by).cloned());
+        let _scan = self.scan_locks.lock(by).await;
+        let are_members =
+            read_keys(&self.shards, Recency::Monotonic, &ReadIsMember(id), &users).await?;
+        let users = users.into_iter().zip(are_members);
+        let added: Vec<UserId> =
+            users.filter_map(|(user, is_member)| (!is_member).then_some(user)).collect();
+        self.check_capacity(id, by, &added, AddReason::AddedToGroup).await
     }
 
     /// Adds a group to the lists of `members`.
@@ -216,7 +268,9 @@ impl ConversationLists {
                     // The conversation's shard supplies the real change number through its outbox.
                     let joined = ChangeNumber(0);
                     let link = UserCommand::Link { conversation: id, to: to.clone(), joined };
-                    self.router.submit(user.slot(), proto::encode_user_command(user, &link))
+                    self.shards
+                        .router()
+                        .submit(user.slot(), proto::encode_user_command(user, &link))
                 });
                 join_all(proposals).await;
             }
@@ -231,73 +285,152 @@ impl ConversationLists {
     /// Normally this is the last acknowledged message. If the user has no other session, no other
     /// device will receive the pending messages, so the new one starts after the last message that
     /// an earlier device received.
+    ///
+    /// In a shard without a leader the position is what a replica has applied, so the device may
+    /// receive a few earlier messages. That shard must not keep the user from signing in.
     pub(crate) async fn initial_cursors(
         &self,
         user: &UserId,
     ) -> Result<BTreeMap<ConversationId, Seq>, Problem> {
-        let store_error = |error| problems::from_store(&error);
-        let is_only_device = self.replica.devices(user).map_err(store_error)?.is_empty();
-        let links = self.replica.links(user).map_err(store_error)?;
-        let slots: BTreeSet<u16> = links.iter().map(|(id, _)| id.slot()).collect();
-        let slots: Vec<u16> = slots.into_iter().collect();
-        for batch in slots.chunks(LINEARIZE_CONCURRENCY) {
-            let reads = batch.iter().map(|slot| self.router.linearize(*slot));
-            try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
-        }
-        let mut starts = BTreeMap::new();
+        let list = self.shards.query(ReadUserList(user.clone())).await?;
+        let ids: Vec<ConversationId> = list.entries.iter().map(|entry| entry.id).collect();
+        let (is_only_device, devices) = (!list.has_session, list.devices);
+        let read = ReadInitialCursor { user: user.clone(), is_only_device, devices };
         let _scan = self.scan_locks.lock(user).await;
-        for (count, (id, _)) in links.into_iter().enumerate() {
-            yield_periodically(count).await;
-            let start = match is_only_device {
-                true => {
-                    // This lookup is slow, so yield before each one.
-                    tokio::task::yield_now().await;
-                    history::delivered_up_to(&*self.replica, id, user).map_err(store_error)?
-                }
-                false => {
-                    let head = self.replica.head(id).map_err(store_error)?;
-                    head.map_or(Seq(0), |head| head.last_seq)
-                }
-            };
-            starts.insert(id, start);
-        }
-        Ok(starts)
+        let starts = match read_keys(&self.shards, Recency::Linearizable, &read, &ids).await {
+            // The read barriers that succeeded still hold for this read.
+            Err(problem) if problem.code == ProblemCode::Unavailable => {
+                read_keys(&self.shards, Recency::Monotonic, &read, &ids).await?
+            }
+            result => result?,
+        };
+        Ok(ids.into_iter().zip(starts).collect())
     }
 
-    async fn check_list_capacity(
+    /// Checks that `id` fits on the lists of `users`, and counts it there. `reason` applies to all of
+    /// them but `by`.
+    async fn check_capacity(
         &self,
         id: ConversationId,
-        (user, reason): (&UserId, AddReason),
+        by: &UserId,
+        users: &[UserId],
+        reason: AddReason,
     ) -> Result<(), Problem> {
-        if self.history.is_member(user, id)? {
-            return Ok(());
+        for (user, size) in self.sizes_of(users).await? {
+            // Another request may have been admitted meanwhile.
+            let mut size = self.list_sizes.get(Instant::now(), &user).unwrap_or(size);
+            let reached =
+                size.reached_limit(if user == *by { AddReason::OwnAction } else { reason });
+            size.conversations += usize::from(reached.is_none());
+            self.list_sizes.insert(&user, size);
+            let Some((limit, what)) = reached else { continue };
+            // The conversation may have been created through another node. A client that retries a
+            // stored request must not receive a rejection.
+            if !self.is_member_now(id, &user).await? {
+                let detail = format!("{user} has reached the limit of {limit} {what}");
+                let problem = Problem::new(ProblemCode::TooManyConversations, detail);
+                return Err(problem.with_expected(limit as u64));
+            }
         }
-        let mut size = self.list_size(user)?;
-        let reached = size.reached_limit(reason);
-        size.conversations += usize::from(reached.is_none());
-        self.list_sizes.insert(user, size);
-        let Some((limit, what)) = reached else { return Ok(()) };
-        // The conversation may have been created through another node. A client that retries a
-        // stored request must not receive a rejection.
-        self.history.catch_up(id, Consistency::Linearizable).await?;
-        if self.history.is_member(user, id)? {
-            return Ok(());
-        }
-        let detail = format!("{user} has reached the limit of {limit} {what}");
-        Err(Problem::new(ProblemCode::TooManyConversations, detail).with_expected(limit as u64))
+        Ok(())
     }
 
-    /// Returns the size of the list of `user`, from the cache or the local replica.
-    fn list_size(&self, user: &UserId) -> Result<ListSize, Problem> {
-        let counted_at = Instant::now();
-        if let Some(cached) = self.list_sizes.get(counted_at, user) {
-            return Ok(cached);
+    /// Returns the size of the list of each of `users`, from the cache or from their shards.
+    async fn sizes_of(&self, users: &[UserId]) -> Result<Vec<(UserId, ListSize)>, Problem> {
+        let now = Instant::now();
+        let (mut sizes, mut uncached) = (Vec::new(), Vec::new());
+        for user in users {
+            match self.list_sizes.get(now, user) {
+                Some(size) => sizes.push((user.clone(), size)),
+                None => uncached.push(user.clone()),
+            }
         }
-        let links = self.replica.links(user).map_err(|error| problems::from_store(&error))?;
-        let since = Timestamp(self.clock.now().0.saturating_sub(DAY_MS));
-        let is_group = |to: &LinkTarget| matches!(to, LinkTarget::Group(_));
-        let new_groups =
-            links.iter().filter(|(_, link)| link.at > since && is_group(&link.to)).count();
-        Ok(ListSize { conversations: links.len(), new_groups, counted_at })
+        let read = CountList { since: Timestamp(self.clock.now().0.saturating_sub(DAY_MS)) };
+        let counts = read_keys(&self.shards, Recency::Monotonic, &read, &uncached).await?;
+        let counted_at = Instant::now();
+        for (user, (conversations, new_groups)) in uncached.into_iter().zip(counts) {
+            sizes.push((user, ListSize { conversations, new_groups, counted_at }));
+        }
+        Ok(sizes)
+    }
+
+    /// Returns whether `user` is a member of `id`, in a linearizable read.
+    async fn is_member_now(&self, id: ConversationId, user: &UserId) -> Result<bool, Problem> {
+        let barrier = self.shards.router().linearize(id.slot()).await;
+        barrier.map_err(|error| problems::from_route(&error))?;
+        Ok(self.shards.member(id, user).await?.is_some())
+    }
+}
+
+/// Reads whether a user is a member of this conversation.
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadIsMember(ConversationId);
+
+impl KeyRead for ReadIsMember {
+    const NAME: &'static str = "list_memberships";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 1024;
+    type Key = UserId;
+    type Value = bool;
+
+    fn slot(&self, _user: &UserId) -> u16 {
+        self.0.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<bool, StoreError> {
+        Ok(replica.member(self.0, user)?.is_some())
+    }
+}
+
+/// Counts the entries of a user's list, and the groups among them that were added after `since`.
+#[derive(Clone, Serialize, Deserialize)]
+struct CountList {
+    since: Timestamp,
+}
+
+impl KeyRead for CountList {
+    const NAME: &'static str = "list_sizes";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 2;
+    const KEYS_PER_QUERY: usize = 16;
+    type Key = UserId;
+    type Value = (usize, usize);
+
+    fn slot(&self, user: &UserId) -> u16 {
+        user.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<(usize, usize), StoreError> {
+        let links = replica.links(user)?;
+        let groups = links.iter().filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
+        Ok((links.len(), groups.filter(|(_, link)| link.at > self.since).count()))
+    }
+}
+
+/// Reads where a new device of `user` starts in a conversation.
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadInitialCursor {
+    user: UserId,
+    is_only_device: bool,
+    devices: BTreeSet<DeviceId>,
+}
+
+impl KeyRead for ReadInitialCursor {
+    const NAME: &'static str = "initial_cursors";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 4;
+    const KEYS_PER_QUERY: usize = 128;
+    type Key = ConversationId;
+    type Value = Seq;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<Seq, StoreError> {
+        match self.is_only_device {
+            true => history::delivered_up_to(replica, *id, &self.user, &self.devices),
+            false => Ok(replica.head(*id)?.map_or(Seq(0), |head| head.last_seq)),
+        }
     }
 }

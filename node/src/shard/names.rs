@@ -3,20 +3,16 @@
 //! The claim and the creation commit in different shards. If the creation never happens, the same
 //! spelling can be created at once, and another one after [`chat::NAME_CLAIM_LEASE_MS`].
 
-use std::sync::Arc;
-
-use chat::{ConversationId, Outcome, UserId};
+use chat::{Outcome, UserId};
 use proto::{Problem, ProblemCode};
 
-use super::history::{Replica, find_account};
-use super::problems::from_store;
+use super::history::resolve_name;
 use super::proposals::propose;
-use super::router::Router;
+use super::query::{Recency, Shards};
 
 /// Proposes name claims.
 pub(crate) struct NameRegistry {
-    pub(crate) router: Router,
-    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) shards: Shards,
 }
 
 impl NameRegistry {
@@ -36,7 +32,7 @@ impl NameRegistry {
             return Err(taken());
         }
         // The shard checks the holder again, so a stale read can at worst miss an abandoned claim.
-        let claim = self.replica.name_claim(&lowercase).map_err(|error| from_store(&error))?;
+        let claim = self.shards.name_claim(&lowercase).await?;
         let other = claim.map(|claim| claim.name).filter(|holder| holder != name);
         if let Some(other) = &other
             && self.exists(other).await?
@@ -44,7 +40,7 @@ impl NameRegistry {
             return Err(taken());
         }
         let command = proto::Command::ClaimName { name: name.clone(), unused: other };
-        match propose(&self.router, lowercase.slot(), command.encode()).await?.outcome {
+        match propose(self.shards.router(), lowercase.slot(), command.encode()).await?.outcome {
             Outcome::Accepted(_) => Ok(()),
             _ => Err(taken()),
         }
@@ -65,11 +61,8 @@ impl NameRegistry {
         }
     }
 
-    /// Returns whether a user or group has exactly this id. `false` is linearizable, because
-    /// [`find_account`] catches up with the slot that both would be in.
+    /// Returns whether a user or group has exactly this id. `false` is linearizable.
     async fn exists(&self, name: &UserId) -> Result<bool, Problem> {
-        let account = find_account(&*self.replica, &self.router, name).await?;
-        let group = self.replica.head(ConversationId::group(&name.into()));
-        Ok(account.is_some() || group.map_err(|error| from_store(&error))?.is_some())
+        Ok(resolve_name(&self.shards, name, Recency::Linearizable).await?.is_some())
     }
 }

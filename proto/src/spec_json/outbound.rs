@@ -35,7 +35,7 @@ impl<'a> MessageEcho<'a> {
 }
 
 /// The delivery status of a message.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct DeliveryStatus {
     /// Whether the message was delivered to a device of every other member.
     pub delivered: bool,

@@ -15,6 +15,7 @@ use proto::ProblemCode;
 use super::Hint;
 use super::mailbox::{HintQueue, MailboxLag};
 use crate::auth::tokens::Identity;
+use crate::shard::profiles::ProfileCache;
 
 /// Maximum number of hints queued for one session. A session that is further behind reads history
 /// instead, which is cheaper.
@@ -36,6 +37,7 @@ pub struct MailboxConfig {
 type Partition = RwLock<HashMap<UserId, Vec<Arc<HintQueue>>>>;
 
 struct RegistryState {
+    profile_cache: ProfileCache,
     partitions: Vec<Partition>,
     user_count: AtomicUsize,
     session_count: AtomicUsize,
@@ -58,11 +60,17 @@ impl SessionRegistry {
     pub(crate) fn new(mailbox_config: MailboxConfig) -> Self {
         Self(Arc::new(RegistryState {
             partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
+            profile_cache: ProfileCache::default(),
             user_count: AtomicUsize::new(0),
             session_count: AtomicUsize::new(0),
             next_session_id: AtomicU64::new(1),
             mailbox_config,
         }))
+    }
+
+    /// Returns the cache that the events of the connected users keep current.
+    pub(crate) fn profile_cache(&self) -> &ProfileCache {
+        &self.0.profile_cache
     }
 
     /// Registers a session. It stays registered until the returned mailbox is dropped.

@@ -274,7 +274,7 @@ impl Driver {
         let page = async move {
             let identity = identity.expect("only an authenticated session reads history");
             // A partitioned node gets no event when the user signs out, so check explicitly.
-            context.authenticator.check_session_active(&identity).await?;
+            context.authenticator.check_request_session(&identity).await?;
             context.history.page(&identity.user, &query).await
         };
         self.background

@@ -3,102 +3,107 @@
 //! presence, and has not blocked the user.
 //!
 //! The relation is not stored. It is derived from memberships, so it ends with the last shared one.
+//!
+//! Memberships are in the shards of the shared conversations, blocks in the shard of the direct
+//! conversation, and the setting in the contact's shard. Each is read for all candidates at once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use chat::{ConversationId, LinkTarget, UserId};
-use futures::future::{join, try_join_all};
+use chat::{ConversationId, LinkTarget, Member, UserId};
+use futures::future::join;
 use proto::Problem;
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::timeout;
 
 use super::Replica;
-use crate::runtime::pool::{AccountLocks, yield_periodically};
+use super::batch::{Batch, KeyRead, read_keys};
+use crate::runtime::pool::AccountLocks;
 use crate::shard::problems;
-use crate::shard::router::Router;
+use crate::shard::query::{QueryServer, Recency, Shards};
 
 /// Up to this many candidates are looked up one by one in a group; with more, its members are read.
 const LOOKUPS_MAX: usize = 8;
-/// Timeout for catching up on a user's settings. After it, the local replica decides.
+/// Timeout for catching up on a user's settings. After it, a monotonic read decides.
 const SETTINGS_TIMEOUT: Duration = Duration::from_millis(800);
 /// Maximum number of shared groups to catch up on before a passive member is refused.
 const CATCH_UP_GROUPS_MAX: usize = 16;
+/// Groups that are read concurrently while candidates are looked up one by one.
+const GROUPS_PER_LOOKUP_ROUND: usize = 256;
+/// Groups whose members are read concurrently.
+const GROUPS_PER_SCAN_ROUND: usize = 16;
+
+pub(super) fn register_queries(server: &QueryServer) {
+    server.register::<Batch<ReadDirectRelation>>();
+    server.register::<Batch<ReadSharedMembers>>();
+    server.register::<Batch<ReadHidesPresence>>();
+}
 
 /// Returns whether `other` is `user` or a contact of `user`.
 ///
-/// Blocks are always read linearizably. Otherwise, a contact found on the local replica counts even
-/// if catching up failed; `false` needs linearizable reads. The user's conversation list, which may be long, is read once.
+/// Blocks are always read linearizably. Otherwise, a contact found in monotonic reads counts even if
+/// catching up failed; `false` needs linearizable reads. The user's conversation list, which may be
+/// long, is read once.
 ///
 /// # Errors
-/// If a linearizable read that the answer needs failed, or on a storage error.
+/// If a read that the answer needs failed.
 pub(crate) async fn is_contact(
-    replica: &dyn Replica,
-    router: &Router,
+    shards: &Shards,
     scans: &AccountLocks,
     user: &UserId,
     other: &UserId,
 ) -> Result<bool, Problem> {
-    let store_error = |error| problems::from_store(&error);
-    let direct = ConversationId::direct(user, other);
     if user == other {
         return Ok(true);
     }
+    let (router, direct) = (shards.router(), ConversationId::direct(user, other));
     let settings = timeout(SETTINGS_TIMEOUT, router.linearize(other.slot()));
     let (_, blocks) = join(settings, router.linearize(direct.slot())).await;
     blocks.map_err(|error| problems::from_route(&error))?;
-    if is_visible_in(replica, direct, other, user).map_err(store_error)? {
+    let mut search = ContactSearch::new([other.clone()].into());
+    if !search.visit_direct(shards, user).await?.is_empty() {
         return Ok(true);
     }
     let linearized = router.linearize(user.slot()).await;
     let _scan = scans.lock(user).await;
-    let mut search = ContactSearch::new([other.clone()].into());
-    if !search.advance(replica, user, usize::MAX).await.map_err(store_error)?.is_empty() {
+    if !search.advance(shards, user, usize::MAX).await?.is_empty() {
         return Ok(true);
     }
     linearized.map_err(|error| problems::from_route(&error))?;
     // `other` may just have written in a shared group through another node.
-    let reads = search.groups_to_recheck.iter().map(|group| router.linearize(group.slot()));
-    try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
-    for group in search.groups_to_recheck {
-        if is_visible_in(replica, group, other, user).map_err(store_error)?
-            && replica.member(group, user).map_err(store_error)?.is_some()
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+    let groups = std::mem::take(&mut search.groups_to_recheck);
+    let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await?;
+    Ok(!found.is_empty())
 }
 
-/// Returns whether `viewer`, as a member of conversation `id`, may see the presence of `user`.
-fn is_visible_in(
-    replica: &dyn Replica,
-    id: ConversationId,
-    user: &UserId,
-    viewer: &UserId,
-) -> Result<bool, StoreError> {
-    Ok(replica.member(id, user)?.is_some_and(|member| !member.passive)
-        && !replica.settings(user)?.hide_presence
-        && !replica.has_blocked(user, viewer)?)
-}
-
-/// A resumable search of the local replica for the candidates who are contacts of one
-/// user. It visits each of that user's groups once, however many candidates there are.
+/// A resumable search for the candidates who are contacts of one user. It visits each of that user's
+/// groups once, however many candidates there are.
 #[derive(Debug)]
 pub(crate) struct ContactSearch {
     /// The candidates who have not been found yet.
     candidates: BTreeSet<UserId>,
+    /// Those of them who are not known to hide their presence or to have blocked the user.
+    undecided: BTreeSet<UserId>,
+    has_visited_direct: bool,
     /// The last group that was visited.
     cursor: Option<ConversationId>,
-    /// Some of the shared groups in which a candidate was not visible.
-    groups_to_recheck: BTreeSet<ConversationId>,
+    /// Some of the shared groups in which a candidate was passive.
+    groups_to_recheck: Vec<ConversationId>,
     is_complete: bool,
 }
 
 impl ContactSearch {
     /// Creates a search that has not read anything yet.
     pub(crate) fn new(candidates: BTreeSet<UserId>) -> Self {
-        Self { candidates, cursor: None, groups_to_recheck: BTreeSet::new(), is_complete: false }
+        Self {
+            undecided: candidates.clone(),
+            candidates,
+            has_visited_direct: false,
+            cursor: None,
+            groups_to_recheck: Vec::new(),
+            is_complete: false,
+        }
     }
 
     /// Returns the candidates who are not contacts; `None` until the search is complete.
@@ -107,88 +112,226 @@ impl ContactSearch {
     }
 
     /// Reads the conversation list of `user` and about `rows_max` membership rows, and returns the
-    /// contacts that this step found.
+    /// contacts that this step found. All reads are monotonic.
     ///
     /// # Errors
-    /// If the local replica cannot be read.
+    /// If a shard cannot be read. The search must then be discarded.
     pub(crate) async fn advance(
         &mut self,
-        replica: &dyn Replica,
+        shards: &Shards,
         user: &UserId,
         rows_max: usize,
-    ) -> Result<Vec<UserId>, StoreError> {
+    ) -> Result<Vec<UserId>, Problem> {
         let mut found = Vec::new();
-        if self.cursor.is_none() {
-            for (count, other) in self.candidates.iter().enumerate() {
-                yield_periodically(count).await;
-                let direct = ConversationId::direct(user, other);
-                if other == user || is_visible_in(replica, direct, other, user)? {
-                    found.push(other.clone());
-                }
-            }
-            for contact in &found {
-                self.candidates.remove(contact);
-            }
+        if !self.has_visited_direct {
+            found = self.visit_direct(shards, user).await?;
         }
+        let mut groups = self.remaining_groups(shards, user).await?;
         let mut rows = 0;
-        for (count, group) in self.remaining_groups(replica, user)?.into_iter().enumerate() {
-            if self.candidates.is_empty() {
-                break;
-            }
+        while !groups.is_empty() && !self.undecided.is_empty() {
             if rows >= rows_max {
                 return Ok(found);
             }
-            yield_periodically(count).await;
-            rows += self.visit(replica, user, group, &mut found)?;
-            self.cursor = Some(group);
+            let count = match self.undecided.len() <= LOOKUPS_MAX {
+                true => GROUPS_PER_LOOKUP_ROUND,
+                false => GROUPS_PER_SCAN_ROUND,
+            };
+            let round: Vec<ConversationId> = groups.drain(..count.min(groups.len())).collect();
+            let (contacts, read) =
+                self.visit_groups(shards, Recency::Monotonic, user, &round).await?;
+            found.extend(contacts);
+            rows += read;
+            self.cursor = round.last().copied();
+            tokio::task::yield_now().await;
         }
         self.is_complete = true;
         Ok(found)
     }
 
-    fn remaining_groups(
+    async fn remaining_groups(
         &self,
-        replica: &dyn Replica,
+        shards: &Shards,
         user: &UserId,
-    ) -> Result<BTreeSet<ConversationId>, StoreError> {
-        if self.candidates.is_empty() {
-            return Ok(BTreeSet::new());
+    ) -> Result<VecDeque<ConversationId>, Problem> {
+        if self.undecided.is_empty() {
+            return Ok(VecDeque::new());
         }
-        let links = replica.links(user)?.into_iter();
+        let links = shards.links(user).await?.into_iter();
         let groups = links.filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
-        Ok(groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect())
+        let ids: BTreeSet<_> =
+            groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect();
+        Ok(ids.into_iter().collect())
     }
 
-    /// Moves the candidates who are visible in `group` to `found`. Returns the number of rows read.
-    fn visit(
+    /// Rules out the candidates who have blocked `user`, and returns those who are contacts through
+    /// their direct conversation.
+    async fn visit_direct(
         &mut self,
-        replica: &dyn Replica,
+        shards: &Shards,
         user: &UserId,
-        group: ConversationId,
-        found: &mut Vec<UserId>,
-    ) -> Result<usize, StoreError> {
-        let mut members = Vec::new();
+    ) -> Result<Vec<UserId>, Problem> {
+        self.has_visited_direct = true;
+        self.undecided.remove(user);
+        let mut found = Vec::from_iter(self.candidates.take(user));
+        let others: Vec<UserId> = self.undecided.iter().cloned().collect();
+        let read = ReadDirectRelation { viewer: user.clone() };
+        let relations = read_keys(shards, Recency::Monotonic, &read, &others).await?;
+        let mut active = Vec::new();
+        for (other, relation) in others.into_iter().zip(relations) {
+            if relation.has_blocked {
+                self.undecided.remove(&other);
+            } else if relation.is_active {
+                active.push(other);
+            }
+        }
+        found.extend(self.decide(shards, active).await?);
+        Ok(found)
+    }
+
+    /// Returns the candidates who are contacts through `groups`, and the number of rows read.
+    async fn visit_groups(
+        &mut self,
+        shards: &Shards,
+        recency: Recency,
+        user: &UserId,
+        groups: &[ConversationId],
+    ) -> Result<(Vec<UserId>, usize), Problem> {
+        let read = ReadSharedMembers { viewer: user.clone(), candidates: self.undecided.clone() };
+        let results = read_keys(shards, recency, &read, groups).await?;
+        let (mut active, mut rows) = (BTreeSet::new(), 0);
+        for (group, shared) in groups.iter().zip(results) {
+            rows += shared.rows_read;
+            active.extend(shared.active);
+            if shared.has_passive && self.groups_to_recheck.len() < CATCH_UP_GROUPS_MAX {
+                self.groups_to_recheck.push(*group);
+            }
+        }
+        let active: Vec<UserId> = active.into_iter().collect();
+        Ok((self.decide(shards, active).await?, rows))
+    }
+
+    /// Returns those of the `active` members of shared conversations who show their presence.
+    async fn decide(
+        &mut self,
+        shards: &Shards,
+        active: Vec<UserId>,
+    ) -> Result<Vec<UserId>, Problem> {
+        let hidden = read_keys(shards, Recency::Monotonic, &ReadHidesPresence, &active).await?;
+        let mut contacts = Vec::new();
+        for (user, is_hidden) in active.into_iter().zip(hidden) {
+            if self.undecided.remove(&user) && !is_hidden {
+                self.candidates.remove(&user);
+                contacts.push(user);
+            }
+        }
+        Ok(contacts)
+    }
+}
+
+/// Reads what the direct conversation with `viewer` says about another user.
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadDirectRelation {
+    viewer: UserId,
+}
+
+#[derive(Serialize, Deserialize)]
+struct DirectRelation {
+    /// Whether the other user has acted in the conversation.
+    is_active: bool,
+    /// Whether the other user has blocked the viewer.
+    has_blocked: bool,
+}
+
+impl KeyRead for ReadDirectRelation {
+    const NAME: &'static str = "contact_direct_relations";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = UserId;
+    type Value = DirectRelation;
+
+    fn slot(&self, other: &UserId) -> u16 {
+        ConversationId::direct(&self.viewer, other).slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, other: &UserId) -> Result<DirectRelation, StoreError> {
+        let member = replica.member(ConversationId::direct(&self.viewer, other), other)?;
+        Ok(DirectRelation {
+            is_active: member.is_some_and(|member| !member.passive),
+            has_blocked: replica.has_blocked(other, &self.viewer)?,
+        })
+    }
+}
+
+/// Reads which of `candidates` share a group with `viewer`.
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadSharedMembers {
+    viewer: UserId,
+    candidates: BTreeSet<UserId>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SharedMembers {
+    /// The candidates who have acted in the group.
+    active: Vec<UserId>,
+    /// Whether a candidate is a member who has not.
+    has_passive: bool,
+    rows_read: usize,
+}
+
+impl KeyRead for ReadSharedMembers {
+    const NAME: &'static str = "contact_shared_members";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = GROUPS_PER_LOOKUP_ROUND;
+    type Key = ConversationId;
+    type Value = SharedMembers;
+
+    fn slot(&self, group: &ConversationId) -> u16 {
+        group.slot()
+    }
+
+    fn read(
+        &self,
+        replica: &dyn Replica,
+        group: &ConversationId,
+    ) -> Result<SharedMembers, StoreError> {
+        let mut members: Vec<(UserId, Member)> = Vec::new();
         let rows = if self.candidates.len() <= LOOKUPS_MAX {
             for other in &self.candidates {
-                members.extend(replica.member(group, other)?.map(|_| other.clone()));
+                members
+                    .extend(replica.member(*group, other)?.map(|member| (other.clone(), member)));
             }
             self.candidates.len()
         } else {
-            members.extend(replica.members(group)?.into_keys());
+            members.extend(replica.members(*group)?);
             members.len()
         };
-        members.retain(|member| self.candidates.contains(member));
-        // The list may still name a group that the user has left.
-        if !members.is_empty() && replica.member(group, user)?.is_some() {
-            for member in members {
-                if is_visible_in(replica, group, &member, user)? {
-                    self.candidates.remove(&member);
-                    found.push(member);
-                } else if self.groups_to_recheck.len() < CATCH_UP_GROUPS_MAX {
-                    self.groups_to_recheck.insert(group);
-                }
-            }
+        members.retain(|(user, _)| self.candidates.contains(user));
+        // The viewer's list may still name a group that they have left.
+        if !members.is_empty() && replica.member(*group, &self.viewer)?.is_none() {
+            members.clear();
         }
-        Ok(rows + 1)
+        let has_passive = members.iter().any(|(_, member)| member.passive);
+        members.retain(|(_, member)| !member.passive);
+        let active = members.into_iter().map(|(user, _)| user).collect();
+        Ok(SharedMembers { active, has_passive, rows_read: rows + 1 })
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadHidesPresence;
+
+impl KeyRead for ReadHidesPresence {
+    const NAME: &'static str = "contact_hides_presence";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = UserId;
+    type Value = bool;
+
+    fn slot(&self, user: &UserId) -> u16 {
+        user.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<bool, StoreError> {
+        Ok(replica.settings(user)?.hide_presence)
     }
 }

@@ -3,12 +3,13 @@
 
 use chat::{ConversationKind, ConversationView, Message, ReceiptFloors, UserId};
 use proto::spec_json::DeliveryStatus;
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use super::Replica;
 
 /// Computes delivery statuses from one read of a conversation's receipts.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 pub(crate) struct DeliveryStatuses(Option<(ConversationView, ReceiptFloors)>);
 
 impl DeliveryStatuses {

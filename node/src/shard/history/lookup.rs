@@ -1,87 +1,94 @@
-//! Looks up users and sessions in the local replica, and falls back to a linearizable read when the
-//! local answer may be stale.
+//! Looks up users and names, and falls back to a linearizable read when the answer may be stale.
 //!
-//! Users are never deleted, so only a user's absence needs confirming. Sessions can end, so a local
-//! session is trusted only while the replica is known to be recent.
+//! Users and names are never deleted, so only their absence needs confirming.
 
 use std::time::Duration;
 
-use chat::{AccountState, DeviceId, UserId};
+use chat::{ConversationId, UserId};
+use proto::Problem;
 use proto::row::Account;
-use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use super::Replica;
 use crate::shard::problems;
-use crate::shard::router::{RouteError, Router};
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::shard::router::RouteError;
 
 /// Every node must reject a session within this time after it has ended.
 const REVOCATION_DELAY_MAX: Duration = Duration::from_secs(5);
-/// A session or an API key is accepted from local state if the replica was known to be up to date
-/// at most this long ago.
+/// A session or an API key is accepted from state that was known to be up to date at most this
+/// long ago.
 pub(crate) const SESSION_STALENESS_MAX: Duration = Duration::from_secs(4);
 /// How long to retry without a quorum before rejecting the client. A node that was busy for half a
 /// second considers its peers dead until their next heartbeat, although it is not partitioned.
-const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);
+pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_millis(800);
 const _: () = assert!(
     SESSION_STALENESS_MAX.as_millis() + QUORUM_TIMEOUT.as_millis()
         < REVOCATION_DELAY_MAX.as_millis()
 );
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause between those retries.
+pub(crate) const QUORUM_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns the account of `user`, or `None` if a linearizable read confirms that there is none.
 ///
 /// # Errors
 /// If the absence cannot be confirmed right now, or on a storage error.
 pub(crate) async fn find_account(
-    replica: &dyn Replica,
-    router: &Router,
+    shards: &Shards,
     user: &UserId,
 ) -> Result<Option<Account>, Problem> {
-    let local = replica.user(user).map_err(|error| problems::from_store(&error))?;
-    if local.is_some() {
-        return Ok(local);
+    if let Some(account) = shards.user(user).await? {
+        return Ok(Some(account));
     }
-    router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
-    replica.user(user).map_err(|error| problems::from_store(&error))
+    shards.router().linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+    shards.user(user).await
 }
 
-/// Checks that the account is active and that `device` has a session, which the user's backend
-/// device does not need. Local state is trusted for only a few seconds, because a partitioned node
-/// would never apply a suspension or the end of the session.
+/// What has a name. Users and groups share one namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum NameOwner {
+    User,
+    Group,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ResolveName(UserId);
+
+impl Query for ResolveName {
+    const NAME: &'static str = "resolve_name";
+    type Output = Option<NameOwner>;
+
+    /// A group is in the slot that a user of the same name would be in.
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<NameOwner>, QueryError> {
+        if shard.user(&self.0)?.is_some() {
+            return Ok(Some(NameOwner::User));
+        }
+        Ok(shard.head(ConversationId::group(&(&self.0).into()))?.map(|_| NameOwner::Group))
+    }
+}
+
+pub(super) fn register_queries(server: &QueryServer) {
+    server.register::<ResolveName>();
+}
+
+/// Returns whether a user or a group has exactly this name. `None` is as recent as `recency` demands.
 ///
 /// # Errors
-/// `suspended`; `session_ended`; for the backend device, `no_such_user` or `user_deleted`. Another
-/// problem if the replica cannot catch up right now, or on a storage error.
-pub(crate) async fn check_session(
-    replica: &dyn Replica,
-    router: &Router,
-    user: &UserId,
-    device: DeviceId,
-) -> Result<(), Problem> {
-    let is_backend = device == DeviceId::backend(user);
-    let check_locally = || {
-        let store_error = |error| problems::from_store(&error);
-        let code = match replica.user(user).map_err(store_error)?.map(|account| account.state) {
-            Some(AccountState::Active)
-                if is_backend || replica.device(user, device).map_err(store_error)?.is_some() =>
-            {
-                return Ok(());
-            }
-            Some(AccountState::Suspended) => ProblemCode::Suspended,
-            Some(AccountState::Deleted) if is_backend => ProblemCode::UserDeleted,
-            None if is_backend => ProblemCode::NoSuchUser,
-            _ => ProblemCode::SessionEnded,
-        };
-        Err(Problem::from_code(code))
-    };
-    if router.is_fresh_within(user.slot(), SESSION_STALENESS_MAX) && check_locally().is_ok() {
-        return Ok(());
+/// If the name's shard is unavailable.
+pub(crate) async fn resolve_name(
+    shards: &Shards,
+    name: &UserId,
+    recency: Recency,
+) -> Result<Option<NameOwner>, Problem> {
+    let owner = shards.query(ResolveName(name.clone())).await?;
+    if owner.is_some() || recency == Recency::Monotonic {
+        return Ok(owner);
     }
-    catch_up(|| router.linearize(user.slot()))
-        .await
-        .map_err(|error| problems::from_route(&error))?;
-    check_locally()
+    shards.query_with(recency, ResolveName(name.clone())).await
 }
 
 /// Runs the read barrier `linearize`, and retries briefly while there seems to be no quorum.
@@ -94,7 +101,7 @@ where
     loop {
         match linearize().await {
             Err(RouteError::Unavailable { .. }) if Instant::now() < deadline => {
-                sleep(RETRY_INTERVAL).await
+                sleep(QUORUM_RETRY_INTERVAL).await
             }
             result => return result,
         }

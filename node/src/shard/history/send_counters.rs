@@ -2,7 +2,7 @@
 //!
 //! Send counters ([`Producer`] rows) are keyed by device, so the user's own shard supplies the
 //! devices to look up: those signed in, those signed out but not yet cleaned up, and
-//! [`DeviceId::backend`]. A device is missed until this node has applied its sign-in.
+//! [`DeviceId::backend`]. A device is missed until that read sees its sign-in.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,22 @@ use chat::{ConversationId, ConversationView, DeviceId, EndedDevices, Order, Prod
 use store::StoreError;
 
 use super::Replica;
+
+/// Returns the devices of `user` that may have send counters. Reads the user's shard.
+///
+/// # Errors
+/// On a storage error.
+pub(crate) fn device_ids(
+    replica: &dyn Replica,
+    user: &UserId,
+) -> Result<BTreeSet<DeviceId>, StoreError> {
+    let mut devices = BTreeSet::from([DeviceId::backend(user)]);
+    devices.extend(replica.devices(user)?.into_iter().map(|(device, _)| device));
+    if let Some(account) = replica.user(user)? {
+        devices.extend(account.cleanup.ended.into_keys());
+    }
+    Ok(devices)
+}
 
 /// The number of messages that one user has sent in a conversation, by device.
 #[derive(Debug, PartialEq, Eq)]
@@ -21,8 +37,9 @@ pub(crate) struct SendCounters {
 }
 
 impl SendCounters {
-    /// Returns the conversation's view for `user`, and their counters as of that view. Loads the
-    /// whole conversation if it stores no receipt summary, or if its rows change during the read.
+    /// Returns the conversation's view for `user`, and their counters as of that view. `devices`
+    /// comes from [`device_ids`]. Loads the whole conversation without it, if the conversation stores
+    /// no receipt summary, or if its rows change during the read.
     ///
     /// # Errors
     /// On a storage error.
@@ -30,11 +47,14 @@ impl SendCounters {
         replica: &dyn Replica,
         id: ConversationId,
         user: &UserId,
+        devices: Option<&BTreeSet<DeviceId>>,
     ) -> Result<Option<(ConversationView, Self)>, StoreError> {
-        let counters = Self::read(replica, id, user)?;
-        let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
-        if Self::read(replica, id, user)? == counters {
-            return Ok(Some((view, counters)));
+        if let Some(devices) = devices {
+            let counters = Self::read(replica, id, user, devices)?;
+            let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
+            if Self::read(replica, id, user, devices)? == counters {
+                return Ok(Some((view, counters)));
+            }
         }
         let Some(conversation) = replica.conversation(id)? else { return Ok(None) };
         let view = conversation.view([user]);
@@ -47,14 +67,14 @@ impl SendCounters {
         self.ended.sent + self.last_orders.values().map(|order| order.0).sum::<u64>()
     }
 
-    fn read(replica: &dyn Replica, id: ConversationId, user: &UserId) -> Result<Self, StoreError> {
-        let mut devices = BTreeSet::from([DeviceId::backend(user)]);
-        devices.extend(replica.devices(user)?.into_iter().map(|(device, _)| device));
-        if let Some(account) = replica.user(user)? {
-            devices.extend(account.cleanup.ended.into_keys());
-        }
+    fn read(
+        replica: &dyn Replica,
+        id: ConversationId,
+        user: &UserId,
+        devices: &BTreeSet<DeviceId>,
+    ) -> Result<Self, StoreError> {
         let mut producers = BTreeMap::new();
-        for device in devices {
+        for &device in devices {
             producers.extend(replica.producer(id, device)?.map(|producer| (device, producer)));
         }
         Ok(Self::from_rows(user, producers, replica.ended_devices(id, user)?))

@@ -8,6 +8,7 @@ use chat::{DeviceId, GroupId, HistoryVisibility};
 use super::*;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
+use crate::shard::router::Router;
 
 fn query(name: &str, cut: PagePosition, limit: u32) -> HistoryQuery {
     let consistency = Consistency::Linearizable;
@@ -29,7 +30,8 @@ fn seqs(page: &HistoryPage) -> Vec<u64> {
 }
 
 fn history(fake: &Arc<FakeCluster>) -> HistoryReader {
-    HistoryReader::new(Arc::clone(fake) as Arc<dyn Replica>, Router::new(Arc::clone(fake) as _))
+    let router = Router::new(Arc::clone(fake) as _);
+    HistoryReader::new(Shards::for_test(Arc::clone(fake) as Arc<dyn Replica>, router))
 }
 
 /// Creates a direct conversation in which Alice has sent `n` messages to Bob.
@@ -275,7 +277,39 @@ async fn long_unread_count_excludes_messages_of_a_device_that_awaits_cleanup() {
     fake.apply_user(&alice.user, &chat::UserCommand::EndSession { device: alice.device });
     assert!(fake.devices(&alice.user).expect("memory").is_empty());
     let view = fake.view(id, &[&alice.user]).expect("memory").expect("it exists");
-    assert_eq!(unread_count(&*fake, id, &view, &alice.user).expect("memory"), 1);
+    let devices = device_ids(&*fake, &alice.user).expect("memory");
+    for devices in [None, Some(&devices)] {
+        let unread = unread_count_with_devices(&*fake, id, &view, &alice.user, devices);
+        assert_eq!(unread.expect("memory"), 1);
+    }
+}
+
+#[tokio::test]
+async fn pages_larger_than_a_response_are_returned_whole() {
+    let (fake, history, alice) = direct_chat(100);
+    let id = ConversationId::direct(&alice.user, &user("bob"));
+    for seq in 1..=100 {
+        let change = chat::ChangeMessage {
+            by: alice.user.clone(),
+            device: alice.device,
+            change_id: chat::MessageId::parse(&format!("c{seq}")).expect("valid"),
+            seq: Seq(seq),
+            op: chat::MessageOp::Edit("x".repeat(chat::limits::TEXT_BYTES_MAX)),
+        };
+        fake.apply(id, &chat::Command::Change(change));
+    }
+    let first = ReadChanges { user: alice.user.clone(), id, after: ChangeNumber(0), limit: 90 };
+    let part = history.shards.query(first).await.expect("alice is a member");
+    assert!(part.omitted > 0 && part.changes.len() + part.omitted == 90);
+    let changes = history.changes(&alice.user, id, (ChangeNumber(0), 90), Consistency::Local).await;
+    let (changes, next) = changes.expect("alice is a member");
+    assert!(changes.iter().map(|change| change.number.0).eq(1..=90));
+    assert_eq!(next, Some(ChangeNumber(90)));
+
+    let before = query("bob", PagePosition::Before(MessageRef::Seq(Seq(96))), 90);
+    let page = history.page(&alice.user, &before).await.expect("alice is a member");
+    assert_eq!(seqs(&page), (6..=95).collect::<Vec<_>>());
+    assert!(page.overlays.keys().map(|seq| seq.0).eq(6..=95));
 }
 
 #[tokio::test]

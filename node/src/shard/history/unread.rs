@@ -6,7 +6,9 @@
 //! device's send counter when it is long. Deleted messages do not count either, nor do
 //! handshakes among the newest [`SCAN_MAX`] messages.
 
-use chat::{ConversationId, ConversationView, Message, Seq, UserId};
+use std::collections::BTreeSet;
+
+use chat::{ConversationId, ConversationView, DeviceId, Message, Seq, UserId};
 use store::StoreError;
 
 use super::{Direction, MessageRange, Replica, SendCounters};
@@ -20,7 +22,7 @@ const OVERLAYS_MAX: usize = 10_000;
 const ENDED_SCAN_MAX: u64 = 10_000;
 
 /// Returns how many messages from other users `user` has not read, or 0 for a non-member. `view`
-/// must have been read for `user`.
+/// must have been read for `user`. A long count loads the whole conversation.
 ///
 /// # Errors
 /// On a storage error.
@@ -30,11 +32,26 @@ pub(crate) fn unread_count(
     view: &ConversationView,
     user: &UserId,
 ) -> Result<u64, StoreError> {
+    unread_count_with_devices(replica, id, view, user, None)
+}
+
+/// Like [`unread_count`]. With the user's [`device_ids`](super::device_ids), the number of rows read
+/// does not grow with the size of a group.
+///
+/// # Errors
+/// On a storage error.
+pub(crate) fn unread_count_with_devices(
+    replica: &dyn Replica,
+    id: ConversationId,
+    view: &ConversationView,
+    user: &UserId,
+    devices: Option<&BTreeSet<DeviceId>>,
+) -> Result<u64, StoreError> {
     let Some(visible_from) = view.visible_from(user) else { return Ok(0) };
     let read_up_to = view.user_progress(user).read.max(Seq(visible_from.0 - 1));
     let last = view.head.last_seq;
     if last.0 - read_up_to.0 >= SCAN_MAX as u64 {
-        return long_unread_count(replica, id, user);
+        return long_unread_count(replica, id, user, devices);
     }
     // Later messages are not part of `view` as it was read.
     let unread = newest_messages(replica, id, read_up_to, last.next())?;
@@ -47,8 +64,9 @@ fn long_unread_count(
     replica: &dyn Replica,
     id: ConversationId,
     user: &UserId,
+    devices: Option<&BTreeSet<DeviceId>>,
 ) -> Result<u64, StoreError> {
-    let Some((view, counters)) = SendCounters::read_with_view(replica, id, user)? else {
+    let Some((view, counters)) = SendCounters::read_with_view(replica, id, user, devices)? else {
         return Ok(0);
     };
     let Some(visible_from) = view.visible_from(user) else { return Ok(0) };
@@ -92,7 +110,8 @@ fn count_deleted(
 }
 
 /// Returns the seq up to which some device of `user` has received the conversation, or its last seq
-/// if no message from another user is undelivered.
+/// if no message from another user is undelivered. `devices` comes from
+/// [`device_ids`](super::device_ids).
 ///
 /// # Errors
 /// On a storage error.
@@ -100,6 +119,7 @@ pub(crate) fn delivered_up_to(
     replica: &dyn Replica,
     id: ConversationId,
     user: &UserId,
+    devices: &BTreeSet<DeviceId>,
 ) -> Result<Seq, StoreError> {
     let Some(view) = replica.view(id, &[user])? else { return Ok(Seq(0)) };
     let last = view.head.last_seq;
@@ -116,7 +136,9 @@ pub(crate) fn delivered_up_to(
             if newest.len() < SCAN_MAX {
                 return Ok(last);
             }
-            let Some((view, counters)) = SendCounters::read_with_view(replica, id, user)? else {
+            let Some((view, counters)) =
+                SendCounters::read_with_view(replica, id, user, Some(devices))?
+            else {
                 return Ok(last);
             };
             count_own_after(replica, id, &counters, (user, delivered), &newest)?

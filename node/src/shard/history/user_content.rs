@@ -1,90 +1,204 @@
 //! Reads what one user has left across conversations, a page at a time, for exports and erasure.
 
-use chat::{Conversation, ConversationId, Message, Seq, UserId};
+use std::collections::BTreeMap;
+
+use chat::{
+    ChangeNumber, CleanupCommand, ConversationId, ConversationView, Cursor, DeviceId, Message,
+    Overlay, Producer, Seq, UserId,
+};
 use futures::stream::{self, Stream, TryStreamExt as _};
 use proto::Problem;
+use serde::{Deserialize, Serialize};
 
-use super::{Direction, MessageRange, Replica};
-use crate::shard::problems;
-use crate::shard::router::Router;
+use super::page::truncate_to_part;
+use super::{Direction, MessageRange, load_overlays};
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
 
 /// Conversation ids read at once.
 const CONVERSATIONS_PER_PAGE: usize = 256;
 /// Messages read at once: at most 16 MiB, unless they are handshakes.
 const MESSAGES_PER_PAGE: usize = 128;
 
-/// Yields every conversation that `user` is or was in, according to the local replica.
+pub(super) fn register_queries(server: &QueryServer) {
+    server.register::<ReadEverJoined>();
+    server.register::<ReadParticipation>();
+    server.register::<SentMessages>();
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadEverJoined {
+    user: UserId,
+    after: Option<ConversationId>,
+}
+
+impl Query for ReadEverJoined {
+    const NAME: &'static str = "conversations_ever_joined";
+    type Output = Vec<ConversationId>;
+
+    fn slot(&self) -> u16 {
+        self.user.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Vec<ConversationId>, QueryError> {
+        Ok(shard.conversations_ever_joined(&self.user, self.after, CONVERSATIONS_PER_PAGE)?)
+    }
+}
+
+/// Yields every conversation that `user` is or was in, in monotonic reads.
 pub(crate) fn conversations_ever_joined<'a>(
-    replica: &'a dyn Replica,
+    shards: &'a Shards,
     user: &'a UserId,
 ) -> impl Stream<Item = Result<ConversationId, Problem>> + Send + 'a {
     let pages = stream::try_unfold(None, move |after| async move {
-        let page = replica.conversations_ever_joined(user, after, CONVERSATIONS_PER_PAGE);
-        let page = page.map_err(|error| problems::from_store(&error))?;
+        let page = shards.query(ReadEverJoined { user: user.clone(), after }).await?;
         let last = page.last().copied();
         Ok::<_, Problem>(last.map(|last| (stream::iter(page.into_iter().map(Ok)), Some(last))))
     });
     pages.try_flatten()
 }
 
-/// Returns the state of a conversation as of a linearizable read.
-pub(crate) async fn current_conversation(
-    replica: &dyn Replica,
-    router: &Router,
+/// The part of a conversation's state that concerns one present or former member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Participation {
+    /// The conversation's view for the user.
+    pub(crate) view: ConversationView,
+    /// Whether this is a direct conversation that was closed because the user was deleted.
+    pub(crate) is_closed: bool,
+    /// The number of messages that the user has ever sent.
+    sent: u64,
+    /// The rows of each of the user's devices.
+    devices: Vec<(DeviceId, Option<Cursor>, Option<Producer>)>,
+}
+
+impl Participation {
+    /// Reads the participation of `user` linearizably. Returns `None` if the conversation does not
+    /// exist.
+    pub(crate) async fn read(
+        shards: &Shards,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<Self>, Problem> {
+        shards.query_with(Recency::Linearizable, ReadParticipation { id, user: user.clone() }).await
+    }
+
+    /// See [`chat::Conversation::device_removals`].
+    pub(crate) fn device_removals(&self, user: &UserId) -> Vec<(DeviceId, CleanupCommand)> {
+        let removals = self.devices.iter().cloned().map(|(device, cursor, producer)| {
+            (device, CleanupCommand::RemoveDevice { user: user.clone(), device, cursor, producer })
+        });
+        removals.collect()
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadParticipation {
     id: ConversationId,
-) -> Result<Option<Conversation>, Problem> {
-    router.linearize(id.slot()).await.map_err(|error| problems::from_route(&error))?;
-    replica.conversation(id).map_err(|error| problems::from_store(&error))
+    user: UserId,
+}
+
+impl Query for ReadParticipation {
+    const NAME: &'static str = "participation";
+    const IS_BACKGROUND: bool = true;
+    type Output = Option<Participation>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<Participation>, QueryError> {
+        let Some(conversation) = shard.conversation(self.id)? else { return Ok(None) };
+        let removals = conversation.device_removals(&self.user).into_iter();
+        let devices = removals.filter_map(|(device, removal)| match removal {
+            CleanupCommand::RemoveDevice { cursor, producer, .. } => {
+                Some((device, cursor, producer))
+            }
+            _ => None,
+        });
+        Ok(Some(Participation {
+            view: conversation.view([&self.user]),
+            is_closed: conversation.is_closed_for(&self.user),
+            sent: conversation.sent_by(&self.user),
+            devices: devices.collect(),
+        }))
+    }
 }
 
 /// A scan for the messages of one sender. Messages are not indexed by sender, so it reads the
-/// conversation until it has found them all.
+/// conversation until it has found them all. As a query, it runs one step of the scan.
+#[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct SentMessages {
     id: ConversationId,
     sender: UserId,
     after: Seq,
     last_seq: Seq,
+    last_change: ChangeNumber,
     /// An upper bound on the sender's messages after `after`.
     remaining: u64,
 }
 
+/// Some of one sender's messages that have content, oldest first.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SentPage {
+    pub(crate) messages: Vec<Message>,
+    pub(crate) overlays: BTreeMap<Seq, Overlay>,
+}
+
 impl SentMessages {
-    /// Starts at the first message of `conversation` that has not expired.
-    pub(crate) fn new(id: ConversationId, conversation: &Conversation, sender: &UserId) -> Self {
-        let (after, last_seq) = (conversation.head.expired, conversation.head.last_seq);
+    /// Starts at the first message that has not expired. `participation` must be that of `sender`.
+    pub(crate) fn new(id: ConversationId, participation: &Participation, sender: &UserId) -> Self {
+        let head = &participation.view.head;
         Self {
             id,
             sender: sender.clone(),
-            after,
-            last_seq,
-            remaining: conversation.sent_by(sender),
+            after: head.expired,
+            last_seq: head.last_seq,
+            last_change: head.last_change,
+            remaining: participation.sent,
         }
     }
 
-    /// Returns the sender's next messages that have content, oldest first, or `None` at the end.
-    pub(crate) async fn next_page(
-        &mut self,
-        replica: &dyn Replica,
-    ) -> Result<Option<Vec<Message>>, Problem> {
-        while self.remaining > 0 {
+    /// Returns the sender's next messages, or `None` at the end.
+    pub(crate) async fn next_page(&mut self, shards: &Shards) -> Result<Option<SentPage>, Problem> {
+        while self.remaining > 0 && self.after < self.last_seq {
             tokio::task::yield_now().await;
-            let range = MessageRange {
-                after: self.after,
-                before: Some(self.last_seq.next()),
-                limit: MESSAGES_PER_PAGE,
-                direction: Direction::OldestFirst,
-            };
-            let page = replica.messages(self.id, range);
-            let mut page = page.map_err(|error| problems::from_store(&error))?;
-            let Some(last) = page.last() else { break };
-            self.after = last.seq;
-            page.retain(|message| message.sender == self.sender);
-            self.remaining = self.remaining.saturating_sub(page.len() as u64);
-            page.retain(Message::has_content);
-            if !page.is_empty() {
+            let (page, rest) = shards.query(self.clone()).await?;
+            *self = rest;
+            if !page.messages.is_empty() {
                 return Ok(Some(page));
             }
         }
         Ok(None)
+    }
+}
+
+impl Query for SentMessages {
+    const NAME: &'static str = "sent_messages";
+    const IS_BACKGROUND: bool = true;
+    /// What the step found, and the rest of the scan.
+    type Output = (SentPage, Self);
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<(SentPage, Self), QueryError> {
+        let range = MessageRange {
+            after: self.after,
+            before: Some(self.last_seq.next()),
+            limit: MESSAGES_PER_PAGE,
+            direction: Direction::OldestFirst,
+        };
+        let mut messages = shard.messages(self.id, range)?;
+        let mut last_read = messages.last().map(|last| last.seq);
+        messages.retain(|message| message.sender == self.sender);
+        let mut overlays = load_overlays(&**shard, self.id, self.last_change, &messages)?;
+        overlays.retain(|seq, _| messages.binary_search_by_key(seq, |own| own.seq).is_ok());
+        if truncate_to_part(&mut messages, &mut overlays) > 0 {
+            last_read = messages.last().map(|last| last.seq);
+        }
+        let after = last_read.unwrap_or(self.last_seq);
+        let remaining = self.remaining.saturating_sub(messages.len() as u64);
+        messages.retain(Message::has_content);
+        Ok((SentPage { messages, overlays }, Self { after, remaining, ..self.clone() }))
     }
 }

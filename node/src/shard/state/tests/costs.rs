@@ -398,23 +398,28 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         shard.run(&(0..1000).map(later).collect::<Vec<_>>());
         shard.run(&[send_in_team("alice", backend, "last")]);
         let view = reader.view(team(), &[&alice]).expect("no error").expect("it exists");
+        let devices = history::device_ids(&reader, &alice).expect("no error");
         tables.take_rows_read();
-        let unread = history::unread_count(&reader, team(), &view, &alice).expect("no error");
-        assert_eq!(unread, others + 1000);
+        let unread =
+            history::unread_count_with_devices(&reader, team(), &view, &alice, Some(&devices));
+        assert_eq!(unread.expect("no error"), others + 1000);
         tables.take_rows_read()
     });
-    // A view of five rows; twice the account, one producer and the ended devices; and 1,000
-    // messages on each side of the cursor.
-    assert_eq!(rows_read, [2011, 2011]);
+    // A view of five rows; twice one producer and the ended devices; and 1,000 messages on each
+    // side of the cursor.
+    assert_eq!(rows_read, [2009, 2009]);
 }
 
 #[test]
 fn send_counter_reads_do_not_depend_on_group_size() {
     for others in [20, 200] {
         let (shard, tables) = busy_group(others);
-        let read = SendCounters::read_with_view(&shard.reader(), team(), &user("m0"));
+        let (reader, member) = (shard.reader(), user("m0"));
+        let devices = history::device_ids(&reader, &member).expect("no error");
+        tables.take_rows_read();
+        let read = SendCounters::read_with_view(&reader, team(), &member, Some(&devices));
         assert!(read.expect("no error").is_some());
-        assert_eq!(tables.take_rows_read(), 11, "among {others} others");
+        assert_eq!(tables.take_rows_read(), 9, "among {others} others");
     }
 }
 

@@ -11,6 +11,7 @@ use store::tables::{Batch, RowView};
 
 use super::*;
 use crate::shard::history::{self, Consistency, HistoryQuery, HistoryScope, PagePosition};
+use crate::shard::query::Shards;
 use crate::shard::state::install::BATCH_BYTES_MAX;
 
 const ENTRIES: usize = 60;
@@ -371,7 +372,8 @@ fn removed_member_sees_no_later_messages_during_installation() {
 
     let after_write = |tables: &MemoryTables| {
         let reader = Arc::new(ShardReader::new(Arc::new(tables.clone())));
-        let history = history::HistoryReader::new(reader, Router::new(Arc::new(StoppedRoute)));
+        let shards = Shards::for_test(reader, Router::new(Arc::new(StoppedRoute)));
+        let history = history::HistoryReader::new(shards);
         let (of, cut) = (HistoryScope::Conversation(team()), PagePosition::After(None));
         let consistency = Consistency::Local;
         let query =

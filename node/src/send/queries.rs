@@ -1,0 +1,147 @@
+//! The reads of a conversation's shard that precede or follow a send.
+
+use chat::{
+    CanonicalId, ConversationHead, ConversationId, ConversationKind, DeviceId, MessageId, Seq,
+    UserId,
+};
+use proto::spec_json::DeliveryStatus;
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+
+use crate::shard::history::batch::{Batch, KeyRead};
+use crate::shard::history::{DeliveryStatuses, MessageRange, Replica};
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
+
+/// Answers these queries for other nodes.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<IsStored>();
+    server.register::<ReadHeadForMember>();
+    server.register::<HasReacted>();
+    server.register::<ReadStatus>();
+    server.register::<Batch<AreBothMembers>>();
+}
+
+/// Reads whether `device` has stored a message or a change under a client's id.
+#[derive(Serialize, Deserialize)]
+pub(super) struct IsStored {
+    pub(super) conversation: ConversationId,
+    pub(super) id: MessageId,
+    pub(super) device: DeviceId,
+    pub(super) is_change: bool,
+}
+
+impl Query for IsStored {
+    const NAME: &'static str = "send_is_stored";
+    type Output = bool;
+
+    fn slot(&self) -> u16 {
+        self.conversation.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<bool, QueryError> {
+        if self.is_change {
+            return Ok(shard.has_change(self.conversation, &self.id, self.device)?);
+        }
+        let sends = shard.locate_message(self.conversation, &self.id)?;
+        Ok(sends.iter().any(|send| send.device == self.device))
+    }
+}
+
+/// Reads a conversation's head, and refuses a non-member as a command would be refused.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadHeadForMember {
+    pub(super) id: ConversationId,
+    pub(super) user: UserId,
+}
+
+impl Query for ReadHeadForMember {
+    const NAME: &'static str = "send_head_for_member";
+    type Output = ConversationHead;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<ConversationHead, QueryError> {
+        let is_member = shard.member(self.id, &self.user)?.is_some();
+        let code = match shard.head(self.id)? {
+            Some(head) if is_member => return Ok(head),
+            Some(ConversationHead {
+                kind: ConversationKind::Group { .. }, deleted: false, ..
+            }) => ProblemCode::NotAMember,
+            _ => ProblemCode::NoSuchConversation,
+        };
+        Err(Problem::from_code(code).into())
+    }
+}
+
+/// Reads whether `user` has a reaction on a message.
+#[derive(Serialize, Deserialize)]
+pub(super) struct HasReacted {
+    pub(super) id: ConversationId,
+    pub(super) seq: Seq,
+    pub(super) user: UserId,
+}
+
+impl Query for HasReacted {
+    const NAME: &'static str = "send_has_reacted";
+    type Output = bool;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<bool, QueryError> {
+        let overlays = shard.overlays(self.id, self.seq, self.seq)?;
+        Ok(overlays.values().any(|overlay| overlay.reactions.contains_key(&self.user)))
+    }
+}
+
+/// Reads the delivery status of a message, if the replica has it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadStatus {
+    id: ConversationId,
+    seq: Seq,
+}
+
+impl From<CanonicalId> for ReadStatus {
+    fn from(message: CanonicalId) -> Self {
+        Self { id: message.conversation, seq: message.seq }
+    }
+}
+
+impl Query for ReadStatus {
+    const NAME: &'static str = "send_status";
+    type Output = Option<DeliveryStatus>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<DeliveryStatus>, QueryError> {
+        let messages = shard.messages(self.id, MessageRange::single(self.seq))?;
+        let statuses = DeliveryStatuses::read(&**shard, &messages)?;
+        Ok(messages.first().map(|message| statuses.status_of(message)))
+    }
+}
+
+/// Reads whether both users are members of a group.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct AreBothMembers(pub(super) UserId, pub(super) UserId);
+
+impl KeyRead for AreBothMembers {
+    const NAME: &'static str = "send_are_both_members";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = ConversationId;
+    type Value = bool;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<bool, StoreError> {
+        Ok(replica.member(*id, &self.0)?.is_some() && replica.member(*id, &self.1)?.is_some())
+    }
+}

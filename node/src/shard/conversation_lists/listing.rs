@@ -1,0 +1,263 @@
+//! Reads a page of a user's conversations, most recently active first.
+//!
+//! The user's shard supplies the list. The shards of its conversations then supply, concurrently,
+//! the times by which it is sorted and the summaries of one page. If any of them cannot be read, the
+//! whole page fails: its order and its counts would otherwise be wrong without a sign of it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chat::{
+    ConversationId, ConversationKind, ConversationView, CustomData, DeviceId, EncryptedPayload,
+    Handshake, Message, MlsContent, Overlay, Seq, Timestamp, UserId,
+};
+use proto::Problem;
+use proto::spec_json::DeliveryStatus;
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+
+use super::ConversationLists;
+use crate::shard::history::batch::{Batch, KeyRead, read_keys};
+use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange, Replica};
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency};
+
+/// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
+/// neither skip nor repeat entries.
+pub(crate) type SortKey = (Timestamp, ConversationId);
+
+/// A page of a user's conversations.
+pub(crate) struct ListPage {
+    /// Each conversation, and whether the user has muted it.
+    pub(crate) entries: Vec<(ConversationSummary, bool)>,
+    /// The cursor for the following page, if there is one.
+    pub(crate) next_after: Option<SortKey>,
+}
+
+pub(super) fn register_queries(server: &QueryServer) {
+    server.register::<ReadUserList>();
+    server.register::<Batch<ReadLastActivity>>();
+    server.register::<Batch<ReadSummary>>();
+}
+
+impl ConversationLists {
+    /// Returns up to `limit` of the conversations of `user` that follow `after`. `recency` applies to
+    /// the list and to the summaries; the order comes from monotonic reads.
+    ///
+    /// # Errors
+    /// `unavailable` if a shard that the page depends on cannot be read.
+    pub(crate) async fn page(
+        &self,
+        user: &UserId,
+        after: Option<SortKey>,
+        limit: usize,
+        recency: Recency,
+    ) -> Result<ListPage, Problem> {
+        let _scan = self.scan_locks.lock(user).await;
+        let UserList { mut entries, devices, .. } =
+            self.shards.query_with(recency, ReadUserList(user.clone())).await?;
+        // A list that fits one page is sorted by its summaries, which saves a round trip.
+        let is_whole_list = after.is_none() && entries.len() <= limit;
+        if !is_whole_list {
+            self.sort_by_activity(&mut entries).await?;
+            entries.retain(|entry| after.is_none_or(|after| entry.sort_key() < after));
+        }
+        let has_more = entries.len() > limit;
+        entries.truncate(limit);
+        let next_after = entries.last().filter(|_| has_more).map(ListEntry::sort_key);
+        let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
+        let read = ReadSummary { user: user.clone(), devices };
+        let summaries = read_keys(&self.shards, recency, &read, &ids).await?;
+        let listed = summaries.into_iter().zip(entries);
+        let mut entries: Vec<(ConversationSummary, bool)> =
+            listed.filter_map(|(summary, entry)| Some((summary?, entry.muted))).collect();
+        if is_whole_list {
+            entries.sort_by_key(|(summary, _)| Reverse((summary.view.head.last_at, summary.id)));
+        }
+        Ok(ListPage { entries, next_after })
+    }
+
+    async fn sort_by_activity(&self, entries: &mut [ListEntry]) -> Result<(), Problem> {
+        let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
+        let times = read_keys(&self.shards, Recency::Monotonic, &ReadLastActivity, &ids).await?;
+        for (entry, last_at) in entries.iter_mut().zip(times) {
+            entry.at = last_at.unwrap_or(entry.at);
+        }
+        entries.sort_unstable_by_key(|entry| Reverse(entry.sort_key()));
+        Ok(())
+    }
+}
+
+/// Reads what a user's shard contributes to a scan of their conversations.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadUserList(pub(super) UserId);
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct UserList {
+    pub(super) entries: Vec<ListEntry>,
+    /// See [`history::device_ids`].
+    pub(super) devices: BTreeSet<DeviceId>,
+    /// Whether any device is signed in.
+    pub(super) has_session: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListEntry {
+    pub(super) id: ConversationId,
+    /// When the entry was added or, once the list is sorted, the conversation's last activity.
+    at: Timestamp,
+    muted: bool,
+}
+
+impl ListEntry {
+    fn sort_key(&self) -> SortKey {
+        (self.at, self.id)
+    }
+}
+
+impl Query for ReadUserList {
+    const NAME: &'static str = "user_list";
+    type Output = UserList;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<UserList, QueryError> {
+        let links = shard.links(&self.0)?.into_iter();
+        Ok(UserList {
+            entries: links
+                .map(|(id, link)| ListEntry { id, at: link.at, muted: link.muted })
+                .collect(),
+            devices: history::device_ids(&**shard, &self.0)?,
+            has_session: !shard.devices(&self.0)?.is_empty(),
+        })
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadLastActivity;
+
+impl KeyRead for ReadLastActivity {
+    const NAME: &'static str = "list_last_activity";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 1024;
+    type Key = ConversationId;
+    type Value = Option<Timestamp>;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(
+        &self,
+        replica: &dyn Replica,
+        id: &ConversationId,
+    ) -> Result<Option<Timestamp>, StoreError> {
+        Ok(replica.head(*id)?.map(|head| head.last_at))
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadSummary {
+    user: UserId,
+    devices: BTreeSet<DeviceId>,
+}
+
+impl KeyRead for ReadSummary {
+    const NAME: &'static str = "list_summaries";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 1;
+    const KEYS_PER_QUERY: usize = history::LIMIT_MAX as usize;
+    type Key = ConversationId;
+    type Value = Option<ConversationSummary>;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(
+        &self,
+        replica: &dyn Replica,
+        id: &ConversationId,
+    ) -> Result<Option<ConversationSummary>, StoreError> {
+        ConversationSummary::read(replica, *id, &self.user, &self.devices)
+    }
+}
+
+/// What a user's list shows of one conversation.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConversationSummary {
+    pub(crate) id: ConversationId,
+    /// The conversation's view for the user.
+    pub(crate) view: ConversationView,
+    /// The application's data of a group.
+    pub(crate) custom: Option<CustomData>,
+    pub(crate) unread: u64,
+    pub(crate) last_message: Option<LastMessage>,
+}
+
+/// The newest message that the user may see. A handshake has no key material, because a page of
+/// handshakes would be very large.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LastMessage {
+    pub(crate) message: Message,
+    pub(crate) overlay: Option<Overlay>,
+    pub(crate) status: DeliveryStatus,
+}
+
+impl ConversationSummary {
+    /// Returns `None` if `user` is no longer a member. `devices` comes from [`history::device_ids`].
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub(crate) fn read(
+        replica: &dyn Replica,
+        id: ConversationId,
+        user: &UserId,
+        devices: &BTreeSet<DeviceId>,
+    ) -> Result<Option<Self>, StoreError> {
+        let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
+        let Some(visible_from) = view.visible_from(user) else { return Ok(None) };
+        let (after, before) = (Seq(visible_from.0 - 1), Some(view.head.last_seq.next()));
+        let span = MessageRange { after, before, limit: 1, direction: Direction::NewestFirst };
+        let last = replica.messages(id, span)?.pop();
+        let unread = history::unread_count_with_devices(replica, id, &view, user, Some(devices))?;
+        let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
+        let custom = if is_group { replica.group_custom(id)? } else { None };
+        let last_message = last.map(|last| LastMessage::read(replica, &view, last)).transpose()?;
+        Ok(Some(Self { id, view, custom, unread, last_message }))
+    }
+}
+
+impl LastMessage {
+    fn read(
+        replica: &dyn Replica,
+        view: &ConversationView,
+        mut message: Message,
+    ) -> Result<Self, StoreError> {
+        message.body.encrypted = message.body.encrypted.take().map(strip_key_material);
+        let messages = std::slice::from_ref(&message);
+        let mut overlays = history::overlays(replica, message.conversation, &view.head, messages)?;
+        // Only a group's counts need the sender's progress.
+        let statuses = match view.head.kind {
+            ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view.clone())),
+            ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,
+        };
+        let (overlay, status) = (overlays.remove(&message.seq), statuses.status_of(&message));
+        Ok(Self { message, overlay, status })
+    }
+}
+
+fn strip_key_material(sealed: Arc<EncryptedPayload>) -> Arc<EncryptedPayload> {
+    match &sealed.content {
+        MlsContent::Message(_) => sealed,
+        MlsContent::Handshake(handshake) => {
+            let stripped = Handshake { change: handshake.change, ..Handshake::default() };
+            Arc::new(EncryptedPayload {
+                epoch: sealed.epoch,
+                content: MlsContent::Handshake(stripped),
+            })
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Runs one read for many keys in any shards, with one query per shard, and keeps responses within
+//! their size limit.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use proto::Problem;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+use tokio::sync::Mutex;
+
+use super::Replica;
+use crate::shard::problems;
+use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::router::UNAVAILABLE;
+
+/// A response ends with the item that takes it to this size. No item is as large as 1 MiB.
+const PART_BYTES: usize = 2 << 20;
+
+/// Returns how many of the first `items` fit one response: at least one, if there is any.
+pub(super) fn part_len<T: Serialize>(items: impl Iterator<Item = T>) -> usize {
+    let mut bytes = 0;
+    let fits = |item: &T| {
+        let has_room = bytes < PART_BYTES;
+        bytes += encoded_len(item);
+        has_room
+    };
+    items.take_while(fits).count()
+}
+
+fn encoded_len(item: &impl Serialize) -> usize {
+    postcard::experimental::serialized_size(item).unwrap_or(PART_BYTES)
+}
+
+/// A read of the rows of one key. Other nodes can run it once its [`Batch`] is registered.
+pub(crate) trait KeyRead:
+    Clone + Serialize + DeserializeOwned + Send + Sync + 'static
+{
+    /// Identifies the query on the wire.
+    const NAME: &'static str;
+    /// See [`Query::IS_BACKGROUND`].
+    const IS_BACKGROUND: bool = false;
+    /// Most keys that this node reads from its own replicas before it yields to other tasks.
+    const KEYS_PER_YIELD: usize;
+    /// Most keys in one query to another node.
+    const KEYS_PER_QUERY: usize;
+    type Key: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
+    type Value: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Returns the slot of the rows that are read for `key`.
+    fn slot(&self, key: &Self::Key) -> u16;
+
+    fn read(&self, replica: &dyn Replica, key: &Self::Key) -> Result<Self::Value, StoreError>;
+}
+
+/// Reads the first of `keys` that are in one shard and fit one response.
+#[derive(Serialize, Deserialize)]
+#[serde(bound = "")]
+pub(crate) struct Batch<R: KeyRead> {
+    read: R,
+    /// Each key with its slot, in ascending order of slot.
+    keys: Vec<(u16, R::Key)>,
+}
+
+impl<R: KeyRead> Query for Batch<R> {
+    const NAME: &'static str = R::NAME;
+    const IS_BACKGROUND: bool = R::IS_BACKGROUND;
+    type Output = Vec<R::Value>;
+
+    fn slot(&self) -> u16 {
+        self.keys.first().map_or(0, |(slot, _)| *slot)
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Vec<R::Value>, QueryError> {
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        for (slot, key) in &self.keys {
+            if bytes >= PART_BYTES || !shard.slots().contains(slot) {
+                break;
+            }
+            let value = self.read.read(&**shard, key)?;
+            bytes += encoded_len(&value);
+            values.push(value);
+        }
+        Ok(values)
+    }
+}
+
+/// Runs `read` for each of `keys`, on all shards concurrently. Returns the values in the order of
+/// the keys.
+///
+/// # Errors
+/// If any shard fails, once the others have answered.
+pub(crate) async fn read_keys<R: KeyRead>(
+    shards: &Shards,
+    recency: Recency,
+    read: &R,
+    keys: &[R::Key],
+) -> Result<Vec<R::Value>, Problem> {
+    let mut order: Vec<(u16, usize)> = keys.iter().map(|key| read.slot(key)).zip(0..).collect();
+    order.sort_unstable();
+    let mut by_shard: Vec<Vec<(u16, R::Key)>> = Vec::new();
+    let mut shard_end = 0;
+    for &(slot, index) in &order {
+        let key = (slot, keys[index].clone());
+        match by_shard.last_mut() {
+            Some(shard_keys) if slot < shard_end => shard_keys.push(key),
+            _ => {
+                shard_end = shards.router().shard_end(slot);
+                by_shard.push(vec![key]);
+            }
+        }
+    }
+    let has_read_locally = Mutex::new(false);
+    let mut reads = Vec::new();
+    for shard_keys in by_shard {
+        reads.push(read_shard(shards, recency, read, shard_keys, &has_read_locally));
+    }
+    let mut values = Vec::with_capacity(keys.len());
+    for result in join_all(reads).await {
+        values.extend(result?);
+    }
+    let indexes = order.into_iter().map(|(_, index)| index);
+    let by_index: BTreeMap<usize, R::Value> = indexes.zip(values).collect();
+    Ok(by_index.into_values().collect())
+}
+
+/// Reads `keys`, which were in one shard when they were grouped. It may have been split since.
+///
+/// The reads of local shards take turns through `has_read_locally`, because they share one task.
+async fn read_shard<R: KeyRead>(
+    shards: &Shards,
+    recency: Recency,
+    read: &R,
+    keys: Vec<(u16, R::Key)>,
+    has_read_locally: &Mutex<bool>,
+) -> Result<Vec<R::Value>, Problem> {
+    let mut values = Vec::with_capacity(keys.len());
+    // Keys in slots below this one need no further read barrier.
+    let mut recent_below = if recency == Recency::Linearizable { 0 } else { chat::SLOTS };
+    while let Some(&(slot, _)) = keys.get(values.len()) {
+        let rest = &keys[values.len()..];
+        let part = if shards.held(slot).is_some() {
+            if slot >= recent_below {
+                let barrier = shards.router().linearize(slot).await;
+                barrier.map_err(|error| problems::from_route(&error))?;
+                recent_below = shards.router().shard_end(slot);
+            }
+            let mut has_read = has_read_locally.lock().await;
+            if std::mem::replace(&mut *has_read, true) {
+                tokio::task::yield_now().await;
+            }
+            let count = rest.partition_point(|(slot, _)| *slot < recent_below);
+            let keys = rest[..count.clamp(1, R::KEYS_PER_YIELD)].to_vec();
+            shards.query(Batch { read: read.clone(), keys }).await?
+        } else {
+            let keys = rest[..rest.len().min(R::KEYS_PER_QUERY)].to_vec();
+            shards.query_with(recency, Batch { read: read.clone(), keys }).await?
+        };
+        if !(1..=rest.len()).contains(&part.len()) {
+            tracing::error!(name = R::NAME, "a replica returned the wrong number of values");
+            return Err(problems::from_route(&UNAVAILABLE));
+        }
+        values.extend(part);
+    }
+    Ok(values)
+}
