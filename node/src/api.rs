@@ -69,12 +69,11 @@ use crate::delivery::feed::EventFeed;
 use crate::delivery::partial::PartialBroadcaster;
 use crate::delivery::presence::Presence;
 use crate::delivery::push::VapidKeySource;
-use crate::delivery::resume::RecentChanges;
 use crate::runtime::background::{self, BackgroundRuntime};
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::SupportedTargets;
 use crate::runtime::stats::EndpointMetrics;
-use crate::search::Search;
+use crate::search::SearchCoordinator;
 use crate::send::SendPipeline;
 use crate::shard::config_watch::{FeatureLevelSource, SettingsSource};
 use crate::shard::conversation_lists::ConversationLists;
@@ -115,8 +114,6 @@ pub(crate) struct ApiState {
     #[cfg(test)]
     pub(crate) session_registry: crate::delivery::fanout::SessionRegistry,
     pub(crate) presence: Presence,
-    /// Tracks which conversations changed recently.
-    pub(crate) recent_activity: RecentChanges,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) feed: EventFeed,
@@ -127,7 +124,7 @@ pub(crate) struct ApiState {
     /// The key that identifies the cluster to Web Push services (VAPID).
     pub(crate) push_key: VapidKeySource,
     /// Full-text search; `None` if disabled in the node's config.
-    pub(crate) search: Option<Search>,
+    pub(crate) search: Option<SearchCoordinator>,
     /// The cluster's feature level, which limits the commands that may be proposed.
     pub(crate) feature_level: FeatureLevelSource,
     /// The replicated cluster settings.

@@ -15,8 +15,10 @@
 //! * An asset is granted to a conversation before the message that references it is proposed, and
 //!   only by a user who may read it.
 //! * An asset is deleted once no message references it. Only its owner can delete it earlier.
+//! * Data is deleted only after a linearizable read, never because a shard did not answer.
 
 mod access;
+mod copies;
 mod decommission;
 mod delete;
 mod download;
@@ -24,6 +26,7 @@ mod local;
 mod media_type;
 mod object_storage;
 pub(crate) mod objects;
+mod records;
 mod replication;
 mod resumable;
 mod revoke;
@@ -54,9 +57,9 @@ use crate::runtime::config;
 use crate::runtime::descriptors::DescriptorBudget;
 use crate::runtime::pool::{FairPool, PoolPermit};
 use crate::shard::config_watch::FeatureLevelSource;
-use crate::shard::history::Replica;
+use crate::shard::history::batch::Batch;
 use crate::shard::peers::PeerClient;
-use crate::shard::router::Router;
+use crate::shard::query::{QueryServer, Shards};
 
 /// Maximum concurrent uploads per node. Each holds half a megabyte, an open file and a stream on
 /// the bulk lane.
@@ -88,6 +91,16 @@ pub(crate) type IsLeader = Arc<dyn Fn(u16) -> bool + Send + Sync>;
 /// elsewhere soon.
 pub(crate) type IsAnyNodeLeaving = Arc<dyn Fn() -> bool + Send + Sync>;
 
+/// Answers the queries of this module for other nodes.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<records::ReadRecord>();
+    server.register::<records::ListUploads>();
+    server.register::<decommission::ListHeldAssets>();
+    server.register::<Batch<records::Locate>>();
+    server.register::<Batch<access::IsVisible>>();
+    server.register::<Batch<revoke::IsReferenced>>();
+}
+
 /// The dependencies of [`AssetService`].
 pub(crate) struct AssetDeps {
     /// This node's id.
@@ -99,10 +112,7 @@ pub(crate) struct AssetDeps {
     pub(crate) is_any_node_leaving: IsAnyNodeLeaving,
     /// Returns the cluster's feature level.
     pub(crate) level: FeatureLevelSource,
-    /// Routes proposals to shards.
-    pub(crate) router: Router,
-    /// Reads the locally applied state.
-    pub(crate) replica: Arc<dyn Replica>,
+    pub(crate) shards: Shards,
     pub(crate) clock: Arc<dyn Clock>,
     /// Source of random asset ids.
     pub(crate) entropy: Arc<dyn Entropy>,

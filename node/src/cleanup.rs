@@ -16,6 +16,7 @@ use std::time::Duration;
 use chat::{AccountState, UserEvent, UserId};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::row::Account;
+use store::StoreError;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -23,10 +24,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::assets::AssetService;
 use crate::runtime::clock::Clock;
-use crate::shard::history::Replica;
-use crate::shard::router::Router;
+use crate::shard::query::Shards;
 use crate::shard::state::{ShardEvent, ShardListener};
 use crate::shard::work_queue::{DirtySet, DueQueue, LeaderSlots, LeaderSlotsSource};
+
+pub(crate) use pass::register_queries;
 
 /// How often the worker collects its hints.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -62,8 +64,7 @@ impl ShardListener for CleanupHints {
 pub(crate) struct CleanupWorker {
     pub(crate) hints: CleanupHints,
     pub(crate) get_leader_slots: LeaderSlotsSource,
-    pub(crate) replica: Arc<dyn Replica>,
-    pub(crate) router: Router,
+    pub(crate) shards: Shards,
     pub(crate) assets: AssetService,
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -85,19 +86,27 @@ impl CleanupWorker {
             let (now, has_room) = (Instant::now(), started.len() < STARTED_MAX);
             if has_room && let Some(user) = queue.pop_due(now, &leader_slots) {
                 match self.pending_account(&user) {
-                    Some(account) if !pass::is_due(&account.cleanup, self.clock.now()) => {
+                    // The user is checked again, here or by the shard's next leader.
+                    Err(StoreError::NotHeld { .. }) => queue.insert(user, now + RECHECK_INTERVAL),
+                    // The shard's state machine uses the same tables and stops the process.
+                    Err(error) => {
+                        tracing::error!(%error, "cannot read an account from the local replica")
+                    }
+                    Ok(Some(account)) if !pass::is_due(&account.cleanup, self.clock.now()) => {
                         queue.insert(user, now + RECHECK_INTERVAL);
                     }
-                    Some(account) if started.insert(user.clone()) => {
+                    Ok(Some(account)) if started.insert(user.clone()) => {
                         let is_deleted = account.state == AccountState::Deleted;
                         let turns = if is_deleted { &for_deletions } else { &for_devices };
                         passes.push(self.run_pass(user, turns));
                     }
                     // Nothing is pending, or a pass is running, after which the user is checked.
-                    _ => {}
+                    Ok(_) => {}
                 }
-            } else if has_room && let Some(slot) = queue.next_slot(&*self.replica) {
-                self.scan_slot(slot).into_iter().for_each(|user| queue.insert(user, now));
+            } else if has_room {
+                let found = queue
+                    .scan_next_slot(&self.shards, now, |shard, slot| shard.pending_cleanups(slot));
+                found.into_iter().for_each(|user| queue.insert(user, now));
             }
             let has_work = queue.is_scanning() || queue.next_at().is_some_and(|at| at <= now);
             tokio::select! {
@@ -120,13 +129,10 @@ impl CleanupWorker {
     }
 
     /// Returns the account of `user` if it has pending cleanup.
-    fn pending_account(&self, user: &UserId) -> Option<Account> {
-        let account = self.replica.user(user).unwrap_or_else(|error| {
-            // The shard's state machine uses the same tables and stops the process.
-            tracing::error!(%error, "cannot read an account from the local replica");
-            None
-        });
-        account.filter(|account| account.cleanup.is_pending())
+    fn pending_account(&self, user: &UserId) -> Result<Option<Account>, StoreError> {
+        let slot = user.slot();
+        let account = self.shards.held(slot).ok_or(StoreError::NotHeld { slot })?.user(user)?;
+        Ok(account.filter(|account| account.cleanup.is_pending()))
     }
 
     /// Runs one pass and returns `user`.
@@ -139,12 +145,5 @@ impl CleanupWorker {
             tracing::info!(%user, code = %problem.code, "cannot clean up after a deleted user or an ended device; will retry");
         }
         user
-    }
-
-    fn scan_slot(&self, slot: u16) -> Vec<UserId> {
-        self.replica.pending_cleanups(slot).unwrap_or_else(|error| {
-            tracing::error!(%error, slot, "cannot scan the local replica for pending cleanups");
-            Vec::new()
-        })
     }
 }

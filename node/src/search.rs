@@ -1,7 +1,10 @@
 //! Full-text search over the messages that the caller may currently read.
 //!
-//! Each node has its own index of all its conversations. The index is derived from the tables and
-//! is rebuilt if it is missing or corrupt. Invariants:
+//! Each node has its own index of the shards that it serves, and a search asks one replica of each
+//! shard that it involves: see [`coordinator`]. The index is derived from the tables and is rebuilt
+//! if it is missing or corrupt. Invariants:
+//! * A shard that is not indexed never counts as having no matches: the search uses another
+//!   replica, reports that the index is incomplete, or fails.
 //! * Every hit is verified against the tables: the caller may read the message now, and its current
 //!   text matches. A stale index can therefore neither leak messages nor resurrect deleted ones.
 //! * The cursor and the length of a page depend only on verified hits, never on raw index hits.
@@ -12,17 +15,22 @@
 //! No message waits for the index, and no replicated decision depends on the index.
 
 mod backlog;
+mod coordinator;
+mod coverage;
 mod directory;
 mod folding;
 mod index;
 mod indexer;
+mod queries;
+mod source;
 mod tokenizer;
 mod worker;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{Timestamp, UserId};
+use chat::{SLOTS, Timestamp, UserId};
 use parking_lot::{Mutex, RwLock};
 use proto::{Problem, ProblemCode};
 use store::BlobStore;
@@ -30,15 +38,18 @@ use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use self::backlog::IndexBacklog;
-use self::index::{IndexSearcher, SearchIndex};
+use self::coverage::Coverage;
+use self::index::{IndexSearcher, SearchIndex, SearchScope};
+use self::source::HITS_PER_QUERY;
 use self::worker::IndexWorker;
 use crate::runtime::blocking::blocking;
 use crate::runtime::clock::Clock;
 use crate::runtime::pool::{FairPool, PoolPermit};
-use crate::shard::history::Replica;
+use crate::shard::query::{HeldShard, Shards};
 
-pub(crate) use index::{IndexError, SearchHit, SearchScope};
-pub(crate) use indexer::searchable_text;
+pub(crate) use coordinator::{OtherReplicas, SearchCoordinator, SearchRequest};
+pub(crate) use index::{IndexError, SearchHit};
+pub(crate) use queries::{SearchMatch, register_queries};
 pub(crate) use tokenizer::SearchQuery;
 
 /// Time within which an applied message becomes searchable on this node, unless indexing is
@@ -56,6 +67,8 @@ const ADMITTED_QUERIES_MAX: usize = 64;
 
 struct Inner {
     backlog: IndexBacklog,
+    /// Taken after `index` and before the lock of `backlog`.
+    coverage: Mutex<Coverage>,
     blobs: BlobStore,
     /// Held while the files in `blobs` are replaced. Taken before `index`.
     persist_lock: Mutex<()>,
@@ -84,6 +97,7 @@ impl Search {
         let index = SearchIndex::open(&blobs)?;
         Ok(Self(Arc::new(Inner {
             backlog: IndexBacklog::default(),
+            coverage: Mutex::default(),
             blobs,
             persist_lock: Mutex::default(),
             searcher: RwLock::new(index.searcher()),
@@ -96,20 +110,20 @@ impl Search {
         })))
     }
 
-    /// Keeps the index up to date with `replica` until `stop` is cancelled.
-    pub(crate) async fn run(self, replica: Arc<dyn Replica>, stop: CancellationToken) {
-        IndexWorker { search: self, replica }.run(stop).await;
+    /// Keeps the index up to date with the shards that this node serves until `stop` is cancelled.
+    pub(crate) async fn run(self, shards: Shards, stop: CancellationToken) {
+        IndexWorker { search: self, shards }.run(stop).await;
     }
 
     /// Waits until everything applied on this node so far is searchable, for at most
     /// [`INDEX_LAG_MAX`].
-    pub(crate) async fn catch_up(&self) {
+    async fn catch_up(&self) {
         let _ = tokio::time::timeout(INDEX_LAG_MAX, self.backlog().wait_for_commit()).await;
     }
 
     /// Like [`Search::catch_up`], but returns at once if the last commit is recent. If the indexer
     /// is behind, it only asks for a commit.
-    pub(crate) async fn refresh(&self) {
+    async fn refresh(&self) {
         let age = |at: Timestamp| Duration::from_millis(self.0.clock.now().0.saturating_sub(at.0));
         if self.indexed_until().is_some_and(|at| age(at) < STALENESS_MAX) {
             return;
@@ -136,7 +150,7 @@ impl Search {
 
     /// Returns the time up to which everything applied on this node is searchable, or `None` until
     /// the initial scan has finished.
-    pub(crate) fn indexed_until(&self) -> Option<Timestamp> {
+    fn indexed_until(&self) -> Option<Timestamp> {
         let done = self.backlog().watermark();
         match done.version >= self.backlog().version() {
             true => done.indexed_through.map(|through| through.max(self.0.clock.now())),
@@ -144,7 +158,7 @@ impl Search {
         }
     }
 
-    /// Admits one search of `user`. Hold the permit while calling [`Search::find`].
+    /// Admits one search of `user`. Hold the permit until it has finished.
     ///
     /// # Errors
     /// As [`FairPool::try_acquire`].
@@ -152,24 +166,41 @@ impl Search {
         self.0.admission.try_acquire(user)
     }
 
-    /// Returns up to `limit` index hits in `scope`, newest first, and whether there are more. The
+    /// Returns up to [`HITS_PER_QUERY`] hits in `scope`, newest first, and whether there are more. The
     /// caller must verify each hit against the tables before revealing it.
     ///
     /// # Errors
     /// If the index cannot be read.
-    pub(crate) async fn find(
+    async fn find(
         &self,
-        (scope, query): (Arc<SearchScope>, SearchQuery),
+        scope: SearchScope,
+        query: SearchQuery,
         after: Option<SearchHit>,
-        limit: usize,
     ) -> Result<(Vec<SearchHit>, bool), Problem> {
         let _permit = self.0.query_permits.acquire().await.expect("the semaphore is never closed");
         let searcher = self.0.searcher.read().clone();
-        let result = blocking(move || searcher.find(&scope, &query, after, limit)).await;
+        let result = blocking(move || searcher.find(&scope, &query, after, HITS_PER_QUERY)).await;
         result.map_err(|error| {
             tracing::error!(%error, "search query failed");
             Problem::from_code(ProblemCode::Internal)
         })
+    }
+
+    /// Returns the shards that this node serves, and schedules a scan if their slots have changed.
+    fn served_shards(&self, shards: &Shards) -> Vec<HeldShard> {
+        // Locked first, so that an older list never replaces a newer one.
+        let mut coverage = self.0.coverage.lock();
+        let served = shards.all_held();
+        if coverage.set_served(served.iter().map(HeldShard::slots).collect()) {
+            self.backlog().mark_all_dirty();
+        }
+        served
+    }
+
+    /// Schedules a scan, and treats the index of `slots` as incomplete until it has finished.
+    fn rescan(&self, slots: Range<u16>) {
+        self.0.coverage.lock().invalidate(slots);
+        self.backlog().mark_all_dirty();
     }
 
     fn backlog(&self) -> &IndexBacklog {
@@ -188,7 +219,7 @@ impl Search {
 
     /// Replaces the index with an empty one and schedules a scan. Blocks.
     fn rebuild(&self) -> Result<(), IndexError> {
-        self.backlog().mark_all_dirty();
+        self.rescan(0..SLOTS);
         let _guard = self.0.persist_lock.lock();
         let mut index = self.0.index.lock();
         *index = SearchIndex::create_empty(&self.0.blobs)?;

@@ -78,7 +78,7 @@ impl Export {
                 self.write_conversation(id, conversation).await?;
             }
         }
-        for id in state.assets.uploads_of(&user)? {
+        for id in state.assets.uploads_of(&user).await? {
             state
                 .router
                 .linearize(id.slot())

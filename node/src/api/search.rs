@@ -1,9 +1,8 @@
 //! Full-text search endpoints, for one conversation or for all of the caller's.
 //!
-//! Every index hit is verified against the local replica, so results contain only messages that the
-//! caller may read now and whose current text matches.
+//! Every index hit is verified against its shard, so results contain only messages that the caller
+//! may read now and whose current text matches.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use api_types::messages::{Message, MessageBatch, SearchPage, SearchParams};
@@ -12,7 +11,6 @@ use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
 use chat::{CanonicalId, ConversationId, Timestamp, UserId};
-use futures::future::try_join_all;
 use proto::spec_json::MessageView;
 use proto::{Destination, Problem, ProblemCode};
 
@@ -21,24 +19,12 @@ use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam, invalid_field};
 use super::messages::{message_response, parse_consistency, parse_limit};
 use super::problems::{self, ApiError};
-use crate::runtime::pool::yield_periodically;
-use crate::search::{self, Search, SearchHit, SearchQuery, SearchScope};
-use crate::shard::history::{
-    Consistency, DeliveryStatuses, LIMIT_MAX, MessageRange, VisibleHistory, visible_from,
-};
+use crate::search::{SearchCoordinator, SearchHit, SearchMatch, SearchQuery, SearchRequest};
+use crate::shard::history::Consistency;
+use crate::shard::query::Recency;
 
 /// Counted in characters, so that the limit does not depend on the script.
 const QUERY_CHARS_MAX: usize = 256;
-/// Hits fetched from the index at once: the largest page, and as many again to replace stale hits.
-const HITS_PER_QUERY: usize = 2 * LIMIT_MAX as usize;
-
-/// The parsed query parameters of a search.
-struct SearchRequest {
-    terms: SearchQuery,
-    before: Option<SearchHit>,
-    limit: usize,
-    consistency: Consistency,
-}
 
 /// Search all your conversations.
 ///
@@ -60,20 +46,18 @@ pub(super) async fn search_all(
     ApiQuery(limit): ApiQuery<LimitQuery>,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<SearchPage>, ApiError> {
-    let search = state.search_index()?;
-    let request = SearchRequest::parse(&params, &limit, &consistency)?;
+    let search = state.search_coordinator()?;
+    let request = parse_request(&params, &limit, &consistency)?;
+    let mut recency = Recency::Monotonic;
     if request.consistency != Consistency::Local {
-        let slots = state.recent_activity.one_slot_per_shard().into_iter();
-        let reads = slots.map(|slot| state.router.linearize(slot));
-        try_join_all(reads).await.map_err(|error| problems::from_route(&error))?;
-        search.catch_up().await;
-    } else {
-        search.refresh().await;
+        recency = Recency::Linearizable;
+        let barrier = state.shards.router().linearize(caller.user.slot()).await;
+        barrier.map_err(|error| problems::from_route(&error))?;
     }
-    let _permit = search.admit(&caller.user)?;
-    let links = state.replica.links(&caller.user).map_err(|error| problems::from_store(&error))?;
-    let conversations: BTreeSet<ConversationId> = links.into_iter().map(|(id, _)| id).collect();
-    state.search_page(search, &caller.user, conversations, request).await
+    let _permit = search.local.admit(&caller.user)?;
+    let links = state.shards.links(&caller.user).await?;
+    let conversations = links.into_iter().map(|(id, _)| id).collect();
+    state.search_page(&caller.user, conversations, recency, request).await
 }
 
 /// Search one conversation.
@@ -103,43 +87,32 @@ pub(super) async fn search_conversation(
     ApiQuery(limit): ApiQuery<LimitQuery>,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<SearchPage>, ApiError> {
-    let search = state.search_index()?;
-    let request = SearchRequest::parse(&params, &limit, &consistency)?;
+    let search = state.search_coordinator()?;
+    let request = parse_request(&params, &limit, &consistency)?;
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
-    state.history.catch_up_for(&caller.user, id, request.consistency).await?;
-    let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
-    state.history.visible_history(&caller.user, id)?.ok_or_else(not_found)?;
-    if request.consistency == Consistency::Local {
-        search.refresh().await;
-    } else {
-        search.catch_up().await;
-    }
-    let _permit = search.admit(&caller.user)?;
-    state.search_page(search, &caller.user, [id].into(), request).await
+    let visible = state.history.visible_history(&caller.user, id, request.consistency).await?;
+    visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+    let _permit = search.local.admit(&caller.user)?;
+    state.search_page(&caller.user, vec![id], Recency::Monotonic, request).await
 }
 
-impl SearchRequest {
-    fn parse(
-        params: &SearchParams,
-        limit: &LimitQuery,
-        consistency: &ConsistencyQuery,
-    ) -> Result<Self, Problem> {
-        let text = &params.q;
-        if text.chars().count() > QUERY_CHARS_MAX {
-            return Err(invalid_field(
-                "q",
-                format!("must be at most {QUERY_CHARS_MAX} characters"),
-            ));
-        }
-        let terms = SearchQuery::parse(text)
-            .ok_or_else(|| invalid_field("q", "must contain at least one word"))?;
-        Ok(Self {
-            terms,
-            before: params.before.as_deref().map(parse_cursor).transpose()?,
-            limit: parse_limit(limit)? as usize,
-            consistency: parse_consistency(consistency),
-        })
+fn parse_request(
+    params: &SearchParams,
+    limit: &LimitQuery,
+    consistency: &ConsistencyQuery,
+) -> Result<SearchRequest, Problem> {
+    let text = &params.q;
+    if text.chars().count() > QUERY_CHARS_MAX {
+        return Err(invalid_field("q", format!("must be at most {QUERY_CHARS_MAX} characters")));
     }
+    let terms = SearchQuery::parse(text)
+        .ok_or_else(|| invalid_field("q", "must contain at least one word"))?;
+    Ok(SearchRequest {
+        terms,
+        before: params.before.as_deref().map(parse_cursor).transpose()?,
+        limit: parse_limit(limit)? as usize,
+        consistency: parse_consistency(consistency),
+    })
 }
 
 fn parse_cursor(text: &str) -> Result<SearchHit, Problem> {
@@ -150,121 +123,41 @@ fn parse_cursor(text: &str) -> Result<SearchHit, Problem> {
     Ok(SearchHit { at: Timestamp(at), seq, conversation })
 }
 
-/// Verifies index hits and collects the matches for one page.
-struct MatchCollector<'a> {
-    state: &'a ApiState,
-    user: &'a UserId,
-    terms: &'a SearchQuery,
-    /// Cache of what the user may read in each conversation that had a hit; `None` if nothing.
-    access: BTreeMap<ConversationId, Option<VisibleHistory>>,
-    /// The verified matches, newest first.
-    matches: Vec<(SearchHit, Message)>,
-}
-
 impl ApiState {
-    fn search_index(&self) -> Result<&Search, Problem> {
+    fn search_coordinator(&self) -> Result<&SearchCoordinator, Problem> {
         let not_found = || Problem::new(ProblemCode::NotFound, "search is disabled on this node");
         self.search.as_ref().ok_or_else(not_found)
     }
 
-    /// What `user` may read of these conversations, and the ids of the readable ones that are
-    /// end-to-end encrypted.
-    async fn search_scope(
-        &self,
-        user: &UserId,
-        conversations: BTreeSet<ConversationId>,
-    ) -> Result<(SearchScope, Vec<scalars::ConversationId>), Problem> {
-        let store_error = |error| problems::from_store(&error);
-        let (mut scope, mut encrypted) = (SearchScope::new(), Vec::new());
-        let _scan = self.lists.scan_locks.lock(user).await;
-        for (count, id) in conversations.into_iter().enumerate() {
-            yield_periodically(count).await;
-            let Some(head) = self.replica.head(id).map_err(store_error)? else { continue };
-            let Some(member) = self.replica.member(id, user).map_err(store_error)? else {
-                continue;
-            };
-            scope.insert(id, visible_from(&head, &member));
-            encrypted.extend(head.encryption.map(|_| scalars::ConversationId::from(id)));
-        }
-        Ok((scope, encrypted))
-    }
-
+    /// Searches `conversations`, after reading with `recency` what `user` may see of them.
     async fn search_page(
         &self,
-        search: &Search,
         user: &UserId,
-        conversations: BTreeSet<ConversationId>,
+        conversations: Vec<ConversationId>,
+        recency: Recency,
         request: SearchRequest,
     ) -> Result<Json<SearchPage>, ApiError> {
-        let indexed_through = search.indexed_until();
-        let (scope, encrypted) = self.search_scope(user, conversations).await?;
-        let scope = Arc::new(scope);
-        let SearchRequest { terms, mut before, limit, .. } = request;
-        let access = BTreeMap::new();
-        let mut collector =
-            MatchCollector { state: self, user, terms: &terms, access, matches: Vec::new() };
-        // Only a verified match beyond the page proves that a next page exists. Stopping earlier
-        // would reveal hits on deleted or edited text. The loop repeats only for such stale hits
-        // and for texts that have all terms of a word but in another order.
-        let mut more = true;
-        while more && collector.matches.len() <= limit {
-            let query = (Arc::clone(&scope), terms.clone());
-            let (hits, has_more) = search.find(query, before, HITS_PER_QUERY).await?;
-            (before, more) = (hits.last().copied(), has_more);
-            for hit in hits {
-                collector.verify_hit(hit)?;
-                if collector.matches.len() > limit {
-                    break;
-                }
-                tokio::task::yield_now().await;
-            }
-        }
-        let mut matches = collector.matches;
-        let has_next = matches.len() > limit;
-        matches.truncate(limit);
-        let next = matches.last().filter(|_| has_next);
+        let search = self.search_coordinator()?;
+        let scope = {
+            let _scan = self.lists.scan_locks.lock(user).await;
+            search.scope(user, conversations, recency).await?
+        };
+        let page = search.page(user, &scope, request).await?;
+        let next = page.matches.last().filter(|_| page.has_next);
         let next = next.map(|(hit, _)| format!("{}-{}-{}", hit.at, hit.conversation, hit.seq));
-        let payload: Vec<Message> = matches.into_iter().map(|(_, message)| message).collect();
+        let payload: Vec<Message> =
+            page.matches.iter().map(|(_, found)| match_response(found)).collect();
         Ok(Json(SearchPage {
             messages: if payload.is_empty() { Vec::new() } else { vec![MessageBatch { payload }] },
             next_before: next,
-            indexed_through: indexed_through.map(Into::into),
-            left_out: encrypted,
+            indexed_through: page.indexed_through.map(Into::into),
+            left_out: scope.encrypted.into_iter().map(scalars::ConversationId::from).collect(),
         }))
     }
 }
 
-impl MatchCollector<'_> {
-    /// Adds the message to the matches if the user may read it and its current text matches.
-    fn verify_hit(&mut self, hit: SearchHit) -> Result<(), Problem> {
-        let (state, id) = (self.state, hit.conversation);
-        let store_error = |error| problems::from_store(&error);
-        if !self.access.contains_key(&id) {
-            let readable = match state.history.visible_history(self.user, id) {
-                Err(Problem {
-                    code: ProblemCode::NotAMember | ProblemCode::NoSuchConversation,
-                    ..
-                }) => None,
-                other => other?,
-            };
-            self.access.insert(id, readable);
-        }
-        let Some(Some(readable)) = self.access.get(&id) else { return Ok(()) };
-        if !readable.contains(hit.seq) {
-            return Ok(());
-        }
-        let messages =
-            state.replica.messages(id, MessageRange::single(hit.seq)).map_err(store_error)?;
-        let overlays = state.history.overlays(readable, &messages)?;
-        let Some(message) = messages.first() else { return Ok(()) };
-        let overlay = overlays.get(&message.seq);
-        if search::searchable_text(message, overlay).is_some_and(|text| self.terms.matches(text)) {
-            let to = Destination::for_sender(&readable.kind, &message.sender);
-            let statuses =
-                DeliveryStatuses::read(&*state.replica, &messages).map_err(store_error)?;
-            let view = MessageView { message, overlay, to, status: statuses.status_of(message) };
-            self.matches.push((hit, message_response(view)));
-        }
-        Ok(())
-    }
+fn match_response(found: &SearchMatch) -> Message {
+    let SearchMatch { kind, message, overlay, status } = found;
+    let to = Destination::for_sender(kind, &message.sender);
+    message_response(MessageView { message, overlay: overlay.as_ref(), to, status: *status })
 }

@@ -4,16 +4,40 @@
 use std::collections::BTreeSet;
 
 use chat::{Asset, AssetCommand, AssetId, Attachment, ConversationId, Fence, Refusal, UserId};
-use futures::stream::{StreamExt as _, TryStreamExt as _};
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
 
 use super::AssetService;
-use crate::shard::history::{Consistency, visible_from};
-use crate::shard::problems;
+use crate::shard::history::batch::{KeyRead, read_each};
+use crate::shard::history::{Consistency, Replica, visible_from};
 use crate::shard::proposals::{propose, require_accepted};
+use crate::shard::query::Recency;
 
-/// Maximum concurrent read barriers for one access check.
-const LINEARIZE_CONCURRENCY_MAX: usize = 64;
+/// Asks of each conversation whether a message that `user` may read in it references `asset`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct IsVisible {
+    user: UserId,
+    asset: AssetId,
+}
+
+impl KeyRead for IsVisible {
+    const NAME: &'static str = "is_asset_visible";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = ConversationId;
+    type Value = bool;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<bool, StoreError> {
+        let Some(member) = replica.member(*id, &self.user)? else { return Ok(false) };
+        let Some(head) = replica.head(*id)? else { return Ok(false) };
+        replica.references_asset(*id, self.asset, visible_from(&head, &member))
+    }
+}
 
 /// The assets that were granted to a conversation for one message.
 #[derive(Debug, Default)]
@@ -49,10 +73,10 @@ impl AssetService {
         consistency: Consistency,
     ) -> Result<Asset, Problem> {
         let linearizable = !matches!(consistency, Consistency::Local);
-        if linearizable {
-            self.linearize(id.slot()).await?;
-        }
-        let asset = self.local_record(id)?;
+        let asset = match linearizable {
+            true => self.current_record(id).await?,
+            false => self.deps.shards.asset(id).await?,
+        };
         let asset = asset.ok_or_else(|| Problem::new(ProblemCode::NotFound, "asset not found"))?;
         if asset.owner == *user || self.is_visible_to(user, (id, &asset), linearizable).await? {
             return Ok(asset);
@@ -68,33 +92,40 @@ impl AssetService {
         (asset_id, asset): (AssetId, &Asset),
         linearizable: bool,
     ) -> Result<bool, Problem> {
-        for id in asset.grants.keys() {
-            if self.is_visible_in(user, *id, asset_id)? {
-                if linearizable {
-                    // An acknowledged removal or deletion may not be applied on this node yet.
-                    self.linearize(id.slot()).await?;
-                }
-                if self.is_visible_in(user, *id, asset_id)? {
-                    return Ok(true);
-                }
-            }
-        }
+        let query = IsVisible { user: user.clone(), asset: asset_id };
+        let granted: Vec<ConversationId> = asset.grants.keys().copied().collect();
+        let likely = self.find_visible(Recency::Monotonic, &query, &granted).await;
         if !linearizable {
-            return Ok(false);
+            return Ok(likely?.is_some());
         }
-        // This node may not have applied the membership or the message yet.
-        let slots: BTreeSet<u16> = asset.grants.keys().map(ConversationId::slot).collect();
-        let linearizable = slots.into_iter().map(|slot| self.linearize(slot));
-        futures::stream::iter(linearizable)
-            .buffer_unordered(LINEARIZE_CONCURRENCY_MAX)
-            .try_collect::<()>()
-            .await?;
-        for id in asset.grants.keys() {
-            if self.is_visible_in(user, *id, asset_id)? {
-                return Ok(true);
+        // The replica may not have applied an acknowledged removal or deletion yet.
+        if let Ok(Some(id)) = likely
+            && let Ok(Some(_)) = self.find_visible(Recency::Linearizable, &query, &[id]).await
+        {
+            return Ok(true);
+        }
+        // Nor the membership or the message.
+        Ok(self.find_visible(Recency::Linearizable, &query, &granted).await?.is_some())
+    }
+
+    /// Returns one of `conversations` for which `query` holds. A shard that does not answer is an
+    /// error only if there is none.
+    async fn find_visible(
+        &self,
+        recency: Recency,
+        query: &IsVisible,
+        conversations: &[ConversationId],
+    ) -> Result<Option<ConversationId>, Problem> {
+        let mut result = Ok(None);
+        let answers = read_each(&self.deps.shards, recency, query, conversations).await;
+        for (id, answer) in conversations.iter().zip(answers) {
+            match answer {
+                Ok(true) => return Ok(Some(*id)),
+                Ok(false) => {}
+                Err(problem) => result = Err(problem),
             }
         }
-        Ok(false)
+        result
     }
 
     /// Grants `assets` to a conversation on behalf of `user`, who must be allowed to read each of
@@ -108,13 +139,13 @@ impl AssetService {
         assets: &BTreeSet<AssetId>,
         to: ConversationId,
     ) -> Result<GrantedAssets, Problem> {
-        // A local read is enough: if the fence has been raised since, the conversation refuses the
+        // Any replica will do: if the fence has been raised since, the conversation refuses the
         // message.
-        let fence = self.local_fence(to)?;
+        let fence = self.deps.shards.fence(to).await?;
         let mut attachments = Vec::new();
         for id in assets {
             // A grant outlives its messages, so only the owner may skip the access check.
-            let asset = match self.local_record(*id)? {
+            let asset = match self.deps.shards.asset(*id).await? {
                 Some(asset) if asset.owner == *user && is_granted(&asset, to, fence) => asset,
                 _ => self
                     .authorize_read(user, *id, Consistency::Linearizable)
@@ -138,38 +169,11 @@ impl AssetService {
     ) -> Result<(), Problem> {
         let command = AssetCommand::Grant { conversation: to, by: user.clone(), fence };
         let command = proto::encode_asset_command(id, &command);
-        let proposed = propose(&self.deps.router, id.slot(), command).await?;
+        let proposed = propose(self.deps.shards.router(), id.slot(), command).await?;
         if proposed.outcome == chat::Outcome::Refused(Refusal::NoSuchAsset) {
             return Err(Problem::from_code(ProblemCode::AssetNotAccessible));
         }
         require_accepted(&proposed.outcome)
-    }
-
-    pub(super) fn local_record(&self, id: AssetId) -> Result<Option<Asset>, Problem> {
-        self.deps.replica.asset(id).map_err(|error| problems::from_store(&error))
-    }
-
-    pub(super) fn local_fence(&self, id: ConversationId) -> Result<Fence, Problem> {
-        self.deps.replica.fence(id).map_err(|error| problems::from_store(&error))
-    }
-
-    /// Returns whether a message that `user` may read in conversation `id` references `asset`.
-    fn is_visible_in(
-        &self,
-        user: &UserId,
-        id: ConversationId,
-        asset: AssetId,
-    ) -> Result<bool, Problem> {
-        let (replica, to_problem) = (&self.deps.replica, |error| problems::from_store(&error));
-        let Some(member) = replica.member(id, user).map_err(to_problem)? else { return Ok(false) };
-        let Some(head) = replica.head(id).map_err(to_problem)? else { return Ok(false) };
-        replica.references_asset(id, asset, visible_from(&head, &member)).map_err(to_problem)
-    }
-
-    /// Waits until the local replica of `slot` has applied every write acknowledged before the
-    /// call.
-    pub(super) async fn linearize(&self, slot: u16) -> Result<(), Problem> {
-        self.deps.router.linearize(slot).await.map_err(|error| problems::from_route(&error))
     }
 }
 

@@ -1,35 +1,72 @@
 //! Decides whether a leaving node still holds under-replicated assets. It can be removed only after
 //! other nodes have copied them, because nothing is fetched from a removed node.
 
-use chat::{Asset, AssetId, Holder, SLOTS};
+use chat::{AssetId, Holder, SLOTS};
+use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use transport::peer::PeerError;
 
 use super::AssetService;
+use super::copies::ConfirmedCopies;
 use super::local::NOT_FOUND;
 use super::sweep::SLOTS_PER_STEP;
+use crate::shard::query::{HeldShard, Query, QueryError};
+
+/// A page of [`ListHeldAssets`] ends with the slot in which it reaches this many assets. The caller's
+/// timeout must allow for checking a whole page.
+const ASSETS_PER_PAGE: usize = 64;
+
+/// Lists the assets whose records name `node` as a holder, in a few slots from `first_slot`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ListHeldAssets {
+    node: u64,
+    first_slot: u16,
+}
+
+impl Query for ListHeldAssets {
+    const NAME: &'static str = "list_held_assets";
+    const IS_BACKGROUND: bool = true;
+    /// The assets, and the first slot that was not read.
+    type Output = (Vec<AssetId>, u16);
+
+    fn slot(&self) -> u16 {
+        self.first_slot
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let end = self.first_slot.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
+        let mut ids = Vec::new();
+        for slot in shard.occupied_slots(self.first_slot..end) {
+            if ids.len() >= ASSETS_PER_PAGE {
+                return Ok((ids, slot));
+            }
+            let mut assets = shard.assets_in_slot(slot)?;
+            assets.retain(|(_, asset)| asset.holders.contains(&Holder(self.node)));
+            ids.extend(assets.into_iter().map(|(id, _)| id));
+        }
+        Ok((ids, end))
+    }
+}
 
 impl AssetService {
-    /// Returns whether `node` holds an asset that too few other replicas have.
+    /// Returns whether `node` holds an asset that too few other replicas have, or whether a shard
+    /// that would tell does not answer.
     ///
     /// `next_slot` is a cursor that the call advances. Earlier slots are not checked again: other
-    /// nodes keep their copies, and leave only after passing this check themselves.
+    /// nodes keep their copies until all replicas have one, and leave only after passing this check
+    /// themselves.
     pub(crate) async fn depends_on_node(&self, node: u64, next_slot: &mut u16) -> bool {
         while *next_slot < SLOTS {
             yield_now().await;
-            let end = (*next_slot + SLOTS_PER_STEP).min(SLOTS);
-            for slot in self.deps.replica.occupied_slots(*next_slot..end) {
-                *next_slot = slot;
-                let replicas = (self.deps.placement)(slot);
-                // The shard's state machine uses the same tables and stops the process on its next
-                // write.
-                let Ok(assets) = self.deps.replica.assets_in_slot(slot) else { return true };
-                for (id, asset) in &assets {
-                    if is_under_replicated_without(node, asset, &replicas)
-                        && self.node_may_hold(node, *id).await
-                    {
-                        return true;
-                    }
+            let query = ListHeldAssets { node, first_slot: *next_slot };
+            let Ok((ids, end)) = self.deps.shards.query(query).await else { return true };
+            let confirmed = self.confirmed_copies(&ids).await;
+            for id in ids {
+                let replicas = (self.deps.placement)(id.slot());
+                if is_under_replicated_without(node, id, &replicas, &confirmed)
+                    && self.node_may_hold(node, id).await
+                {
+                    return true;
                 }
             }
             *next_slot = end;
@@ -46,10 +83,14 @@ impl AssetService {
     }
 }
 
-/// Returns whether `node` holds the asset and no majority of the other `replicas` does.
-fn is_under_replicated_without(node: u64, asset: &Asset, replicas: &[u64]) -> bool {
-    let is_holder = |node: u64| asset.holders.contains(&Holder(node));
+/// Returns whether no majority of the `replicas` other than `node` stores asset `id`.
+fn is_under_replicated_without(
+    node: u64,
+    id: AssetId,
+    replicas: &[u64],
+    confirmed: &ConfirmedCopies,
+) -> bool {
     let others: Vec<u64> = replicas.iter().copied().filter(|replica| *replica != node).collect();
-    let other_holders = others.iter().filter(|other| is_holder(**other)).count();
-    is_holder(node) && other_holders * 2 <= others.len()
+    let other_holders = others.iter().filter(|other| confirmed.contains(&(**other, id))).count();
+    other_holders * 2 <= others.len()
 }

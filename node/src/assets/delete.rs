@@ -1,7 +1,8 @@
 //! Deletion of an asset by its owner, and removal of deleted assets from this node's disk.
 //!
-//! Deleting the record ends all access, and leaves repair nothing to restore. Each node removes its
-//! copy when it applies that entry. The sweep finds the copies of a node that missed the entry.
+//! Deleting the record ends all access, and leaves repair nothing to restore. Each replica removes
+//! its copy when it applies that entry. The sweep finds the copies of a node that missed the entry or
+//! no longer holds the shard.
 
 use std::sync::Arc;
 
@@ -22,8 +23,7 @@ impl AssetService {
     /// # Errors
     /// `not_allowed` for another user's asset, or a routing or storage error.
     pub(crate) async fn delete(&self, owner: &UserId, id: AssetId) -> Result<bool, Problem> {
-        self.linearize(id.slot()).await?;
-        let Some(asset) = self.local_record(id)? else { return Ok(false) };
+        let Some(asset) = self.current_record(id).await? else { return Ok(false) };
         if asset.owner != *owner {
             return Err(Problem::new(
                 ProblemCode::NotAllowed,
@@ -32,7 +32,7 @@ impl AssetService {
         }
         let command =
             proto::encode_asset_command(id, &AssetCommand::DeleteByOwner { by: owner.clone() });
-        match propose(&self.deps.router, id.slot(), command).await?.outcome {
+        match propose(self.deps.shards.router(), id.slot(), command).await?.outcome {
             // An earlier attempt has deleted it.
             Outcome::Refused(Refusal::NoSuchAsset) => {}
             outcome => require_accepted(&outcome)?,

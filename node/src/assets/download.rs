@@ -148,7 +148,7 @@ mod tests {
             quota_bytes: u64::MAX,
         };
         let id = assets.upload(incoming, stream::empty()).await.expect("accepted").id;
-        let asset = assets.local_record(id).expect("readable").expect("recorded");
+        let asset = assets.current_record(id).await.expect("readable").expect("recorded");
         let chunks = assets.read_range(id, &asset, 0..0).await.expect("served");
         assert_eq!(chunks.count().await, 0);
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use chat::{AssetId, Holder};
+use chat::{AssetId, Holder, Timestamp};
 use futures::stream::StreamExt as _;
 use proto::{Problem, ProblemCode};
 use store::blobs::Blob;
@@ -23,6 +23,8 @@ use crate::assets::objects::{ObjectInfo, ObjectStoreClient, ObjectStoreError};
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The slot whose leader sweeps the object store.
 const SWEEPER_SLOT: u16 = 0;
+/// Listed objects whose records are looked up together.
+const OBJECTS_PER_BATCH: usize = 1024;
 
 impl AssetService {
     /// Uploads the blob to the object store and returns the asset's holders.
@@ -50,11 +52,11 @@ impl AssetService {
         }
     }
 
-    /// Removes the local copy of an asset that is in the object store. The sweep retries after a
+    /// Removes the local copy of an asset that is stored elsewhere. The sweep retries after a
     /// failure.
     pub(super) async fn remove_local_copy(&self, id: AssetId) {
         if let Err(error) = self.deps.local.remove(id).await {
-            tracing::warn!(%error, %id, "cannot remove the local copy of an asset that is in the object store");
+            tracing::warn!(%error, %id, "cannot remove the local copy of an asset that is stored elsewhere");
         }
     }
 
@@ -92,22 +94,34 @@ impl AssetService {
         if !(self.deps.is_leader)(SWEEPER_SLOT) {
             return;
         }
-        let mut listing = objects.list();
+        let (mut listing, mut batch) = (objects.list(), Vec::new());
         while let Some(object) = listing.next().await {
             match object {
-                Ok(object) => self.sweep_object(&object).await,
+                Ok(object) => batch.push(object),
                 Err(error) => {
-                    return tracing::warn!(%error, "cannot list the object store");
+                    tracing::warn!(%error, "cannot list the object store");
+                    break;
                 }
             }
+            if batch.len() == OBJECTS_PER_BATCH {
+                self.sweep_objects(&batch).await;
+                batch.clear();
+            }
         }
+        self.sweep_objects(&batch).await;
     }
 
-    async fn sweep_object(&self, object: &ObjectInfo) {
-        // Skip objects that are not named by an asset id.
-        let Ok(id) = object.name.parse::<AssetId>() else { return };
-        let age_ms = self.deps.clock.now().0.saturating_sub(object.modified_at_ms);
-        if Duration::from_millis(age_ms) >= self.unsent_ttl() && self.is_known_absent(id).await {
+    async fn sweep_objects(&self, objects: &[ObjectInfo]) {
+        let mut old = Vec::new();
+        for object in objects {
+            // Skip objects that are not named by an asset id.
+            if let Ok(id) = object.name.parse::<AssetId>()
+                && self.is_expired(Timestamp(object.modified_at_ms))
+            {
+                old.push(id);
+            }
+        }
+        for id in self.known_absent(old).await {
             tracing::info!(%id, "removing an object without an asset record from the object store");
             self.remove_object(id).await;
         }

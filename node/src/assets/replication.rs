@@ -34,8 +34,13 @@ pub(super) struct BlobInfo {
     pub(super) sha256: Digest,
 }
 
-/// The copies still in flight. Yields the id of each node whose copy succeeds.
-pub(super) struct PendingCopies(mpsc::Receiver<u64>);
+/// The copies still in flight.
+pub(super) struct PendingCopies {
+    /// Yields the id of each node whose copy succeeds.
+    done_rx: mpsc::Receiver<u64>,
+    /// Whether this node's own copy counts as one of the replicas'.
+    is_holder: bool,
+}
 
 impl AssetService {
     /// Copies the blob to the other replicas. Returns once it is durable on a majority of all
@@ -73,7 +78,8 @@ impl AssetService {
                 None => return Err(no_quorum()),
             };
         }
-        Ok((holders, PendingCopies(done_rx)))
+        let is_holder = holders.contains(&Holder(own_id));
+        Ok((holders, PendingCopies { done_rx, is_holder }))
     }
 
     fn copy_to(
@@ -109,16 +115,20 @@ impl AssetService {
         Arc::clone(permits)
     }
 
-    /// Records, in the background, the nodes whose copies finish after the majority's.
+    /// Records, in the background, the nodes whose copies finish after the majority's. A node that
+    /// is no replica then removes the copy that it received from the client.
     pub(super) fn record_late_holders(&self, id: AssetId, pending: PendingCopies) {
         let assets = self.clone();
-        let PendingCopies(mut done_rx) = pending;
+        let PendingCopies { mut done_rx, is_holder } = pending;
         self.spawn(async move {
             let mut proposals = FuturesUnordered::new();
             while let Some(node) = done_rx.recv().await {
                 proposals.push(assets.add_holder(id, node));
             }
             while proposals.next().await.is_some() {}
+            if !is_holder {
+                assets.remove_local_copy(id).await;
+            }
         });
     }
 
@@ -126,7 +136,7 @@ impl AssetService {
     pub(super) async fn add_holder(&self, id: AssetId, node: u64) {
         let command = AssetCommand::AddHolder { holder: Holder(node) };
         let command = proto::encode_asset_command(id, &command);
-        if let Err(problem) = propose(&self.deps.router, id.slot(), command).await {
+        if let Err(problem) = propose(self.deps.shards.router(), id.slot(), command).await {
             tracing::info!(node, %id, code = %problem.code, "cannot record a node as holder of an asset");
         }
     }

@@ -213,8 +213,7 @@ impl AssetService {
             }
             (None, None) => return Err(Problem::from_code(ProblemCode::Internal)),
         };
-        self.linearize(id.slot()).await?;
-        if self.local_record(id)?.is_none() {
+        if self.current_record(id).await?.is_none() {
             let UploadMetadata { owner, name, media_type, .. } = open.upload.clone();
             // The quota was reserved when the upload was created.
             let request = UploadRequest {
@@ -236,8 +235,7 @@ impl AssetService {
         user: &UserId,
         id: AssetId,
     ) -> Result<UploadProgress, Problem> {
-        self.linearize(id.slot()).await?;
-        match self.local_record(id)?.filter(|asset| asset.owner == *user) {
+        match self.current_record(id).await?.filter(|asset| asset.owner == *user) {
             Some(Asset { size, .. }) => Ok(UploadProgress { offset: size, size, expires: None }),
             None => Err(Problem::new(ProblemCode::NotFound, "upload not found")),
         }
@@ -255,7 +253,7 @@ impl AssetService {
                 let Ok(mut session) = session.try_lock() else { continue };
                 if self.is_expired(upload.created_at) {
                     *session = None;
-                    // It may have become an asset whose record this node has not applied yet.
+                    // It may have become an asset whose record not every replica has applied yet.
                     if self.is_known_absent(id).await {
                         self.discard(id, &upload.owner).await;
                     }

@@ -16,12 +16,16 @@ use std::time::Duration;
 use chat::{AssetCommand, AssetId, ConversationId, Fence, Seq};
 use cluster_config::FeatureLevel;
 use proto::Problem;
+use serde::{Deserialize, Serialize};
+use store::StoreError;
 use tokio::time::sleep;
 
 use super::AssetService;
 use super::sweep::SLOTS_PER_STEP;
-use crate::shard::problems;
+use crate::shard::history::Replica;
+use crate::shard::history::batch::{KeyRead, read_each};
 use crate::shard::proposals::{propose, require_accepted};
+use crate::shard::query::Recency;
 
 /// Grants collected before they are checked. Each takes about 100 bytes of memory.
 const GRANTS_PER_BATCH: usize = 1 << 18;
@@ -32,6 +36,34 @@ const LOOKUP_PAUSE: Duration = Duration::from_millis(10);
 
 /// The assets granted to each conversation, with the fence of each grant.
 type GrantsByConversation = BTreeMap<ConversationId, BTreeMap<AssetId, Fence>>;
+
+/// A grant of an asset. It is checked in the conversation's shard.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Grant {
+    conversation: ConversationId,
+    asset: AssetId,
+}
+
+/// Asks of each grant whether any message of its conversation references its asset.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct IsReferenced;
+
+impl KeyRead for IsReferenced {
+    const NAME: &'static str = "is_asset_referenced";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = Grant;
+    type Value = bool;
+
+    fn slot(&self, grant: &Grant) -> u16 {
+        grant.conversation.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, grant: &Grant) -> Result<bool, StoreError> {
+        replica.references_asset(grant.conversation, grant.asset, Seq(1))
+    }
+}
 
 impl AssetService {
     /// Runs revocation rounds forever.
@@ -56,14 +88,17 @@ impl AssetService {
         for first in (0..chat::SLOTS).step_by(usize::from(SLOTS_PER_STEP)) {
             sleep(self.sweep_step_interval()).await;
             let end = first + SLOTS_PER_STEP;
-            for slot in self.deps.replica.occupied_slots(first..end) {
+            for slot in self.occupied_slots(first..end) {
                 count += self.collect_grants(slot, &mut grants);
             }
             if count < GRANTS_PER_BATCH && end < chat::SLOTS {
                 continue;
             }
             count = 0;
-            for (id, assets) in std::mem::take(&mut grants) {
+            // Most assets are still referenced, and any replica can say so.
+            for (id, assets) in
+                self.unreferenced(Recency::Monotonic, std::mem::take(&mut grants)).await
+            {
                 if let Err(problem) = self.revoke_unreferenced(id, assets).await {
                     let code = problem.code;
                     tracing::info!(%id, %code, "cannot revoke a conversation's unused asset grants, retrying in the \
@@ -79,15 +114,7 @@ impl AssetService {
         if !(self.deps.is_leader)(slot) {
             return 0;
         }
-        let assets = match self.deps.replica.assets_in_slot(slot) {
-            Ok(assets) => assets,
-            // The shard's state machine uses the same tables and stops the process on its next
-            // write.
-            Err(error) => {
-                tracing::error!(%error, slot, "cannot list the assets of a slot");
-                return 0;
-            }
-        };
+        let assets = self.read_held_slot(slot, |shard| shard.assets_in_slot(slot));
         let mut count = 0;
         for (id, asset) in assets.into_iter().filter(|(_, asset)| self.is_expired(asset.created_at))
         {
@@ -103,45 +130,55 @@ impl AssetService {
     async fn revoke_unreferenced(
         &self,
         id: ConversationId,
-        mut grants: BTreeMap<AssetId, Fence>,
+        grants: BTreeMap<AssetId, Fence>,
     ) -> Result<(), Problem> {
-        // Most assets are still referenced, and a local read is enough to skip them.
-        self.retain_unreferenced(id, &mut grants).await?;
         let Some(newest) = grants.values().max().copied() else { return Ok(()) };
         let fence = newest.next();
-        if self.local_fence(id)? < fence {
+        if self.deps.shards.fence(id).await? < fence {
             let raise = proto::encode_raise_fence(id, fence);
-            require_accepted(&propose(&self.deps.router, id.slot(), raise).await?.outcome)?;
+            require_accepted(&propose(self.deps.shards.router(), id.slot(), raise).await?.outcome)?;
         }
-        self.linearize(id.slot()).await?;
-        self.retain_unreferenced(id, &mut grants).await?;
-        for asset in grants.into_keys() {
+        let mut unreferenced =
+            self.unreferenced(Recency::Linearizable, [(id, grants)].into()).await;
+        for asset in unreferenced.remove(&id).unwrap_or_default().into_keys() {
             let revoke = AssetCommand::Revoke { conversation: id, below: fence };
             let revoke = proto::encode_asset_command(asset, &revoke);
             // Refused only if the asset is already deleted.
-            propose(&self.deps.router, asset.slot(), revoke).await?;
+            propose(self.deps.shards.router(), asset.slot(), revoke).await?;
             tracing::info!(%asset, conversation = %id, "revoked an asset grant: no message in the conversation references the asset");
         }
         Ok(())
     }
 
-    /// Removes from `grants` every asset that the conversation references in the local state.
-    async fn retain_unreferenced(
+    /// Returns those of `grants` whose conversations answer that they do not reference the asset.
+    async fn unreferenced(
         &self,
-        id: ConversationId,
-        grants: &mut BTreeMap<AssetId, Fence>,
-    ) -> Result<(), Problem> {
-        let assets: Vec<AssetId> = grants.keys().copied().collect();
-        for assets in assets.chunks(LOOKUPS_PER_BATCH) {
-            for asset in assets {
-                let is_referenced = self.deps.replica.references_asset(id, *asset, Seq(1));
-                if is_referenced.map_err(|error| problems::from_store(&error))? {
-                    grants.remove(asset);
+        recency: Recency,
+        grants: GrantsByConversation,
+    ) -> GrantsByConversation {
+        let mut keys: Vec<Grant> = Vec::new();
+        for (&conversation, assets) in &grants {
+            keys.extend(assets.keys().map(|&asset| Grant { conversation, asset }));
+        }
+        let (mut unreferenced, mut unanswered) = (GrantsByConversation::new(), 0_usize);
+        for batch in keys.chunks(LOOKUPS_PER_BATCH) {
+            let answers = read_each(&self.deps.shards, recency, &IsReferenced, batch).await;
+            for (&Grant { conversation, asset }, answer) in batch.iter().zip(answers) {
+                unanswered += usize::from(answer.is_err());
+                if matches!(answer, Ok(false)) {
+                    let fence = grants[&conversation][&asset];
+                    unreferenced.entry(conversation).or_default().insert(asset, fence);
                 }
             }
             sleep(LOOKUP_PAUSE).await;
         }
-        Ok(())
+        if unanswered > 0 {
+            tracing::info!(
+                grants = unanswered,
+                "cannot check whether asset grants are in use; retrying in the next round"
+            );
+        }
+        unreferenced
     }
 }
 

@@ -1,11 +1,12 @@
 //! Background repair and garbage collection of assets. The sweep fetches missing or damaged copies,
-//! deletes assets that have no grants, and removes what failed uploads left behind.
+//! deletes assets that have no grants, and removes what failed uploads and moved shards left behind.
 //!
 //! It visits all slots in a fixed time, one asset at a time, so its cost is the same whether or not
 //! anything is broken. It derives all work from stored state, so after a crash the next round finds
 //! the same work again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use chat::{Asset, AssetCommand, AssetId, Digest, Holder, Outcome, Timestamp, UserId};
@@ -16,11 +17,13 @@ use store::StoreError;
 use store::blobs::Blob;
 use tokio::time::{Instant, sleep};
 
+use super::records::{Locate, Location};
 use super::writer::UploadWriter;
 use super::{AssetService, CHUNK_BYTES};
 use crate::runtime::clock::Entropy;
-use crate::shard::problems;
+use crate::shard::history::batch::read_each;
 use crate::shard::proposals::propose;
+use crate::shard::query::{HeldShard, Recency};
 
 /// Slots visited between two pauses: a few milliseconds of reads.
 pub(super) const SLOTS_PER_STEP: u16 = 64;
@@ -46,7 +49,7 @@ const FILES_PER_BATCH: usize = 256;
 /// Pause between batches of files. With ten million files it adds a few minutes to a round.
 const FILES_PAUSE: Duration = Duration::from_millis(5);
 /// Upper bound on how long an orphaned blob is retained. Deleting an asset leaves one on a node
-/// that misses the log entry. Six hours is far longer than a record takes to arrive, and short
+/// that misses the log entry or no longer holds the shard. Six hours is far longer than a record takes to arrive, and short
 /// enough for a node that restarts daily.
 const ORPHAN_TTL_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
@@ -86,7 +89,7 @@ impl AssetService {
         loop {
             for first in (0..chat::SLOTS).step_by(usize::from(SLOTS_PER_STEP)) {
                 sleep(self.sweep_step_interval()).await;
-                for slot in self.deps.replica.occupied_slots(first..first + SLOTS_PER_STEP) {
+                for slot in self.occupied_slots(first..first + SLOTS_PER_STEP) {
                     self.sweep_slot(slot, &state).await;
                 }
             }
@@ -118,16 +121,34 @@ impl AssetService {
         }
     }
 
-    async fn sweep_slot(&self, slot: u16, state: &SweepState) {
-        if !(self.deps.placement)(slot).contains(&self.deps.node) {
-            return;
-        }
-        let assets = match self.deps.replica.assets_in_slot(slot) {
-            Ok(assets) => assets,
+    /// Returns those of `slots` that this node holds and that may contain rows.
+    pub(super) fn occupied_slots(&self, slots: Range<u16>) -> Vec<u16> {
+        let in_shard = |shard: &HeldShard| {
+            let held = shard.slots();
+            shard.occupied_slots(slots.start.max(held.start)..slots.end.min(held.end))
+        };
+        self.deps.shards.all_held().iter().flat_map(in_shard).collect()
+    }
+
+    /// Returns the work that `read` finds in this node's replica of `slot`. If the node cannot read
+    /// the slot, its work is left to the next round or to the shard's new replicas.
+    pub(super) fn read_held_slot<T>(
+        &self,
+        slot: u16,
+        read: impl FnOnce(&HeldShard) -> Result<Vec<T>, StoreError>,
+    ) -> Vec<T> {
+        match self.deps.shards.held(slot).map(|shard| read(&shard)) {
+            Some(Ok(found)) => return found,
+            None | Some(Err(StoreError::NotHeld { .. })) => {}
             // The shard's state machine uses the same tables and stops the process on its next
             // write.
-            Err(error) => return tracing::error!(%error, slot, "cannot list the assets of a slot"),
-        };
+            Some(Err(error)) => tracing::error!(%error, slot, "cannot list the assets of a slot"),
+        }
+        Vec::new()
+    }
+
+    async fn sweep_slot(&self, slot: u16, state: &SweepState) {
+        let assets = self.read_held_slot(slot, |shard| shard.assets_in_slot(slot));
         let is_leader = (self.deps.is_leader)(slot);
         for (id, asset) in assets {
             if is_leader && asset.grants.is_empty() && self.is_expired(asset.created_at) {
@@ -165,7 +186,7 @@ impl AssetService {
         let created_before = Timestamp(now.saturating_sub(ttl_ms).saturating_add(1));
         let command = AssetCommand::Delete { created_before };
         let command = proto::encode_asset_command(id, &command);
-        let proposed = propose(&self.deps.router, id.slot(), command).await;
+        let proposed = propose(self.deps.shards.router(), id.slot(), command).await;
         if matches!(&proposed, Ok(proposed) if matches!(proposed.outcome, Outcome::Accepted(_))) {
             metrics::counter!("synod_assets_expired_total").increment(1);
             tracing::info!(%id, "deleted an asset that no message references");
@@ -176,25 +197,15 @@ impl AssetService {
     /// Releases the quota that this slot's users hold for assets that were deleted or never
     /// created.
     async fn release_stale_quota(&self, slot: u16) {
-        let charges = match self.deps.replica.asset_charges_in_slot(slot) {
-            Ok(charges) => charges,
-            Err(error) => {
-                return tracing::error!(%error, slot, "cannot list the quota reservations of a slot");
-            }
-        };
-        for (user, id, charges) in charges {
-            if self.is_expired(charges.at) && self.is_known_absent(id).await {
-                // The next round retries after a failure.
-                let _ = self.release_quota(&user, id).await;
-            }
+        let mut charges = self.read_held_slot(slot, |shard| shard.asset_charges_in_slot(slot));
+        charges.retain(|(_, _, charge)| self.is_expired(charge.at));
+        let owners: BTreeMap<AssetId, UserId> =
+            charges.into_iter().map(|(user, id, _)| (id, user)).collect();
+        let ids = owners.keys().copied().collect();
+        for id in self.known_absent(ids).await {
+            // The next round retries after a failure.
+            let _ = self.release_quota(&owners[&id], id).await;
         }
-    }
-
-    /// Returns the ids of the assets that are charged to `owner`, according to the local replica.
-    pub(crate) fn uploads_of(&self, owner: &UserId) -> Result<Vec<AssetId>, Problem> {
-        let charges = self.deps.replica.asset_charges_in_slot(owner.slot());
-        let charges = charges.map_err(|error| problems::from_store(&error))?;
-        Ok(charges.into_iter().filter(|(user, ..)| user == owner).map(|(_, id, _)| id).collect())
     }
 
     /// Deletes the uploads of a deleted user: all of them, or only those that were never sent.
@@ -203,7 +214,7 @@ impl AssetService {
         owner: &UserId,
         sent_too: bool,
     ) -> Result<(), Problem> {
-        for ids in self.uploads_of(owner)?.chunks(CONCURRENT_DELETIONS) {
+        for ids in self.uploads_of(owner).await?.chunks(CONCURRENT_DELETIONS) {
             let mut deletions = Vec::new();
             for id in ids {
                 deletions.push(self.delete_upload(*id, sent_too));
@@ -214,8 +225,7 @@ impl AssetService {
     }
 
     async fn delete_upload(&self, id: AssetId, sent_too: bool) -> Result<(), Problem> {
-        self.linearize(id.slot()).await?;
-        match self.local_record(id)? {
+        match self.current_record(id).await? {
             Some(asset) if sent_too || asset.grants.is_empty() => {
                 self.delete(&asset.owner, id).await.map(drop)
             }
@@ -223,26 +233,13 @@ impl AssetService {
         }
     }
 
-    /// Returns `true` only if a linearizable read confirms that the asset has no record.
-    pub(crate) async fn is_known_absent(&self, id: AssetId) -> bool {
-        let may_exist = |this: &Self| !matches!(this.deps.replica.asset(id), Ok(None));
-        if may_exist(self) {
-            return false;
-        }
-        self.linearize(id.slot()).await.is_ok() && !may_exist(self)
-    }
-
     /// Repairs the local copy if it is missing or damaged, and records this node as a holder. With
     /// `scrub`, also verifies the digest.
     async fn verify_and_repair(&self, id: AssetId, asset: &Asset, scrub: bool) {
-        let local_copy = self.deps.local.open(id).await.ok().flatten();
         if asset.holders.contains(&Holder::STORE) {
-            // Left by an upload whose node stopped before removing its local copy.
-            if local_copy.is_some() && self.deps.objects.is_some() {
-                self.remove_local_copy(id).await;
-            }
             return;
         }
+        let local_copy = self.deps.local.open(id).await.ok().flatten();
         let suspected = self.state.suspects.lock().remove(&id);
         let intact = match local_copy {
             Some(blob) if blob.bytes() != asset.size => false,
@@ -322,7 +319,7 @@ impl AssetService {
 
     /// Removes blobs that have had no record for a long time.
     async fn sweep_orphans(&self, orphans: &mut BTreeMap<AssetId, Instant>) {
-        let Ok(found) = self.find_orphans().await else { return };
+        let Ok(found) = self.sweep_blobs().await else { return };
         orphans.retain(|id, _| found.contains(id));
         for id in found {
             let since = *orphans.entry(id).or_insert_with(Instant::now);
@@ -337,18 +334,33 @@ impl AssetService {
         }
     }
 
-    /// Returns the local blobs that have no record in the local state.
-    async fn find_orphans(&self) -> Result<BTreeSet<AssetId>, StoreError> {
-        let mut found = BTreeSet::new();
+    /// Removes the local blobs that this node no longer needs to store, and returns those that have
+    /// no record.
+    async fn sweep_blobs(&self) -> Result<BTreeSet<AssetId>, StoreError> {
+        let mut orphans = BTreeSet::new();
         for dir in self.deps.local.list_dirs().await? {
-            for ids in self.deps.local.list_assets(dir).await?.chunks(FILES_PER_BATCH) {
-                let has_no_record = |id: &AssetId| matches!(self.deps.replica.asset(*id), Ok(None));
-                let capacity = ORPHANS_MAX - found.len();
-                found.extend(ids.iter().copied().filter(has_no_record).take(capacity));
+            let in_dir = self.deps.local.list_assets(dir).await?;
+            for ids in in_dir.chunks(FILES_PER_BATCH) {
+                let located = read_each(&self.deps.shards, Recency::Monotonic, &Locate, ids).await;
+                let mut surplus = Vec::new();
+                for (&id, location) in ids.iter().zip(located) {
+                    match location {
+                        Ok(Location::NoRecord) if orphans.len() < ORPHANS_MAX => {
+                            orphans.insert(id);
+                        }
+                        Ok(Location::Nodes) if !self.is_replica(id.slot()) => surplus.push(id),
+                        // Left by an upload whose node stopped before removing its local copy.
+                        Ok(Location::ObjectStore) if self.deps.objects.is_some() => {
+                            self.remove_local_copy(id).await;
+                        }
+                        _ => {}
+                    }
+                }
+                self.remove_surplus_copies(&surplus).await;
                 sleep(FILES_PAUSE).await;
             }
         }
-        Ok(found)
+        Ok(orphans)
     }
 }
 
@@ -381,7 +393,7 @@ mod tests {
         };
         let body = stream::iter([Ok(Bytes::from_static(b"bytes"))]);
         let id = assets.upload(request, body).await.expect("accepted").id;
-        let asset = assets.local_record(id).expect("readable").expect("recorded");
+        let asset = assets.current_record(id).await.expect("readable").expect("recorded");
         assets.deps.local.remove(id).await.expect("the blob is removed");
         (fake, id, asset)
     }
@@ -418,7 +430,7 @@ mod tests {
         Arc::get_mut(&mut assets.deps).expect("the dependencies are not shared").local =
             LocalBlobs::new(blobs);
         let started = Instant::now();
-        assert_eq!(assets.find_orphans().await.expect("readable"), orphans);
+        assert_eq!(assets.sweep_blobs().await.expect("readable"), orphans);
         assert!(started.elapsed() >= 3 * FILES_PAUSE, "{:?}", started.elapsed());
     }
 

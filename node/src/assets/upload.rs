@@ -72,9 +72,9 @@ impl AssetService {
     ) -> Result<(), Problem> {
         let (owner, size, limit) = (&request.owner, request.size.unwrap_or(0), request.quota_bytes);
         self.check_size(size)?;
-        self.linearize(owner.slot()).await?;
-        let storage = self.deps.replica.storage(owner);
-        let storage = storage.map_err(|error| problems::from_store(&error))?;
+        let barrier = self.deps.shards.router().linearize(owner.slot()).await;
+        barrier.map_err(|error| problems::from_route(&error))?;
+        let storage = self.deps.shards.storage(owner).await?;
         if storage.total().saturating_add(size) > limit {
             return Err(Problem::from(chat::Refusal::QuotaExceeded { limit }));
         }
@@ -139,7 +139,7 @@ impl AssetService {
             holders,
         };
         let create = proto::encode_asset_command(id, &create);
-        require_accepted(&propose(&self.deps.router, id.slot(), create).await?.outcome)?;
+        require_accepted(&propose(self.deps.shards.router(), id.slot(), create).await?.outcome)?;
         match pending {
             Some(pending) => self.record_late_holders(id, pending),
             None => self.remove_local_copy(id).await,
@@ -179,7 +179,7 @@ impl AssetService {
         command: &StorageCommand,
     ) -> Result<Outcome, Problem> {
         let command = proto::encode_storage_command(owner, id, command);
-        Ok(propose(&self.deps.router, owner.slot(), command).await?.outcome)
+        Ok(propose(self.deps.shards.router(), owner.slot(), command).await?.outcome)
     }
 }
 

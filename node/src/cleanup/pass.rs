@@ -4,18 +4,22 @@ use std::pin::pin;
 
 use chat::limits::ENDED_DEVICES_MAX;
 use chat::{
-    AccountState, ChangeKind, ChangeNumber, Cleanup, CleanupCommand, Command, Conversation,
-    ConversationId, ConversationKind, DeviceId, Outcome, Refusal, Timestamp, UserCommand, UserId,
+    AccountState, ChangeKind, ChangeNumber, Cleanup, CleanupCommand, Command, ConversationId,
+    ConversationKind, DeviceId, Outcome, Refusal, Seq, Timestamp, UserCommand, UserId,
 };
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+use tokio::task::yield_now;
 
 use super::CleanupWorker;
-use crate::shard::history::{self, SentMessages};
+use crate::shard::history::{self, Participation, SentMessages};
 use crate::shard::problems;
 use crate::shard::proposals::{propose, propose_to_user, require_accepted};
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
 
 /// How long the rows of an ended device stay, so that its commands in flight are applied first. Nodes
 /// accept a session for up to 5 s after its end, and then try to route a command for up to 5 s.
@@ -34,6 +38,43 @@ enum Step {
     Clear { erase: bool },
     /// Removes the devices of a remaining user that ended up to this time.
     RemoveDevices { ended_up_to: Timestamp },
+}
+
+/// Finds the reactions of `user` in one page of a conversation's change log.
+#[derive(Serialize, Deserialize)]
+struct FindReactions {
+    id: ConversationId,
+    user: UserId,
+    after: ChangeNumber,
+}
+
+impl Query for FindReactions {
+    const NAME: &'static str = "find_reactions";
+    const IS_BACKGROUND: bool = true;
+    /// The message and the change of each reaction, and the page's last change unless it is empty.
+    type Output = (Vec<(Seq, ChangeNumber)>, Option<ChangeNumber>);
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let page = shard.changes(self.id, self.after, CHANGES_PER_PAGE)?;
+        let reactions = page.iter().filter_map(|change| match &change.kind {
+            ChangeKind::Reacted { seq, reaction }
+                if change.by == self.user && !reaction.is_empty() =>
+            {
+                Some((*seq, change.number))
+            }
+            _ => None,
+        });
+        Ok((reactions.collect(), page.last().map(|last| last.number)))
+    }
+}
+
+/// Answers the queries of this module for other nodes.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<FindReactions>();
 }
 
 /// Returns whether a pass would have anything to do at `now`.
@@ -61,30 +102,45 @@ impl CleanupWorker {
             self.for_each_conversation(user, Step::RemoveDevices { ended_up_to }).await?;
         }
         let finish = UserCommand::FinishCleanup { requested: cleanup.requested, ended_up_to };
-        require_accepted(&propose_to_user(&self.router, user, &finish).await?.outcome)
+        require_accepted(&propose_to_user(self.shards.router(), user, &finish).await?.outcome)
+    }
+
+    /// Reads this node's replica of the shard of `user`. Fails if the shard has moved away, which
+    /// leaves the pass to its next leader.
+    fn read_user_rows<T>(
+        &self,
+        user: &UserId,
+        read: impl FnOnce(&HeldShard) -> Result<T, StoreError>,
+    ) -> Result<T, Problem> {
+        let shard = self.shards.held(user.slot()).ok_or(StoreError::NotHeld { slot: user.slot() });
+        shard.and_then(|shard| read(&shard)).map_err(|error| problems::from_store(&error))
+    }
+
+    async fn linearize(&self, user: &UserId) -> Result<(), Problem> {
+        let barrier = self.shards.router().linearize(user.slot()).await;
+        barrier.map_err(|error| problems::from_route(&error))
     }
 
     async fn current_account(&self, user: &UserId) -> Result<Account, Problem> {
-        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
-        let account = self.replica.user(user).map_err(|error| problems::from_store(&error))?;
+        self.linearize(user).await?;
+        let account = self.read_user_rows(user, |shard| shard.user(user))?;
         account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))
     }
 
     /// Clears the mute flags that remain on a deleted user's list.
     async fn unmute_all(&self, user: &UserId) -> Result<(), Problem> {
-        let mut links = self.replica.links(user).map_err(|error| problems::from_store(&error))?;
+        let mut links = self.read_user_rows(user, |shard| shard.links(user))?;
         links.retain(|(_, link)| link.muted);
         for (conversation, _) in links {
-            let unmute =
-                UserCommand::SetMuted { conversation, muted: false, last_seq: chat::Seq(0) };
+            let unmute = UserCommand::SetMuted { conversation, muted: false, last_seq: Seq(0) };
             // Refused only if the entry is gone.
-            propose_to_user(&self.router, user, &unmute).await?;
+            propose_to_user(self.shards.router(), user, &unmute).await?;
         }
         Ok(())
     }
 
     async fn for_each_conversation(&self, user: &UserId, step: Step) -> Result<(), Problem> {
-        let mut ids = pin!(history::conversations_ever_joined(&*self.replica, user));
+        let mut ids = pin!(history::conversations_ever_joined(&self.shards, user));
         let mut running = FuturesUnordered::new();
         while let Some(id) = ids.try_next().await? {
             if running.len() == CONCURRENT_CONVERSATIONS {
@@ -97,21 +153,21 @@ impl CleanupWorker {
     }
 
     async fn run_step(&self, user: &UserId, id: ConversationId, step: Step) -> Result<(), Problem> {
-        let conversation = history::current_conversation(&*self.replica, &self.router, id).await?;
-        let Some(conversation) = conversation else { return Ok(()) };
+        let participation = Participation::read(&self.shards, id, user).await?;
+        let Some(participation) = participation else { return Ok(()) };
         match step {
-            Step::Close => self.close(user, id, &conversation).await,
+            Step::Close => self.close(user, id, &participation).await,
             Step::Clear { erase } => {
                 if erase {
-                    self.erase_messages(user, id, &conversation).await?;
+                    self.erase_messages(user, id, &participation).await?;
                     self.erase_reactions(user, id).await?;
                 }
-                let removals = conversation.device_removals(user);
+                let removals = participation.device_removals(user);
                 self.propose_all(id, removals.into_iter().map(|(_, removal)| removal).collect())
                     .await
             }
             Step::RemoveDevices { ended_up_to } => {
-                let removals = conversation.device_removals(user);
+                let removals = participation.device_removals(user);
                 self.remove_ended_devices(user, id, removals, ended_up_to).await
             }
         }
@@ -121,12 +177,12 @@ impl CleanupWorker {
         &self,
         user: &UserId,
         id: ConversationId,
-        conversation: &Conversation,
+        participation: &Participation,
     ) -> Result<(), Problem> {
-        if !conversation.is_member(user) || conversation.is_closed_for(user) {
+        if !participation.view.members.contains_key(user) || participation.is_closed {
             return Ok(());
         }
-        let command = match conversation.head.kind {
+        let command = match participation.view.head.kind {
             ConversationKind::Direct { .. } => {
                 Command::Cleanup(CleanupCommand::CloseDirect { user: user.clone() })
             }
@@ -141,12 +197,14 @@ impl CleanupWorker {
         &self,
         user: &UserId,
         id: ConversationId,
-        conversation: &Conversation,
+        participation: &Participation,
     ) -> Result<(), Problem> {
-        let mut messages = SentMessages::new(id, conversation, user);
-        while let Some(page) = messages.next_page(&*self.replica).await? {
-            let deletions =
-                page.into_iter().map(|sent| CleanupCommand::DeleteMessage { seq: sent.seq });
+        let mut messages = SentMessages::new(id, participation, user);
+        while let Some(page) = messages.next_page(&self.shards).await? {
+            let deletions = page
+                .messages
+                .into_iter()
+                .map(|sent| CleanupCommand::DeleteMessage { seq: sent.seq });
             self.propose_all(id, deletions.collect()).await?;
         }
         Ok(())
@@ -154,27 +212,18 @@ impl CleanupWorker {
 
     /// Erases each reaction of `user` in the change log, including those since replaced.
     async fn erase_reactions(&self, user: &UserId, id: ConversationId) -> Result<(), Problem> {
-        let mut after = ChangeNumber(0);
-        loop {
-            tokio::task::yield_now().await;
-            let page = self.replica.changes(id, after, CHANGES_PER_PAGE);
-            let page = page.map_err(|error| problems::from_store(&error))?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after = last.number;
-            let erasures = page.into_iter().filter_map(|change| match change.kind {
-                ChangeKind::Reacted { seq, reaction }
-                    if change.by == *user && !reaction.is_empty() =>
-                {
-                    Some(CleanupCommand::EraseReaction {
-                        user: change.by,
-                        seq,
-                        change: change.number,
-                    })
-                }
-                _ => None,
+        let mut next = Some(ChangeNumber(0));
+        while let Some(after) = next {
+            yield_now().await;
+            let query = FindReactions { id, user: user.clone(), after };
+            let (reactions, last) = self.shards.query(query).await?;
+            let erasures = reactions.into_iter().map(|(seq, change)| {
+                CleanupCommand::EraseReaction { user: user.clone(), seq, change }
             });
             self.propose_all(id, erasures.collect()).await?;
+            next = last;
         }
+        Ok(())
     }
 
     /// Proposes those of `removals` whose devices have had no session since `ended_up_to`.
@@ -191,9 +240,9 @@ impl CleanupWorker {
         }
         // The sessions must be at least as new as the rows, or a new device would look ended. They
         // are read before the list of ended devices, to which they move.
-        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+        self.linearize(user).await?;
         self.retain_sessionless(user, &mut removals)?;
-        let account = self.replica.user(user).map_err(|error| problems::from_store(&error))?;
+        let account = self.read_user_rows(user, |shard| shard.user(user))?;
         let ended = account.map(|account| account.cleanup.ended).unwrap_or_default();
         removals.retain(|(device, _)| ended.get(device).is_none_or(|at| *at <= ended_up_to));
         self.propose_all(id, removals.into_iter().map(|(_, removal)| removal).collect()).await
@@ -207,8 +256,7 @@ impl CleanupWorker {
     ) -> Result<(), Problem> {
         let mut sessionless = Vec::new();
         for (device, removal) in removals.drain(..) {
-            let session = self.replica.device(user, device);
-            let session = session.map_err(|error| problems::from_store(&error))?;
+            let session = self.read_user_rows(user, |shard| shard.device(user, device))?;
             if session.is_none() && device != DeviceId::backend(user) {
                 sessionless.push((device, removal));
             }
@@ -232,7 +280,7 @@ impl CleanupWorker {
 
     async fn propose(&self, id: ConversationId, command: Command) -> Result<(), Problem> {
         let command = proto::encode_conversation_command(id, &command);
-        match propose(&self.router, id.slot(), command).await?.outcome {
+        match propose(self.shards.router(), id.slot(), command).await?.outcome {
             // Something else has done the work meanwhile.
             Outcome::Refused(Refusal::NotAMember | Refusal::MessageExpired) => Ok(()),
             outcome => require_accepted(&outcome),

@@ -38,13 +38,13 @@ use crate::delivery::push::{self, Pusher, VapidKeySource};
 use crate::delivery::retention;
 use crate::delivery::typing::TypingNotifier;
 use crate::node_handle::NodeHandle;
+use crate::search::{OtherReplicas, SearchCoordinator};
 use crate::send::{HookClient, Policies, SendPipeline};
 use crate::session::{NodeAddresses, SessionContext, Sessions};
 use crate::shard::config_watch::{ClusterConfigWatch, SettingsSource, feature_level_source};
 use crate::shard::history::{HistoryReader, Replica};
 use crate::shard::meta::MetaClient;
 use crate::shard::query::Shards;
-use crate::shard::router::Router;
 use crate::shard::state::ShardReader;
 use crate::shard::work_queue::{LeaderSlots, LeaderSlotsSource};
 use crate::systemd::SystemdNotifier;
@@ -223,10 +223,9 @@ impl RunningNode {
         let config_rx = meta.watch_config();
         let browsers =
             BrowserIdentity::generate(self.clock.now().0).map_err(IdentityError::from)?;
-        let router = access.shards.router().clone();
         let keys = self.watch_token_keys(config_rx.clone());
         let replica = Arc::new(ShardReader::new(Arc::clone(&self.tables)));
-        let assets = self.start_assets(&config_rx, &router, &replica, objects);
+        let assets = self.start_assets(&config_rx, &access.shards, objects);
         let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
         let shards = access.shards.clone();
         let context =
@@ -242,7 +241,12 @@ impl RunningNode {
             });
         }
         if let Some(search) = self.search.clone() {
-            let indexer = search.run(Arc::clone(&context.replica), self.stop.clone());
+            search.register_requests(
+                &self.node.handlers,
+                access.shards.clone(),
+                self.background.clone(),
+            );
+            let indexer = search.run(access.shards.clone(), self.stop.clone());
             self.spawn_background("search", indexer);
         }
         let is_leader = self.slot_leader_check(config_rx.clone());
@@ -364,7 +368,6 @@ impl RunningNode {
             #[cfg(test)]
             session_registry: context.session_registry.clone(),
             presence: context.presence.clone(),
-            recent_activity: context.recent_activity.clone(),
             clock: Arc::clone(&context.clock),
             entropy: Arc::clone(&context.entropy),
             feature_level: Arc::clone(&context.feature_level),
@@ -380,18 +383,34 @@ impl RunningNode {
             drain_period: self.drain_period.subscribe(),
             push_kinds: self.config.push.supported_targets(),
             push_key: VapidKeySource::new(config_rx.clone()),
-            search: self.search.clone(),
+            search: self.search_coordinator(&context.shards, &config_rx),
             settings: settings_source(config_rx.clone()),
             web_transport: WebTransportInfo::new(browsers, self.config.node, config_rx.clone()),
         }
+    }
+
+    /// Returns what runs this node's searches, unless search is disabled.
+    fn search_coordinator(
+        &self,
+        shards: &Shards,
+        config_rx: &ClusterConfigWatch,
+    ) -> Option<SearchCoordinator> {
+        let (node, config_rx) = (self.node.id, config_rx.clone());
+        let other_replicas: OtherReplicas = Arc::new(move |slot| {
+            let Some(config) = config_rx.borrow().clone() else { return Vec::new() };
+            let mut replicas = config.serving_replicas(config.shard_of(cluster_config::Slot(slot)));
+            replicas.retain(|replica| *replica != node);
+            replicas
+        });
+        let (shards, peers) = (shards.clone(), self.node.peers.clone());
+        Some(SearchCoordinator { local: self.search.clone()?, shards, peers, other_replicas })
     }
 
     /// Creates the asset service and starts its sweep and grant revocation tasks.
     fn start_assets(
         &mut self,
         config_rx: &ClusterConfigWatch,
-        router: &Router,
-        replica: &Arc<ShardReader>,
+        shards: &Shards,
         objects: Option<ObjectStoreClient>,
     ) -> AssetService {
         let assets = AssetService::new(assets::AssetDeps {
@@ -402,8 +421,7 @@ impl RunningNode {
             is_leader: self.slot_leader_check(config_rx.clone()),
             is_any_node_leaving: decommission_check(config_rx.clone()),
             level: feature_level_source(config_rx.clone()),
-            router: router.clone(),
-            replica: replica.clone(),
+            shards: shards.clone(),
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),
             objects,
@@ -411,6 +429,7 @@ impl RunningNode {
             descriptors: self.descriptors,
             stop: self.stop.clone(),
         });
+        assets.register_requests(&self.node.handlers);
         assert!(self.uploads.set(assets.downgrade()).is_ok(), "a node starts serving only once");
         let (sweep, stop) = (assets.clone().run_sweep(), self.stop.clone());
         self.spawn_background("asset sweep", async move {
@@ -508,8 +527,7 @@ impl RunningNode {
         let worker = CleanupWorker {
             hints: self.node.cleanup_hints.clone(),
             get_leader_slots,
-            replica: Arc::clone(&api_state.replica),
-            router: api_state.router.clone(),
+            shards: api_state.shards.clone(),
             assets: api_state.assets.clone(),
             clock: Arc::clone(&self.clock),
         };
@@ -518,10 +536,9 @@ impl RunningNode {
 
     /// Starts erasing expired messages in the shards that this node leads.
     fn start_retention(&mut self, context: &ApiState, get_leader_slots: LeaderSlotsSource) {
-        let (replica, router) = (Arc::clone(&context.replica), context.router.clone());
         let worker = retention::RetentionWorker {
             hints: self.node.retention_hints.clone(),
-            checker: retention::RetentionChecker::new(replica, router),
+            checker: retention::RetentionChecker::new(context.shards.clone()),
             settings: Arc::clone(&context.settings),
             get_leader_slots,
             clock: Arc::clone(&self.clock),

@@ -54,4 +54,7 @@ fn register_queries(server: &QueryServer) {
     crate::send::register_queries(server);
     crate::delivery::feed::register_queries(server);
     crate::delivery::push::register_queries(server);
+    crate::assets::register_queries(server);
+    crate::cleanup::register_queries(server);
+    crate::search::register_queries(server);
 }

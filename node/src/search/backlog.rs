@@ -3,7 +3,8 @@
 //! The Raft groups' threads add to it, so adding never waits for the indexer, which holds the lock
 //! only to take everything at once. Work has three forms, and each is the fallback when the one
 //! before it reaches its bound: the text of a new message, a dirty conversation that must be read
-//! from the tables, and a scan of all conversations. A start and a snapshot also cause a scan.
+//! from the tables, and a scan of all conversations. A start, a snapshot and a move also cause a
+//! scan.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,10 +12,12 @@ use std::time::Duration;
 
 use chat::{ConversationId, Message, Timestamp};
 use parking_lot::Mutex;
+use raft::GroupId;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::{Search, SearchHit, searchable_text};
+use super::indexer::searchable_text;
+use super::{Search, SearchHit};
 use crate::shard::state::{ShardEvent, ShardListener};
 
 /// Memory limit of the queued messages, about 23,000 of 300 bytes. The batch that the indexer is
@@ -212,8 +215,13 @@ impl ShardListener for Search {
         self.backlog().mark_dirty(conversations);
     }
 
-    fn on_state_replaced(&self, _slots: Range<u16>) {
-        self.backlog().mark_all_dirty();
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        self.rescan(slots);
+    }
+
+    /// The scan deletes the shard's documents. After a crash, the scan at the next start does.
+    fn on_removed(&self, _group: GroupId, slots: Range<u16>) {
+        self.rescan(slots);
     }
 }
 

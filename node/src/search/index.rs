@@ -8,18 +8,20 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, hash_map};
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use chat::{ChangeNumber, ConversationId, Seq, Timestamp};
 use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
 use store::{BlobStore, StoreError};
 use tantivy::directory::META_LOCK;
 use tantivy::index::SegmentId;
 use tantivy::indexer::{IndexWriterOptions, MergeCandidate, UserOperation};
 use tantivy::merge_policy::{LogMergePolicy, MergePolicy as _, NoMergePolicy};
 use tantivy::query::{
-    BooleanQuery, EnableScoring, FuzzyTermQuery, Query, RangeQuery, TermQuery, TermSetQuery, Weight,
+    BooleanQuery, EnableScoring, FuzzyTermQuery, InvertedIndexRangeQuery, Query, RangeQuery,
+    TermQuery, TermSetQuery, Weight,
 };
 use tantivy::schema::{
     BytesOptions, FAST, Field, IndexRecordOption, NumericOptions, Schema, TextFieldIndexing,
@@ -104,7 +106,7 @@ struct Position {
 }
 
 /// A message that matches according to the index. The field order defines the order of results.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct SearchHit {
     pub(crate) at: Timestamp,
     pub(crate) seq: Seq,
@@ -253,6 +255,24 @@ impl SearchIndex {
         let clauses =
             vec![fields.conversation_query(id), Box::new(RangeQuery::new(seq(from), seq(to)))];
         self.delete(Box::new(BooleanQuery::intersection(clauses)))
+    }
+
+    /// Deletes the messages and the progress of all conversations in `ranges` of slots. Commits, so
+    /// that their saved progress is not read again.
+    pub(super) fn delete_slots(&mut self, ranges: &[Range<u16>]) -> Result<bool, IndexError> {
+        let fields = self.searcher.fields;
+        for slots in ranges {
+            for field in [fields.conversation, fields.progress] {
+                // A conversation id starts with its slot.
+                let term = |slot: u16| Term::from_field_bytes(field, &slot.to_be_bytes());
+                let (from, to) = (term(slots.start), term(slots.end));
+                let query =
+                    InvertedIndexRangeQuery::new(Bound::Included(from), Bound::Excluded(to));
+                self.delete(Box::new(query))?;
+            }
+            self.positions.retain(|id, _| !slots.contains(&id.slot()));
+        }
+        Ok(!ranges.is_empty() && self.commit()?)
     }
 
     fn delete(&mut self, query: Box<dyn Query>) -> Result<(), IndexError> {

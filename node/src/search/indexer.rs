@@ -5,6 +5,9 @@
 //! read. Everything else is read from the current state of the tables, so processing a conversation
 //! again is harmless. A scan is never restarted; one requested meanwhile runs after it.
 //!
+//! Only the shards that this node serves are indexed. A scan covers those that have arrived, and
+//! starts by deleting the documents of all others.
+//!
 //! A commit creates a segment that has to be merged later, so the indexer commits only for a waiting
 //! caller, at the end of a scan, and to bound memory.
 
@@ -17,12 +20,14 @@ use super::Search;
 use super::backlog::{NewMessage, Watermark};
 use super::index::{IndexError, IndexProgress, SearchHit, SearchIndex};
 use crate::runtime::stats;
-use crate::shard::history::{Direction, MessageRange, Replica};
+use crate::shard::history::{Direction, MessageRange};
+use crate::shard::query::{HeldShard, Shards};
 
 /// Messages and conversations per step. The index is locked during a step.
 pub(super) const DOCUMENTS_MAX: usize = 2_000;
 /// Slots that a scan covers in one round. New messages are indexed between two rounds.
 pub(super) const SLOTS_MAX: u16 = 256;
+const _: () = assert!(SLOTS_MAX < SLOTS, "a scan does not end in its first round");
 /// Messages or changes per read.
 const PAGE_SIZE: usize = 256;
 /// Indexing pauses while this many bytes of the index exist only in memory.
@@ -33,6 +38,8 @@ const MEMORY_BYTES_MAX: usize = 128 << 20;
 pub(super) enum StepError {
     /// The tables could not be read. Their state machine stops the process at its next write.
     Tables(StoreError),
+    /// A shard was split, replaced or moved during the step. The next step repeats the read.
+    NotHeld,
     /// The index failed and has to be rebuilt.
     Index(IndexError),
     /// Too much of the index exists only in memory. Indexing resumes once it is written to disk.
@@ -41,7 +48,10 @@ pub(super) enum StepError {
 
 impl From<StoreError> for StepError {
     fn from(error: StoreError) -> Self {
-        Self::Tables(error)
+        match error {
+            StoreError::NotHeld { .. } => Self::NotHeld,
+            error => Self::Tables(error),
+        }
     }
 }
 
@@ -72,6 +82,7 @@ struct Round {
     dirty: BTreeSet<ConversationId>,
     slots: VecDeque<u16>,
     needs_commit: bool,
+    ends_scan: bool,
     /// What is indexed after this round, unless a scan continues.
     watermark: Watermark,
 }
@@ -79,7 +90,7 @@ struct Round {
 /// The state of one step.
 struct Step<'a> {
     index: &'a mut SearchIndex,
-    replica: &'a dyn Replica,
+    served: &'a [HeldShard],
     documents_left: usize,
 }
 
@@ -90,26 +101,31 @@ impl Indexer {
     }
 
     /// Continues the current round, or starts one. Returns whether it committed. Blocks.
-    pub(super) fn step(
-        &mut self,
-        search: &Search,
-        replica: &dyn Replica,
-    ) -> Result<bool, StepError> {
+    pub(super) fn step(&mut self, search: &Search, shards: &Shards) -> Result<bool, StepError> {
         let mut index = search.0.index.lock();
         if index.unpersisted_bytes() >= MEMORY_BYTES_MAX {
             return Err(StepError::MemoryLimitReached);
         }
+        let (was_scanning, served) = (self.scan.is_some(), search.served_shards(shards));
         let round = match self.round.take() {
             Some(round) => round,
-            None => self.start_round(search, replica),
+            None => self.start_round(search, &served),
         };
+        let mut committed = false;
+        if self.scan.is_some() && !was_scanning {
+            let not_served = search.0.coverage.lock().start_scan();
+            committed = index.delete_slots(&not_served)?;
+        }
         let round = self.round.insert(round);
-        let mut step = Step { index: &mut index, replica, documents_left: DOCUMENTS_MAX };
+        let mut step = Step { index: &mut index, served: &served, documents_left: DOCUMENTS_MAX };
         let is_finished = step.run(round)?;
         index.flush()?;
-        let mut committed = index.commit_if_full()?;
+        committed |= index.commit_if_full()?;
         if is_finished {
             committed |= round.needs_commit && index.commit()?;
+            if round.ends_scan {
+                search.0.coverage.lock().finish_scan();
+            }
             if self.scan.is_none() {
                 search.backlog().finish((!index.has_uncommitted()).then_some(round.watermark));
             }
@@ -118,10 +134,10 @@ impl Indexer {
         Ok(committed)
     }
 
-    fn start_round(&mut self, search: &Search, replica: &dyn Replica) -> Round {
+    fn start_round(&mut self, search: &Search, served: &[HeldShard]) -> Round {
         let indexed_through = Some(search.0.clock.now());
         let (work, version) = search.backlog().take();
-        let (mut slots, mut needs_commit) = (VecDeque::new(), work.needs_commit);
+        let (mut slots, mut ends_scan) = (VecDeque::new(), false);
         let mut watermark = Watermark { version, indexed_through };
         if work.needs_scan {
             if let Some(scan) = self.scan {
@@ -135,16 +151,22 @@ impl Indexer {
         }
         if let Some(scan) = self.scan {
             let end = (scan.next_slot + SLOTS_MAX).min(SLOTS);
-            slots = replica.occupied_slots(scan.next_slot..end).into();
+            for shard in served {
+                let held = shard.slots();
+                slots.extend(
+                    shard.occupied_slots(scan.next_slot.max(held.start)..end.min(held.end)),
+                );
+            }
             self.scan = (end < SLOTS).then_some(Scan { next_slot: end, ..scan });
-            // Callers that began to wait during the scan are still waiting.
-            needs_commit |= end == SLOTS;
+            ends_scan = end == SLOTS;
         }
         Round {
             messages: work.messages.into_iter(),
             dirty: work.dirty,
             slots,
-            needs_commit,
+            // Callers that began to wait during the scan are still waiting.
+            needs_commit: work.needs_commit || ends_scan,
+            ends_scan,
             watermark,
         }
     }
@@ -153,17 +175,28 @@ impl Indexer {
 impl Step<'_> {
     /// Works on `round` until the step's budget is used up. Returns whether the round is finished.
     fn run(&mut self, round: &mut Round) -> Result<bool, StepError> {
+        let served = self.served;
+        // While a split is published, the later of two shards that have a slot is its owner.
+        let shard_of = |slot: u16| served.iter().rev().find(|shard| shard.slots().contains(&slot));
         while self.documents_left > 0 {
             if let Some(message) = round.messages.next() {
-                if !self.index.append_message(message.hit, &message.text)? {
+                if shard_of(message.hit.conversation.slot()).is_some()
+                    && !self.index.append_message(message.hit, &message.text)?
+                {
                     round.dirty.insert(message.hit.conversation);
                 }
             } else if let Some(&id) = round.dirty.first() {
-                if self.index_conversation(id)? {
+                let is_finished = match shard_of(id.slot()) {
+                    Some(shard) => self.index_conversation(shard, id)?,
+                    None => true,
+                };
+                if is_finished {
                     round.dirty.remove(&id);
                 }
             } else if let Some(&slot) = round.slots.front() {
-                round.dirty.extend(self.replica.conversations(slot)?);
+                if let Some(shard) = shard_of(slot) {
+                    round.dirty.extend(shard.conversations(slot)?);
+                }
                 round.slots.pop_front();
             } else {
                 return Ok(true);
@@ -175,9 +208,13 @@ impl Step<'_> {
 
     /// Brings the index up to date with a conversation's rows. Returns `false` if the step's budget
     /// ran out first.
-    fn index_conversation(&mut self, id: ConversationId) -> Result<bool, StepError> {
+    fn index_conversation(
+        &mut self,
+        shard: &HeldShard,
+        id: ConversationId,
+    ) -> Result<bool, StepError> {
         // Whatever is applied after this read reaches the backlog again.
-        let Some(head) = self.replica.head(id)? else { return Ok(true) };
+        let Some(head) = shard.head(id)? else { return Ok(true) };
         let mut position = self.index.progress(id)?;
         // After a crash the index may be ahead of the tables, until the Raft log is replayed.
         if position.seq > head.last_seq {
@@ -187,8 +224,8 @@ impl Step<'_> {
         if position.expired < head.expired {
             self.index.delete_messages(id, Seq(1), head.expired)?;
         }
-        self.reindex_changed(id, &head, position)?;
-        let seq = self.index_new_messages(id, &head, position.seq.max(head.expired))?;
+        self.reindex_changed(shard, id, &head, position)?;
+        let seq = self.index_new_messages(shard, id, &head, position.seq.max(head.expired))?;
         let progress = IndexProgress { seq, change: head.last_change, expired: head.expired };
         let is_finished = seq >= head.last_seq;
         self.index.set_progress(id, progress, is_finished);
@@ -198,6 +235,7 @@ impl Step<'_> {
     /// Reindexes the already indexed messages that were edited or deleted since `position`.
     fn reindex_changed(
         &mut self,
+        shard: &HeldShard,
         id: ConversationId,
         head: &ConversationHead,
         position: IndexProgress,
@@ -205,7 +243,7 @@ impl Step<'_> {
         let mut after = position.change;
         let mut changed = BTreeSet::new();
         while after < head.last_change {
-            let page = self.replica.changes(id, after, PAGE_SIZE)?;
+            let page = shard.changes(id, after, PAGE_SIZE)?;
             let Some(last) = page.last() else { break };
             after = last.number;
             let texts = page.iter().filter(|change| change.kind.alters_text());
@@ -216,7 +254,7 @@ impl Step<'_> {
         for seq in indexed {
             self.index.delete_messages(id, *seq, *seq)?;
             let before = seq.0.checked_sub(1).map(Seq).expect("sequences begin at 1");
-            self.index_page(id, head, before, Some(seq.next()))?;
+            self.index_page(shard, id, head, before, Some(seq.next()))?;
         }
         Ok(())
     }
@@ -225,13 +263,14 @@ impl Step<'_> {
     /// indexed.
     fn index_new_messages(
         &mut self,
+        shard: &HeldShard,
         id: ConversationId,
         head: &ConversationHead,
         from: Seq,
     ) -> Result<Seq, StepError> {
         let mut after = from;
         while after < head.last_seq && self.documents_left > 0 {
-            match self.index_page(id, head, after, Some(head.last_seq.next()))? {
+            match self.index_page(shard, id, head, after, Some(head.last_seq.next()))? {
                 Some(last) => after = last,
                 None => after = head.last_seq,
             }
@@ -243,6 +282,7 @@ impl Step<'_> {
     /// Returns the last seq that was read.
     fn index_page(
         &mut self,
+        shard: &HeldShard,
         id: ConversationId,
         head: &ConversationHead,
         after: Seq,
@@ -250,12 +290,12 @@ impl Step<'_> {
     ) -> Result<Option<Seq>, StepError> {
         let span =
             MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
-        let messages = self.replica.messages(id, span)?;
+        let messages = shard.messages(id, span)?;
         let (Some(first), Some(last)) = (messages.first(), messages.last()) else {
             return Ok(None);
         };
         let overlays = match head.last_change > ChangeNumber(0) {
-            true => self.replica.overlays(id, first.seq, last.seq)?,
+            true => shard.overlays(id, first.seq, last.seq)?,
             false => Default::default(),
         };
         for message in &messages {
@@ -271,7 +311,7 @@ impl Step<'_> {
 }
 
 /// Returns the current text of a message, or `None` if it was deleted or is end-to-end encrypted.
-pub(crate) fn searchable_text<'a>(
+pub(super) fn searchable_text<'a>(
     message: &'a Message,
     overlay: Option<&'a Overlay>,
 ) -> Option<&'a str> {

@@ -10,7 +10,9 @@ use super::indexer::{DOCUMENTS_MAX, Indexer, SLOTS_MAX};
 use super::*;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
-use crate::shard::history::MessageRange;
+use crate::shard::history::{Consistency, MessageRange, Replica as _};
+use crate::shard::peers::PeerClient;
+use crate::shard::query::{Recency, TestPlacement};
 
 fn blobs() -> BlobStore {
     BlobStore::new(Arc::new(SingleBlobDir(Arc::new(MemoryDisk::new(ExecutionMode::Inline)))), None)
@@ -18,6 +20,7 @@ fn blobs() -> BlobStore {
 
 struct Fixture {
     fake: Arc<FakeCluster>,
+    shards: Shards,
     alice: Identity,
     id: ConversationId,
     blobs: BlobStore,
@@ -26,13 +29,13 @@ struct Fixture {
 
 /// Returns a fixture in which Alice has sent `texts` to Bob and they are indexed.
 fn with_messages(texts: &[&str]) -> Fixture {
-    let (fake, _) = fake_node();
+    let (fake, state) = fake_node();
     let alice = fake.create_user("alice", 1);
     fake.create_user("bob", 2);
     let id = ConversationId::direct(&user("alice"), &user("bob"));
     let blobs = blobs();
     let search = Search::open(blobs.clone(), Arc::clone(&fake.clock) as _).expect("memory");
-    let fixture = Fixture { fake, alice, id, blobs, search };
+    let fixture = Fixture { fake, shards: state.shards.clone(), alice, id, blobs, search };
     texts.iter().for_each(|text| fixture.send(text));
     fixture.index_pending();
     fixture
@@ -57,6 +60,15 @@ impl Fixture {
         Search::open(self.blobs.clone(), Arc::clone(&self.fake.clock) as _).expect("memory")
     }
 
+    /// Returns the shards of a node that holds one slot, which is not the conversation's.
+    fn other_shards(&self) -> Shards {
+        let slot = (self.id.slot() + 1) % SLOTS;
+        let tables = Arc::new(store::tables::MemoryTables::new());
+        let shard = HeldShard::for_test_slots(raft::GroupId(2), slot..slot + 1, tables, None);
+        let placement = TestPlacement { held: vec![shard], remote: self.shards.all_held() };
+        Shards::with_test_placement(Arc::new(RwLock::new(placement)), self.shards.router().clone())
+    }
+
     fn segment_count(&self) -> usize {
         self.search.0.index.lock().segment_count()
     }
@@ -79,7 +91,7 @@ impl Fixture {
     }
 
     fn index_pending(&self) {
-        self.search.index_pending(&*self.fake);
+        self.search.index_pending(&self.shards);
     }
 
     /// Returns the seqs of the matching messages, newest first.
@@ -221,7 +233,7 @@ fn restart_keeps_persisted_index_and_reindexes_the_rest() {
     fixture.index_pending();
     let reopened = fixture.reopen();
     assert_eq!(find(&reopened, fixture.id, "red"), [2, 1], "before reindexing");
-    reopened.index_pending(&*fixture.fake);
+    reopened.index_pending(&fixture.shards);
     assert_eq!(find(&reopened, fixture.id, "red"), [3, 2, 1]);
 }
 
@@ -236,7 +248,7 @@ fn damaged_index_is_rebuilt_from_tables() {
         fixture.blobs.remove(name).expect("memory");
     });
     let reopened = fixture.reopen();
-    reopened.index_pending(&*fixture.fake);
+    reopened.index_pending(&fixture.shards);
     assert_eq!(find(&reopened, fixture.id, "red"), [2, 1]);
 }
 
@@ -249,7 +261,7 @@ fn index_of_another_version_is_rebuilt_from_tables() {
     tantivy::Index::open_or_create(dir.clone(), schema.build()).expect("memory");
     dir.snapshot().expect("the index has files").persist().expect("memory");
     let reopened = Search::open(blobs, Arc::clone(&fixture.fake.clock) as _).expect("memory");
-    reopened.index_pending(&*fixture.fake);
+    reopened.index_pending(&fixture.shards);
     assert_eq!(find(&reopened, fixture.id, "cafe"), [1]);
     assert_eq!(find(&reopened, fixture.id, "上海"), [2]);
 }
@@ -278,8 +290,7 @@ fn obsolete_index_files_are_removed_from_disk() {
 async fn catch_up_waits_for_previously_applied_messages() {
     let fixture = with_messages(&["red one"]);
     let stop = CancellationToken::new();
-    let worker =
-        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
+    let worker = tokio::spawn(fixture.search.clone().run(fixture.shards.clone(), stop.clone()));
     fixture.send("red two");
     fixture.search.catch_up().await;
     assert_eq!(fixture.find("red"), [2, 1]);
@@ -301,8 +312,7 @@ async fn eventually(description: &str, condition: impl Fn() -> bool) {
 async fn worker_merges_small_segments() {
     let fixture = with_messages(&["red one"]);
     let stop = CancellationToken::new();
-    let worker =
-        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
+    let worker = tokio::spawn(fixture.search.clone().run(fixture.shards.clone(), stop.clone()));
     for number in 0..16 {
         fixture.send(&format!("red {number}"));
         fixture.search.backlog().wait_for_commit().await;
@@ -320,8 +330,7 @@ async fn lag_returns_to_zero_without_a_query_and_a_local_query_then_sees_everyth
     fixture.send("red two");
     assert!(!fixture.search.backlog().lag().is_zero());
     let stop = CancellationToken::new();
-    let worker =
-        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
+    let worker = tokio::spawn(fixture.search.clone().run(fixture.shards.clone(), stop.clone()));
     eventually("the backlog is indexed", || fixture.search.backlog().lag().is_zero()).await;
     fixture.search.refresh().await;
     // Well before the first checkpoint would commit.
@@ -337,7 +346,7 @@ fn rounds_share_one_commit_that_writes_no_progress() {
     let fixture = with_messages(&["red one"]);
     for number in 0..20 {
         fixture.send(&format!("red {number}"));
-        fixture.search.run_indexer(&*fixture.fake);
+        fixture.search.run_indexer(&fixture.shards);
     }
     assert_eq!(fixture.segment_count(), 1, "no query has asked for a commit");
     fixture.index_pending();
@@ -397,7 +406,7 @@ fn index_ahead_of_the_tables_loses_only_the_excess() {
     fixture.search.persist().expect("memory");
     fixture.fake.send_direct(&fixture.alice, "bob", "replayed");
     let reopened = fixture.reopen();
-    reopened.index_pending(&*fixture.fake);
+    reopened.index_pending(&fixture.shards);
     assert_eq!(find(&reopened, fixture.id, "blue"), [2], "message 2 was not indexed again");
 }
 
@@ -407,10 +416,10 @@ fn no_progress_is_reported_while_work_remains() {
     (0..=DOCUMENTS_MAX).for_each(|number| fixture.send(&format!("red {number}")));
     let (search, mut indexer) = (fixture.reopen(), Indexer::default());
     search.backlog().request_commit();
-    indexer.step(&search, &*fixture.fake).expect("memory");
+    indexer.step(&search, &fixture.shards).expect("memory");
     while indexer.is_busy() {
         assert_eq!(search.indexed_until(), None);
-        indexer.step(&search, &*fixture.fake).expect("memory");
+        indexer.step(&search, &fixture.shards).expect("memory");
     }
     assert!(search.indexed_until().is_some());
     assert_eq!(search.0.searcher.read().document_count(), DOCUMENTS_MAX as u64 + 1);
@@ -420,18 +429,19 @@ fn no_progress_is_reported_while_work_remains() {
 fn scan_requested_during_a_scan_follows_it_instead_of_restarting_it() {
     let fixture = with_messages(&["red one"]);
     let (search, mut indexer) = (fixture.reopen(), Indexer::default());
+    search.served_shards(&fixture.shards);
     let version_at_start = search.backlog().version();
-    indexer.step(&search, &*fixture.fake).expect("memory");
+    indexer.step(&search, &fixture.shards).expect("memory");
     for _ in 1..SLOTS.div_ceil(SLOTS_MAX) {
         search.backlog().mark_all_dirty();
-        indexer.step(&search, &*fixture.fake).expect("memory");
+        indexer.step(&search, &fixture.shards).expect("memory");
     }
     assert!(!indexer.is_busy(), "the first scan has finished");
     assert_eq!(find(&search, fixture.id, "red"), [1]);
     assert_eq!(search.backlog().watermark().version, version_at_start);
     // This message is not in the backlog, so only the second scan finds it.
     fixture.fake.send_direct(&fixture.alice, "bob", "red two");
-    search.run_indexer(&*fixture.fake);
+    search.run_indexer(&fixture.shards);
     assert_eq!(find(&search, fixture.id, "red"), [2, 1]);
     assert_eq!(search.backlog().watermark().version, search.backlog().version());
 }
@@ -457,8 +467,7 @@ async fn compaction_removes_the_words_of_deleted_messages_from_the_files() {
     fixture.search.persist().expect("memory");
     assert!(has_word() && !with_word.is_empty());
     let stop = CancellationToken::new();
-    let worker =
-        tokio::spawn(fixture.search.clone().run(Arc::clone(&fixture.fake) as _, stop.clone()));
+    let worker = tokio::spawn(fixture.search.clone().run(fixture.shards.clone(), stop.clone()));
     fixture.search.compact().await.expect("memory");
     assert!(!has_word());
     assert!(!dictionaries().iter().any(|name| with_word.contains(name)), "the file is removed");
@@ -477,17 +486,73 @@ fn hit_has_conversation_seq_and_timestamp() {
     assert_eq!(hits, [SearchHit { at, seq: Seq(1), conversation }]);
 }
 
+#[test]
+fn shard_is_deleted_from_the_index_when_it_leaves_and_indexed_again_when_it_returns() {
+    for restarts in [false, true] {
+        let mut fixture = with_messages(&["red one", "red two"]);
+        fixture.search.persist().expect("memory");
+        if restarts {
+            fixture.search = fixture.reopen();
+        }
+        fixture.send("red three");
+        fixture.search.index_pending(&fixture.other_shards());
+        fixture.search.persist().expect("memory");
+        assert_eq!(fixture.reopen().0.searcher.read().document_count(), 0, "nor any progress");
+        fixture.index_pending();
+        assert_eq!(fixture.find("red"), [3, 2, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn search_reports_an_incomplete_index_and_fails_without_any() {
+    let fixture = with_messages(&["red one", "red two"]);
+    let alice = &fixture.alice.user;
+    let complete = SearchCoordinator::for_test(fixture.search.clone(), fixture.shards.clone());
+    let scope = complete.scope(alice, vec![fixture.id], Recency::Linearizable).await.expect("read");
+    let request = || SearchRequest {
+        terms: SearchQuery::parse("red").expect("a valid query"),
+        before: None,
+        limit: 1,
+        consistency: Consistency::Linearizable,
+    };
+    let page = complete.page(alice, &scope, request()).await.expect("searched");
+    let seqs: Vec<Seq> = page.matches.iter().map(|(_, found)| found.message.seq).collect();
+    assert_eq!((seqs, page.has_next, page.indexed_through.is_some()), (vec![Seq(2)], true, true));
+
+    // The node has indexed its other shard, and this one has only just arrived.
+    fixture.search.index_pending(&fixture.other_shards());
+    let page = complete.page(alice, &scope, request()).await.expect("searched");
+    assert!(page.matches.is_empty() && page.indexed_through.is_none());
+
+    let elsewhere = SearchCoordinator::for_test(fixture.search.clone(), fixture.other_shards());
+    let problem = elsewhere.page(alice, &scope, request()).await.err();
+    assert_eq!(problem.map(|problem| problem.code), Some(ProblemCode::Unavailable));
+}
+
+impl SearchCoordinator {
+    /// Creates the coordinator of a node without peers.
+    pub(crate) fn for_test(local: Search, shards: Shards) -> Self {
+        Self {
+            local,
+            shards,
+            peers: PeerClient::default(),
+            other_replicas: Arc::new(|_| Vec::new()),
+        }
+    }
+}
+
 impl Search {
     /// Processes the whole backlog synchronously and commits, as the worker would for a query.
-    pub(crate) fn index_pending(&self, replica: &dyn Replica) {
+    pub(crate) fn index_pending(&self, shards: &Shards) {
+        self.served_shards(shards);
         self.backlog().request_commit();
-        self.run_indexer(replica);
+        self.run_indexer(shards);
     }
 
-    fn run_indexer(&self, replica: &dyn Replica) {
+    fn run_indexer(&self, shards: &Shards) {
         let mut indexer = Indexer::default();
         while indexer.is_busy() || self.backlog().has_work() {
-            indexer.step(self, replica).expect("memory");
+            indexer.step(self, shards).expect("memory");
         }
     }
 }

@@ -12,6 +12,7 @@
 use std::collections::BTreeSet;
 
 use icu_properties::props::{EnumeratedProperty as _, LineBreak};
+use serde::{Deserialize, Serialize};
 
 use super::folding::{TOKEN_BOUNDARY, fold, is_mark};
 
@@ -25,7 +26,7 @@ const PREFIX_CHARS_MIN: usize = 2;
 const OPTIONAL_SPACES: [char; 2] = ['\u{200B}', '\u{200C}'];
 
 /// A parsed query. A message matches if it contains every word.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SearchQuery {
     /// Index terms that every match has.
     pub(super) exact: BTreeSet<String>,

@@ -4,7 +4,6 @@
 //! pauses while it has work: the kernel gives them the idle CPU time, and a fixed share of a busy
 //! core. Merging and persisting hold the index lock only briefly, so they do not delay indexing.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -15,7 +14,7 @@ use super::indexer::{Indexer, StepError};
 use super::{INDEX_LAG_MAX, Search};
 use crate::runtime::blocking::blocking;
 use crate::runtime::stats;
-use crate::shard::history::Replica;
+use crate::shard::query::Shards;
 
 /// How often an idle indexer checks the backlog.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,7 +38,7 @@ const _: () = assert!(
 
 pub(super) struct IndexWorker {
     pub(super) search: Search,
-    pub(super) replica: Arc<dyn Replica>,
+    pub(super) shards: Shards,
 }
 
 impl IndexWorker {
@@ -76,13 +75,15 @@ impl IndexWorker {
                     _ = ticks.tick() => {}
                     () = backlog.wakeup.notified() => {}
                 }
+                // A shard starts or stops being served without an event.
+                self.search.served_shards(&self.shards);
                 if !backlog.has_work() {
                     continue;
                 }
             }
-            let (search, replica) = (self.search.clone(), Arc::clone(&self.replica));
+            let (search, shards) = (self.search.clone(), self.shards.clone());
             let result;
-            (result, indexer) = blocking(move || (indexer.step(&search, &*replica), indexer)).await;
+            (result, indexer) = blocking(move || (indexer.step(&search, &shards), indexer)).await;
             match result {
                 Ok(false) => {}
                 Ok(true) => {
@@ -98,6 +99,7 @@ impl IndexWorker {
 
     async fn recover(&self, failure: StepError, indexer: &mut Indexer) {
         match failure {
+            StepError::NotHeld => return sleep(POLL_INTERVAL).await,
             StepError::Tables(error) => {
                 tracing::error!(%error, "cannot read messages for search indexing");
             }

@@ -5,7 +5,8 @@
 //! [`DueQueue`], which orders them by due time. A key that does not fit, or whose slot another node
 //! leads, is replaced by a request to scan its slot. The scan finds the key again in the tables, so
 //! no work is lost at any number of keys. Every slot starts with such a request, which covers
-//! restarts; the requests that a follower accumulates cover leader changes and splits.
+//! restarts; the requests that a follower accumulates cover leader changes and splits. A slot that
+//! this node cannot read keeps its request, which covers moves.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -13,8 +14,9 @@ use std::sync::Arc;
 
 use chat::{ConversationId, SLOTS, UserId};
 use parking_lot::Mutex;
+use store::StoreError;
 
-use super::query::Shards;
+use super::query::{HeldShard, Shards};
 
 /// Maximum number of keys in a [`DirtySet`]. Workers empty it several times a second.
 const DIRTY_KEYS_MAX: usize = 1 << 15;
@@ -216,18 +218,36 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         !self.non_empty_slots.is_empty() || !self.unchecked_ranges.is_empty()
     }
 
-    /// Returns the next slot of the running scan, which the caller must read. Each call does
-    /// bounded work, so it may return `None` before the scan has ended. If this node no longer
-    /// holds the slot, the caller must request its scan again.
-    pub(crate) fn next_slot(&mut self, shards: &Shards) -> Option<u16> {
-        if self.non_empty_slots.is_empty() {
-            let slots = self.unchecked_ranges.pop_front()?;
-            self.non_empty_slots = match shards.held(slots.start) {
-                Some(shard) => shard.occupied_slots(slots).into(),
-                None => slots.collect(),
-            };
+    /// Returns what `read` finds in the next slot of the running scan. Each call does bounded work, so
+    /// it may return nothing before the scan has ended. A slot that this node does not hold now is
+    /// left to the next scan.
+    pub(crate) fn scan_next_slot<R>(
+        &mut self,
+        shards: &Shards,
+        now: T,
+        read: impl FnOnce(&HeldShard, u16) -> Result<Vec<R>, StoreError>,
+    ) -> Vec<R> {
+        if self.non_empty_slots.is_empty()
+            && let Some(mut slots) = self.unchecked_ranges.pop_front()
+        {
+            if let Some(shard) = shards.held(slots.start) {
+                let end = slots.end.min(shard.slots().end);
+                self.non_empty_slots = shard.occupied_slots(slots.start..end).into();
+                slots.start = end;
+            }
+            self.request_scan(slots, now);
         }
-        self.non_empty_slots.pop_front()
+        let Some(slot) = self.non_empty_slots.pop_front() else { return Vec::new() };
+        match shards.held(slot).map(|shard| read(&shard, slot)) {
+            Some(Ok(found)) => return found,
+            None | Some(Err(StoreError::NotHeld { .. })) => self.request_scan([slot], now),
+            // Logging is enough: the shard's state machine uses the same tables and stops the
+            // process at its next write.
+            Some(Err(error)) => {
+                tracing::error!(%error, slot, worker = self.worker, "cannot scan a slot for background work");
+            }
+        }
+        Vec::new()
     }
 }
 
@@ -242,9 +262,12 @@ mod tests {
         now: u64,
         leader_slots: &LeaderSlots,
     ) -> Vec<u16> {
-        let (_, state) = fake_node();
+        let (shards, mut slots) = (fake_node().1.shards.clone(), Vec::new());
         queue.start_scan(now, leader_slots);
-        std::iter::from_fn(|| queue.next_slot(&state.shards)).collect()
+        while queue.is_scanning() {
+            slots.extend(queue.scan_next_slot(&shards, now, |_, slot| Ok(vec![slot])));
+        }
+        slots
     }
 
     /// Returns a queue that has finished its initial scan.
@@ -276,6 +299,17 @@ mod tests {
         assert_eq!(queue.pop_due(1, &none), None);
         assert!(run_scan(&mut queue, 1, &none).is_empty());
         assert_eq!(run_scan(&mut queue, 1, &LeaderSlots::all()), [user("anna").slot()]);
+    }
+
+    #[tokio::test]
+    async fn slot_that_is_not_held_is_scanned_again() {
+        let (mut queue, shards) = (scanned_queue(2), fake_node().1.shards.clone());
+        queue.request_scan([7], 1);
+        queue.start_scan(1, &LeaderSlots::all());
+        let found: Vec<u16> =
+            queue.scan_next_slot(&shards, 1, |_, slot| Err(StoreError::NotHeld { slot }));
+        assert!(found.is_empty() && !queue.is_scanning());
+        assert_eq!(run_scan(&mut queue, 1, &LeaderSlots::all()), [7]);
     }
 
     #[tokio::test]

@@ -41,7 +41,7 @@ async fn upload_goes_to_object_store_and_leaves_no_local_copy() {
     let (_fake, objects, assets) = setup();
     let uploaded =
         assets.upload(upload_request(), body(b"all of the bytes.")).await.expect("accepted");
-    let record = assets.local_record(uploaded.id).expect("readable").expect("recorded");
+    let record = assets.current_record(uploaded.id).await.expect("readable").expect("recorded");
     assert_eq!(record.holders, BTreeSet::from([Holder::STORE]));
     assert_eq!(object_names(&objects).await, [uploaded.id.to_string()]);
     assert!(
@@ -107,8 +107,8 @@ async fn sweep_removes_old_objects_without_a_record() {
     for (age, remaining) in [(ttl_ms - 1, 3), (ttl_ms, 2)] {
         for object in &mut listed {
             object.modified_at_ms = now - age;
-            assets.sweep_object(object).await;
         }
+        assets.sweep_objects(&listed).await;
         assert_eq!(object_names(&objects).await.len(), remaining, "{age} ms old");
     }
     assert!(

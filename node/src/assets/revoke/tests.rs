@@ -2,6 +2,7 @@
 //! cluster.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use chat::{Body, ChangeMessage, Command, MessageId, MessageOp, Outcome, Refusal, SendMessage};
@@ -90,7 +91,7 @@ impl Fixture {
     }
 
     fn is_granted(&self, asset: AssetId) -> bool {
-        let record = self.assets.local_record(asset).expect("readable").expect("recorded");
+        let record = self.fake.asset(asset).expect("readable").expect("recorded");
         !record.grants.is_empty()
     }
 }
@@ -175,4 +176,18 @@ async fn message_committed_just_before_the_fence_keeps_its_grant() {
     fixture.assets.revoke_all().await;
     assert!(!fixture.is_granted(unreferenced), "the round reached the revocation step");
     assert!(fixture.is_granted(referenced), "a message references it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shard_that_does_not_answer_proves_neither_absence_nor_lack_of_references() {
+    let fixture = Fixture::new();
+    let (asset, absent) = (fixture.upload().await, AssetId::new([7; 16]));
+    let fence = fixture.grant(asset).await;
+    for partitioned in [true, false] {
+        fixture.fake.partitioned.store(partitioned, Ordering::Relaxed);
+        let grants = [(conversation(), [(asset, fence)].into())].into();
+        let unreferenced = fixture.assets.unreferenced(Recency::Linearizable, grants).await;
+        assert_eq!(unreferenced.is_empty(), partitioned);
+        assert_eq!(fixture.assets.is_known_absent(absent).await, !partitioned);
+    }
 }

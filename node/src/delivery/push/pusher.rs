@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{SLOTS, UserId};
-use store::StoreError;
 use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -304,22 +303,11 @@ impl Pusher {
 
     /// Starts a job for the next user that the scan has found, reading at most one slot for it.
     fn scan_step(&mut self) {
-        if self.scanned.is_empty()
-            && let Some(slot) = self.timers.next_slot(&self.context.shards)
-        {
-            match self.context.shards.held(slot).map(|shard| shard.push_users(slot)) {
-                Some(Ok(users)) => self.scanned = users,
-                // The shard was split or moved. The request waits until this node leads the slot.
-                None | Some(Err(StoreError::NotHeld { .. })) => {
-                    self.timers.request_scan([slot], Instant::now());
-                }
-                // Logging is enough: the shard's state machine uses the same tables and stops the
-                // process at its next write.
-                Some(Err(error)) => {
-                    tracing::error!(%error, slot, "cannot scan the local replica for push registrations");
-                }
-            }
-            if !self.scanned.is_empty() {
+        if self.scanned.is_empty() {
+            let (shards, now) = (&self.context.shards, Instant::now());
+            self.scanned =
+                self.timers.scan_next_slot(shards, now, |shard, slot| shard.push_users(slot));
+            if let Some(slot) = self.scanned.first().map(UserId::slot) {
                 self.mark_registered(slot);
             }
         }

@@ -104,11 +104,6 @@ impl RecentChanges {
         indexes
     }
 
-    /// Returns one slot of every shard.
-    pub(crate) fn one_slot_per_shard(&self) -> BTreeSet<u16> {
-        self.shards.lock().values().map(|shard| shard.lock().slots.start).collect()
-    }
-
     /// Groups `slots` by shard: each range starts at one of them and ends with its shard. Slots of a
     /// shard that has not started here yet are grouped up to the next known shard.
     pub(crate) fn shard_ranges(&self, slots: &BTreeSet<u16>) -> Vec<Range<u16>> {

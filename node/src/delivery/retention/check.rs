@@ -1,7 +1,5 @@
 //! The check of one conversation: erases its expired messages and finds when the next is due.
 
-use std::sync::Arc;
-
 use chat::limits::EXPIRE_MAX;
 use chat::{
     ChangeMessage, Command, ConversationId, DeviceId, MessageOp, Outcome, Retention, RetentionSpan,
@@ -10,8 +8,8 @@ use chat::{
 use store::StoreError;
 use tokio::sync::Semaphore;
 
-use crate::shard::history::{Direction, MessageRange, Replica};
-use crate::shard::router::Router;
+use crate::shard::history::{Direction, MessageRange};
+use crate::shard::query::{HeldShard, Shards};
 
 /// Maximum number of commands for one conversation per check, after which others get their turn.
 const COMMANDS_PER_CHECK_MAX: usize = 64;
@@ -36,34 +34,57 @@ pub(super) struct CheckResult {
 
 /// Erases expired messages through the Raft log.
 pub(crate) struct RetentionChecker {
-    pub(super) replica: Arc<dyn Replica>,
-    router: Router,
+    pub(super) shards: Shards,
     in_flight: Semaphore,
 }
 
 impl RetentionChecker {
-    pub(crate) fn new(replica: Arc<dyn Replica>, router: Router) -> Self {
-        Self { replica, router, in_flight: Semaphore::new(MESSAGES_IN_FLIGHT_MAX) }
+    pub(crate) fn new(shards: Shards) -> Self {
+        Self { shards, in_flight: Semaphore::new(MESSAGES_IN_FLIGHT_MAX) }
     }
 
-    /// Erases the messages of one conversation that had expired by `now`.
+    /// Erases the messages of one conversation that had expired by `now`. If this node does not hold
+    /// its shard now, the check is due again soon.
     pub(super) async fn check(
         &self,
         id: ConversationId,
         now: Timestamp,
         cluster_retention: Option<Retention>,
+    ) -> CheckResult {
+        let result = match self.shards.held(id.slot()) {
+            Some(shard) => self.check_in(&shard, id, now, cluster_retention).await,
+            None => Err(StoreError::NotHeld { slot: id.slot() }),
+        };
+        result.unwrap_or_else(|error| {
+            if matches!(error, StoreError::NotHeld { .. }) {
+                return CheckResult { next: Some(retry_time(now)), overdue_since: None };
+            }
+            // Logging is enough: the shard's state machine uses the same tables and stops the
+            // process at its next write.
+            tracing::error!(%error, "cannot read expired messages from the local replica");
+            CheckResult::default()
+        })
+    }
+
+    async fn check_in(
+        &self,
+        shard: &HeldShard,
+        id: ConversationId,
+        now: Timestamp,
+        cluster_retention: Option<Retention>,
     ) -> Result<CheckResult, StoreError> {
-        let retry_at = Some(Timestamp(now.0.saturating_add(RETRY_DELAY_MS)));
+        let retry_at = Some(retry_time(now));
         let mut overdue_since = None;
         for _ in 0..COMMANDS_PER_CHECK_MAX {
-            let Some(head) = self.replica.head(id)? else { return Ok(CheckResult::default()) };
+            let Some(head) = shard.head(id)? else { return Ok(CheckResult::default()) };
             let mut next = None;
             if let Some(retention) = head.prefix_retention(cluster_retention) {
-                let oldest = self.message_times(id, head.expired, 1)?.pop();
+                let oldest = Self::message_times(shard, id, head.expired, 1)?.pop();
                 next = oldest.map(|(_, at)| retention.expires_at(at));
                 if next.is_some_and(|due| due <= now) {
                     overdue_since = overdue_since.or(next);
-                    let mut expired = self.message_times(id, head.expired, EXPIRE_MAX as usize)?;
+                    let mut expired =
+                        Self::message_times(shard, id, head.expired, EXPIRE_MAX as usize)?;
                     expired.retain(|(_, at)| retention.has_expired(*at, now));
                     let Some(&(up_to, _)) = expired.last() else { continue };
                     let expire = Command::Expire { up_to, cluster_retention };
@@ -74,7 +95,8 @@ impl RetentionChecker {
                 }
             }
             for span in head.retention_spans {
-                let (due, succeeded) = self.expire_span(id, span, head.last_seq, now).await?;
+                let (due, succeeded) =
+                    self.expire_span(shard, id, span, head.last_seq, now).await?;
                 // One batch of deletions per check, so that other conversations get their turn.
                 if due.is_some_and(|due| due <= now) {
                     let next = if succeeded { Some(now) } else { retry_at };
@@ -92,6 +114,7 @@ impl RetentionChecker {
     /// `last_seq` are left alone, because the period may have changed since the head was read.
     async fn expire_span(
         &self,
+        shard: &HeldShard,
         id: ConversationId,
         span: RetentionSpan,
         last_seq: Seq,
@@ -103,7 +126,7 @@ impl RetentionChecker {
             limit: COMMANDS_PER_CHECK_MAX,
             direction: Direction::OldestFirst,
         };
-        let mut messages = self.replica.messages(id, range)?;
+        let mut messages = shard.messages(id, range)?;
         let due = messages.first().map(|message| span.retention.expires_at(message.at));
         messages.retain(|message| span.retention.has_expired(message.at, now));
         let Some(up_to) = messages.last().map(|message| message.seq) else {
@@ -128,13 +151,13 @@ impl RetentionChecker {
 
     /// Returns the seq and timestamp of the first `limit` messages after `after`.
     fn message_times(
-        &self,
+        shard: &HeldShard,
         id: ConversationId,
         after: Seq,
         limit: usize,
     ) -> Result<Vec<(Seq, Timestamp)>, StoreError> {
         let span = MessageRange { after, before: None, limit, direction: Direction::OldestFirst };
-        let messages = self.replica.messages(id, span)?;
+        let messages = shard.messages(id, span)?;
         Ok(messages.into_iter().map(|message| (message.seq, message.at)).collect())
     }
 
@@ -143,7 +166,7 @@ impl RetentionChecker {
     async fn propose(&self, id: ConversationId, command: &Command, messages: u32) -> bool {
         let _permits = self.in_flight.acquire_many(messages).await;
         let command = proto::encode_conversation_command(id, command);
-        match self.router.submit(id.slot(), command).await {
+        match self.shards.router().submit(id.slot(), command).await {
             Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => true,
             Ok(outcome) => {
                 tracing::debug!(%id, ?outcome, "retention command was not accepted");
@@ -155,4 +178,8 @@ impl RetentionChecker {
             }
         }
     }
+}
+
+fn retry_time(now: Timestamp) -> Timestamp {
+    Timestamp(now.0.saturating_add(RETRY_DELAY_MS))
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chat::{ConversationId, Retention, SLOTS, Timestamp};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use store::StoreError;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
@@ -159,21 +160,20 @@ impl RetentionWorker {
 
     /// Returns the next conversation that the scan has found, reading at most one slot for it.
     fn scan_step(&self, schedule: &mut Schedule) -> Option<ConversationId> {
-        let replica = &*self.checker.replica;
         if schedule.scanned.is_empty() {
-            let slot = schedule.queue.next_slot(replica)?;
-            if !schedule.leader_slots.contains(slot) {
-                schedule.queue.request_scan([slot], schedule.now);
-                return None;
-            }
-            let found = match schedule.cluster_retention {
-                Some(_) => replica.conversations(slot),
-                None => replica.conversations_with_retention(slot),
-            };
-            schedule.scanned = found.unwrap_or_else(|error| {
-                tracing::error!(%error, slot, "cannot scan the local replica for expired messages");
-                Vec::new()
-            });
+            let (shards, has_cluster_period) =
+                (&self.checker.shards, schedule.cluster_retention.is_some());
+            schedule.scanned =
+                schedule.queue.scan_next_slot(shards, schedule.now, |shard, slot| {
+                    match has_cluster_period {
+                        // Left to a later scan, in case this node leads the shard again.
+                        _ if !schedule.leader_slots.contains(slot) => {
+                            Err(StoreError::NotHeld { slot })
+                        }
+                        true => shard.conversations(slot),
+                        false => shard.conversations_with_retention(slot),
+                    }
+                });
         }
         schedule.scanned.pop()
     }
@@ -184,13 +184,7 @@ impl RetentionWorker {
         now: Timestamp,
         cluster_retention: Option<Retention>,
     ) -> (ConversationId, CheckResult) {
-        let result = self.checker.check(id, now, cluster_retention).await.unwrap_or_else(|error| {
-            // Logging is enough: the shard's state machine uses the same tables and stops the
-            // process at its next write.
-            tracing::error!(%error, "cannot read expired messages from the local replica");
-            CheckResult::default()
-        });
-        (id, result)
+        (id, self.checker.check(id, now, cluster_retention).await)
     }
 }
 

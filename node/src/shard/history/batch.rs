@@ -97,6 +97,16 @@ pub(crate) async fn read_keys<R: KeyRead>(
     read: &R,
     keys: &[R::Key],
 ) -> Result<Vec<R::Value>, Problem> {
+    read_each(shards, recency, read, keys).await.into_iter().collect()
+}
+
+/// Like [`read_keys`], but a shard that fails affects only the results of its own keys.
+pub(crate) async fn read_each<R: KeyRead>(
+    shards: &Shards,
+    recency: Recency,
+    read: &R,
+    keys: &[R::Key],
+) -> Vec<Result<R::Value, Problem>> {
     let mut order: Vec<(u16, usize)> = keys.iter().map(|key| read.slot(key)).zip(0..).collect();
     order.sort_unstable();
     let mut by_shard: Vec<Vec<(u16, R::Key)>> = Vec::new();
@@ -112,17 +122,21 @@ pub(crate) async fn read_keys<R: KeyRead>(
         }
     }
     let has_read_locally = Mutex::new(false);
+    let counts: Vec<usize> = by_shard.iter().map(Vec::len).collect();
     let mut reads = Vec::new();
     for shard_keys in by_shard {
         reads.push(read_shard(shards, recency, read, shard_keys, &has_read_locally));
     }
     let mut values = Vec::with_capacity(keys.len());
-    for result in join_all(reads).await {
-        values.extend(result?);
+    for (result, count) in join_all(reads).await.into_iter().zip(counts) {
+        match result {
+            Ok(found) => values.extend(found.into_iter().map(Ok)),
+            Err(problem) => values.extend(std::iter::repeat_n(problem, count).map(Err)),
+        }
     }
     let indexes = order.into_iter().map(|(_, index)| index);
-    let by_index: BTreeMap<usize, R::Value> = indexes.zip(values).collect();
-    Ok(by_index.into_values().collect())
+    let by_index: BTreeMap<usize, Result<R::Value, Problem>> = indexes.zip(values).collect();
+    by_index.into_values().collect()
 }
 
 /// Reads `keys`, which were in one shard when they were grouped. It may have been split since.

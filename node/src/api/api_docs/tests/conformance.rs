@@ -18,7 +18,7 @@ use super::super::openapi::{PROBLEM_CODES, operation_pointer, resolve};
 use super::json_schema::{items, validate};
 use crate::auth::tokens::Invitation;
 use crate::runtime::clock::{Entropy as _, SeededEntropy};
-use crate::search::Search;
+use crate::search::{Search, SearchCoordinator};
 
 /// Requests sent to each endpoint.
 const REQUESTS_PER_ENDPOINT: u64 = 120;
@@ -210,7 +210,8 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
     let blobs = MemoryDisk::new(ExecutionMode::Inline);
     let blobs = BlobStore::new(Arc::new(SingleBlobDir(Arc::new(blobs))), None);
     let search = Search::open(blobs, Arc::clone(&fake.clock) as _).expect("memory");
-    Arc::get_mut(&mut state).expect("the state is not shared yet").search = Some(search);
+    let coordinator = SearchCoordinator::for_test(search.clone(), state.shards.clone());
+    Arc::get_mut(&mut state).expect("the state is not shared yet").search = Some(coordinator);
     let alice = fake.create_user("alice", 1);
     fake.create_user("bob", 2);
     fake.send_direct(&alice, "bob", "one");
@@ -230,7 +231,7 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
     // Alice's conversation with herself is encrypted.
     let notes = chat::ConversationId::direct(&user("alice"), &user("alice"));
     fake.rekey(notes, &alice, Some(user("alice")), 0);
-    state.search.as_ref().expect("set above").index_pending(&*fake);
+    search.index_pending(&state.shards);
     let token = state.issue_access_token(&alice).expect("there is a key").token;
     let direct = chat::ConversationId::direct(&user("alice"), &user("bob"));
     let mut known_ids: Vec<String> = NAMES.map(str::to_owned).into();

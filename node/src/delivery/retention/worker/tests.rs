@@ -11,7 +11,6 @@ use tokio::time::sleep;
 use super::*;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::shard::history::{Direction, MessageRange, Replica};
-use crate::shard::router::Router;
 use crate::shard::state::{ShardEvent, ShardListener as _};
 
 /// Long enough for the worker to do all that is due.
@@ -20,7 +19,7 @@ const SETTLE: Duration = Duration::from_secs(60);
 /// Creates a group with a retention period of one minute, in which Alice sent Bob `count`
 /// messages, one per second.
 fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
-    let (fake, _) = fake_node();
+    let (fake, state) = fake_node();
     let alice = fake.create_user("alice", 1);
     let group = chat::GroupId::parse("team").expect("valid");
     let id = ConversationId::group(&group);
@@ -42,7 +41,7 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
     set_retention(&fake, id, Some(Retention(60)));
     let worker = RetentionWorker {
         hints: RetentionHints::default(),
-        checker: RetentionChecker::new(Arc::clone(&fake) as _, Router::new(Arc::clone(&fake) as _)),
+        checker: RetentionChecker::new(state.shards.clone()),
         settings: Arc::new(move || cluster.settings.lock().clone()),
         get_leader_slots: Arc::new(LeaderSlots::all),
         clock: Arc::clone(&fake.clock) as _,

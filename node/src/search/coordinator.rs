@@ -1,0 +1,276 @@
+//! Runs one search across the shards of its conversations (scatter-gather).
+//!
+//! The shards say what the user may read. The indexes of their replicas then supply hits, with one
+//! request per node, and the shards verify the newest of them.
+//!
+//! For each shard the coordinator asks this node first and then the other replicas, until one has a
+//! complete index. If none has, it takes an incomplete one, and the page says so. If no replica
+//! answers, the search fails.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{ConversationId, Timestamp, UserId};
+use futures::future::join_all;
+use proto::{Problem, ProblemCode};
+use raft::NodeId;
+use tokio::task::yield_now;
+
+use super::queries::{ReadScope, SearchMatch, VerifyHits};
+use super::source::{FindHits, FoundHits, Freshness, HITS_PER_QUERY};
+use super::{INDEX_LAG_MAX, Search, SearchHit, SearchQuery, SearchScope};
+use crate::shard::history::Consistency;
+use crate::shard::history::batch::read_keys;
+use crate::shard::peers::PeerClient;
+use crate::shard::query::{Recency, Shards};
+
+/// How long another node may take for its read barriers, its wait for the index and its query.
+const REMOTE_TIMEOUT: Duration = INDEX_LAG_MAX.saturating_add(Duration::from_secs(2));
+/// Retry delay suggested to the client when no replica of a shard can be searched.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Returns the other nodes that serve the shard of a slot.
+pub(crate) type OtherReplicas = Arc<dyn Fn(u16) -> Vec<NodeId> + Send + Sync>;
+
+/// Searches any conversations of the cluster.
+pub(crate) struct SearchCoordinator {
+    /// This node's index.
+    pub(crate) local: Search,
+    pub(crate) shards: Shards,
+    pub(crate) peers: PeerClient,
+    pub(crate) other_replicas: OtherReplicas,
+}
+
+/// What to search for.
+pub(crate) struct SearchRequest {
+    pub(crate) terms: SearchQuery,
+    /// Only matches that are older than this.
+    pub(crate) before: Option<SearchHit>,
+    pub(crate) limit: usize,
+    pub(crate) consistency: Consistency,
+}
+
+/// The conversations that a user may search.
+#[derive(Default)]
+pub(crate) struct UserScope {
+    visible: SearchScope,
+    /// Those that are end-to-end encrypted, ascending.
+    pub(crate) encrypted: Vec<ConversationId>,
+}
+
+/// One page of a search.
+pub(crate) struct MatchPage {
+    /// Newest first.
+    pub(crate) matches: Vec<(SearchHit, SearchMatch)>,
+    pub(crate) has_next: bool,
+    /// The time up to which all indexes that were used are complete.
+    pub(crate) indexed_through: Option<Timestamp>,
+}
+
+/// One way to get the hits of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Attempt {
+    /// `None` for this node.
+    node: Option<NodeId>,
+    allow_incomplete: bool,
+}
+
+impl SearchCoordinator {
+    /// Reads what `user` may search in `conversations`.
+    ///
+    /// # Errors
+    /// If any of their shards is unavailable.
+    pub(crate) async fn scope(
+        &self,
+        user: &UserId,
+        conversations: Vec<ConversationId>,
+        recency: Recency,
+    ) -> Result<UserScope, Problem> {
+        let (mut scope, query) = (UserScope::default(), ReadScope { user: user.clone() });
+        let scopes = read_keys(&self.shards, recency, &query, &conversations).await?;
+        for (id, found) in conversations.into_iter().zip(scopes) {
+            if let Some(found) = found {
+                scope.visible.insert(id, found.visible_from);
+                scope.encrypted.extend(found.is_encrypted.then_some(id));
+            }
+        }
+        scope.encrypted.sort_unstable();
+        Ok(scope)
+    }
+
+    /// Returns the newest matches in `scope`. Unless the consistency is `Local`, `scope` must have
+    /// been read at that consistency.
+    ///
+    /// # Errors
+    /// `unavailable` if no replica of one of the shards can be searched.
+    pub(crate) async fn page(
+        &self,
+        user: &UserId,
+        scope: &UserScope,
+        request: SearchRequest,
+    ) -> Result<MatchPage, Problem> {
+        let SearchRequest { terms, before, limit, consistency } = request;
+        let verify = VerifyHits { user: user.clone(), terms: terms.clone() };
+        let freshness = match consistency {
+            Consistency::Local => Freshness::Recent,
+            Consistency::Linearizable | Consistency::AtLeast(_) => Freshness::Acknowledged,
+        };
+        let mut find = FindHits {
+            user: user.clone(),
+            scope: SearchScope::new(),
+            terms,
+            before,
+            freshness,
+            allow_incomplete: false,
+        };
+        let (mut matches, mut indexed_through) = (Vec::new(), Some(self.local.0.clock.now()));
+        // Only a verified match beyond the page proves that a next page exists. Stopping earlier
+        // would reveal hits on deleted or edited text. The loop repeats only for such stale hits
+        // and for texts that have all terms of a word but in another order.
+        let mut has_more = true;
+        while has_more && matches.len() <= limit {
+            let answers = self.ask_sources(&find, &scope.visible).await?;
+            let times = answers.iter().map(|answer| answer.indexed_through);
+            indexed_through = times.fold(indexed_through, Ord::min);
+            let mut hits;
+            (hits, has_more) = merge(answers);
+            (find.before, find.freshness) = (hits.last().copied(), Freshness::Any);
+            while !hits.is_empty() && matches.len() <= limit {
+                let count = hits.len().min(limit + 1 - matches.len());
+                let newest: Vec<SearchHit> = hits.drain(..count).collect();
+                let verified =
+                    read_keys(&self.shards, Recency::Monotonic, &verify, &newest).await?;
+                for (hit, found) in newest.into_iter().zip(verified) {
+                    matches.extend(found.map(|found| (hit, found)));
+                }
+                yield_now().await;
+            }
+        }
+        let has_next = matches.len() > limit;
+        matches.truncate(limit);
+        Ok(MatchPage { matches, has_next, indexed_through })
+    }
+
+    /// Sends `find` with parts of `scope` to as many nodes as it takes to cover all of it.
+    async fn ask_sources(
+        &self,
+        find: &FindHits,
+        scope: &SearchScope,
+    ) -> Result<Vec<FoundHits>, Problem> {
+        let (mut answers, mut pending) = (Vec::new(), scope.clone());
+        let (mut tried, mut failed_nodes) = (BTreeSet::new(), BTreeSet::new());
+        while !pending.is_empty() {
+            let mut plan: BTreeMap<Attempt, SearchScope> = BTreeMap::new();
+            for (id, from) in std::mem::take(&mut pending) {
+                let attempt = self.next_attempt(id.slot(), &tried, &failed_nodes)?;
+                plan.entry(attempt).or_default().insert(id, from);
+            }
+            let mut requests = Vec::new();
+            for (attempt, scope) in &plan {
+                let (scope, allow_incomplete) = (scope.clone(), attempt.allow_incomplete);
+                requests.push(
+                    self.ask(attempt.node, FindHits { scope, allow_incomplete, ..find.clone() }),
+                );
+            }
+            let results = join_all(requests).await;
+            for ((attempt, mut rest), result) in plan.into_iter().zip(results) {
+                match result? {
+                    Some(answer) => {
+                        let count = rest.len();
+                        rest.retain(|id, _| answer.declined.contains(&id.slot()));
+                        answers.extend((rest.len() < count).then_some(answer));
+                    }
+                    None => failed_nodes.extend(attempt.node),
+                }
+                tried.extend(rest.keys().map(|id| (id.slot(), attempt)));
+                pending.extend(rest);
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Returns the best way to get the hits of `slot` that has not been tried.
+    fn next_attempt(
+        &self,
+        slot: u16,
+        tried: &BTreeSet<(u16, Attempt)>,
+        failed_nodes: &BTreeSet<NodeId>,
+    ) -> Result<Attempt, Problem> {
+        let is_held = self.shards.held(slot).is_some();
+        for allow_incomplete in [false, true] {
+            let is_new = |node| !tried.contains(&(slot, Attempt { node, allow_incomplete }));
+            if is_held && is_new(None) {
+                return Ok(Attempt { node: None, allow_incomplete });
+            }
+            let node = (self.other_replicas)(slot).into_iter().find(|node| {
+                is_new(Some(*node)) && !failed_nodes.contains(node) && self.peers.is_alive(node.0)
+            });
+            if node.is_some() {
+                return Ok(Attempt { node, allow_incomplete });
+            }
+        }
+        let detail = "no reachable node has a search index of one of these conversations";
+        Err(Problem::new(ProblemCode::Unavailable, detail).with_retry_after(RETRY_AFTER))
+    }
+
+    /// Returns the answer of `node`, or `None` if that is another node and it gave none.
+    async fn ask(
+        &self,
+        node: Option<NodeId>,
+        find: FindHits,
+    ) -> Result<Option<FoundHits>, Problem> {
+        let Some(node) = node else {
+            return self.local.find_hits(&self.shards, find, BTreeSet::new()).await.map(Some);
+        };
+        match self.peers.request(node, &find, REMOTE_TIMEOUT).await {
+            Ok(Ok(answer)) => return Ok(Some(answer)),
+            Ok(Err(problem)) => {
+                tracing::debug!(%node, code = %problem.code, "a node refused a search")
+            }
+            Err(error) => tracing::debug!(%node, %error, "a node did not answer a search"),
+        }
+        Ok(None)
+    }
+}
+
+/// Returns the newest hits of all `answers`, newest first, and whether there are more. No hit is
+/// skipped, because a node that has more has sent as many as are kept.
+fn merge(answers: Vec<FoundHits>) -> (Vec<SearchHit>, bool) {
+    let has_more = answers.iter().any(|answer| answer.has_more);
+    let hits: BTreeSet<SearchHit> = answers.into_iter().flat_map(|answer| answer.hits).collect();
+    let has_more = (has_more && !hits.is_empty()) || hits.len() > HITS_PER_QUERY;
+    (hits.into_iter().rev().take(HITS_PER_QUERY).collect(), has_more)
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::Seq;
+
+    use super::*;
+    use crate::api::fake::user;
+
+    #[test]
+    fn merge_skips_no_hit_of_a_node_that_has_more() {
+        let conversation = ConversationId::direct(&user("alice"), &user("bob"));
+        let answer = |times: Vec<u64>, has_more| FoundHits {
+            hits: Vec::from_iter(times.into_iter().map(|at| SearchHit {
+                at: Timestamp(at),
+                seq: Seq(1),
+                conversation,
+            })),
+            has_more,
+            indexed_through: None,
+            declined: BTreeSet::new(),
+        };
+        let full: Vec<u64> = (500..).take(HITS_PER_QUERY).collect();
+        let (hits, has_more) = merge(vec![answer(full, true), answer(vec![9000, 1], false)]);
+        let ends = (hits[0].at, hits[HITS_PER_QUERY - 1].at);
+        assert_eq!((ends, has_more), ((Timestamp(9000), Timestamp(501)), true));
+        let (hits, has_more) = merge(vec![answer(vec![2], false), answer(vec![3, 1], false)]);
+        assert_eq!(
+            (hits.iter().map(|hit| hit.at.0).collect::<Vec<_>>(), has_more),
+            (vec![3, 2, 1], false)
+        );
+    }
+}
