@@ -48,7 +48,9 @@ pub(crate) use placement::{
     DecommissionArgs, DrainNodeArgs, FreezeShardArgs, NodeChangeArgs, RebalanceCommand,
     ReleaseReserveArgs, ReplaceNodeArgs, ShardArgs, SplitShardArgs, TransferShardArgs, WaitArgs,
 };
-pub(crate) use recover::{AcceptLossArgs, ApplyRecoveryArgs, PlanRecoveryArgs, RecoverCommand};
+pub(crate) use recover::{
+    AcceptLossArgs, ApplyRecoveryArgs, MergeRecoveryArgs, PlanRecoveryArgs, RecoverCommand,
+};
 pub(crate) use upgrade::{FinishUpgradeArgs, UpgradeCommand};
 pub(crate) use user::{UserArgs, UserCommand};
 

@@ -364,6 +364,8 @@ fn every_json_command_prints_one_object_with_its_schema() {
     check(("backup verify", &format!("{data}/backups"), "synod/backup-verified/v1"));
     let restore_args = format!("--from {data}/backups {restored} --cluster again --dry-run");
     check(("restore", &restore_args, "synod/restored/v1"));
+    let merge_args = format!("--survivor {file} {restore_args}");
+    check(("recover merge", &merge_args, "synod/merged/v1"));
     check(("node rotate-key", &config_arg, "synod/key-rotated/v1"));
     check(("recover plan", &config_arg, "synod/recover-plan/v1"));
     check((

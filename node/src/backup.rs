@@ -11,17 +11,20 @@
 //!
 //! A restore creates a **new** cluster with the state of the old one. It has a new name, so that no
 //! old node can take part, its own set of bootstrap nodes and a new history epoch. Every bootstrap
-//! node that restores the same backup prepares the same state.
+//! node that restores the same backup prepares the same state. [`merge`](mod@merge) does the same
+//! with the data directories of surviving nodes as further sources.
 
 mod archive;
 mod capture;
 mod check;
 mod chunker;
 mod error;
+mod merge;
 mod mirror;
 mod previous;
 mod rebuild;
 mod replay;
+mod replicas;
 mod repository;
 mod restore;
 mod scrub;
@@ -38,16 +41,18 @@ use proto::backup::Manifest;
 
 pub use check::CheckReport;
 pub use error::Error;
+pub use merge::{MergeRepairs, MergeResult, MergeSources, merge};
 pub use mirror::{TransferStats, fetch};
 pub use proto::backup::BackupId;
 pub use repository::{ListedBackup, list};
 pub use restore::{
-    JOIN_TOKEN_USES_MAX, RestoreResult, RestoreSource, VerifyResult, restore, restore_dry_run,
-    verify,
+    JOIN_TOKEN_USES_MAX, PreparedNode, RestoreResult, RestoreSource, VerifyResult, restore,
+    restore_dry_run, verify,
 };
 pub use time::{parse as parse_time, rfc3339};
 
-pub(crate) use scrub::{scrub_journal, scrub_rows};
+pub(crate) use replicas::{ReplicaDeps, ShardReplicas};
+pub(crate) use scrub::{HeldSlots, scrub_journal, scrub_rows};
 pub(crate) use service::{BackupDeps, BackupService};
 
 /// Returns the default path of the backup key for a backup directory: `backup.key` in its parent

@@ -334,7 +334,7 @@ impl RunningNode {
             stop.run_until_cancelled(monitor).await;
         });
         let (access, meta) = self.join().await?;
-        self.start_backups_and_scrubbing(meta.watch_config());
+        self.start_backups_and_scrubbing(&access, meta.watch_config());
         self.start_compaction();
         self.tasks.spawn_finite(
             "drain",
@@ -365,8 +365,21 @@ impl RunningNode {
     }
 
     /// Starts the backup service, log archiving, and scrubbing of the tables and the journal.
-    fn start_backups_and_scrubbing(&mut self, config_rx: ClusterConfigWatch) {
+    fn start_backups_and_scrubbing(&mut self, access: &ShardAccess, config_rx: ClusterConfigWatch) {
+        let deps = backup::ReplicaDeps {
+            node: self.node.id,
+            raft: self.node.raft.clone(),
+            shards: access.shards.clone(),
+            remote: access.remote.clone(),
+            peers: self.node.peers.clone(),
+            entropy: Arc::clone(&self.entropy),
+            background: self.background.clone(),
+        };
+        let replicas = backup::ShardReplicas::start(deps, &access.queries, &self.node.handlers);
+        let shards = access.shards.clone();
+        let held: backup::HeldSlots = Arc::new(move |slot| shards.held(slot).is_some());
         let backups = BackupService::new(backup::BackupDeps {
+            replicas: replicas.clone(),
             config: self.config.clone(),
             raft: self.node.raft.clone(),
             configured: config_rx,
@@ -382,11 +395,12 @@ impl RunningNode {
         let NodeHandle { raft, damages, .. } = self.node.clone();
         let background = self.background.clone();
         self.tasks.spawn_critical("backups and scrubbing", async move {
-            let table_scrub = backup::scrub_rows(tables, clock, damages.clone());
+            let table_scrub = backup::scrub_rows(tables, held, clock, damages.clone());
             let journal_scrub = backup::scrub_journal(raft, damages);
             let log_archiving = backups.clone().run_archiver();
-            let all = futures::future::join4(
+            let all = futures::future::join5(
                 backups.run_schedule(),
+                replicas.run_view_expiry(),
                 log_archiving,
                 table_scrub,
                 journal_scrub,

@@ -13,9 +13,10 @@ use tests::{
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Throttles the backup, so that many writes happen while it runs.
+/// Throttles the backup, so that many writes happen while it runs. The log is archived only when a
+/// backup begins.
 const THROTTLED_BACKUP_CONFIG: &str =
-    "[backup]\nevery_seconds = 0\nkeep = 2\nbytes_per_second = 150000\n";
+    "[backup]\nlog_every_seconds = 3600\nkeep = 2\nbytes_per_second = 150000\n";
 /// The number of direct conversations; more than there are shards.
 const PAIRS: usize = 6;
 /// The pause between a client's operations during a backup. At full speed the clients would starve
@@ -96,7 +97,7 @@ async fn start_from_backup(source: &RestoreSource, name: &str, nodes: u64) -> Cl
     let mut cluster = Cluster::prepare_named(name, shape, THROTTLED_BACKUP_CONFIG);
     for node in 1..=nodes {
         let restored = restore(source, &cluster, node).await.expect("a valid backup");
-        assert_eq!((restored.cluster.as_str(), restored.history_epoch), (name, 1));
+        assert_eq!((restored.node.cluster.as_str(), restored.node.history_epoch), (name, 1));
     }
     cluster.start_all().await;
     cluster
@@ -190,8 +191,9 @@ fn spawn_group_creation(cluster: &Cluster, stop: Arc<AtomicBool>) -> JoinHandle<
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
-    let mut old =
-        Cluster::start_named("old", ClusterOptions::default(), THROTTLED_BACKUP_CONFIG).await;
+    // Each node holds two of the four shards, so the backup reads the others from other nodes.
+    let shape = ClusterOptions { nodes: 6, ..ClusterOptions::default() };
+    let mut old = Cluster::start_named("old", shape, THROTTLED_BACKUP_CONFIG).await;
     let mut senders = register_senders(&old).await;
     for _ in 0..MESSAGES_BEFORE_BACKUP {
         futures::future::join_all(senders.iter_mut().map(MessageSender::send_next)).await;
@@ -225,9 +227,14 @@ async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
         "all senders continued during the backup"
     );
     assert_eq!((&entry["assets"], &entry["assetsMissing"]), (&json!(2), &json!(0)), "{entry}");
-    old.stop_all().await;
+    let first_backup = Some(backup_id.parse().expect("a valid backup id"));
+    let source = RestoreSource { backup: first_backup, ..backup_source(&old, 2) };
+    archive_log_and_stop(&mut old, 2).await;
+    let replayed = verify(&backup_source(&old, 2)).await.expect("the log archive is readable");
+    let sent: usize = senders.iter().map(|one| one.acks.len()).sum();
+    assert_eq!(replayed.report.problems, Vec::<String>::new());
+    assert!(replayed.report.messages > sent as u64, "{sent} were sent: {:?}", replayed.report);
 
-    let source = backup_source(&old, 2);
     let verified = verify(&source).await.expect("the backup is readable");
     assert_eq!(verified.report.problems, Vec::<String>::new());
     assert!(
@@ -235,7 +242,7 @@ async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
         "{:?}",
         verified.report
     );
-    for (name, nodes) in [("new", 3), ("alone", 1)] {
+    for (name, nodes) in [("new", 3), ("larger", 4)] {
         let mut new = start_from_backup(&source, name, nodes).await;
         for (n, sender) in senders.iter().enumerate() {
             let node = new.plain_address(1 + n as u64 % nodes);
@@ -245,6 +252,22 @@ async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
         assert_conversation_lists_complete(&new, groups_created).await;
         new.stop_all().await;
     }
+}
+
+/// Makes `node` archive the logs, with which a backup begins, and stops the cluster without waiting
+/// for that backup.
+async fn archive_log_and_stop(cluster: &mut Cluster, node: u64) {
+    let archive = backup_source(cluster, node).dir.join("log");
+    let segments = || backup::list(&archive).expect("the log archive is readable").len();
+    let before = segments();
+    start_backup(cluster, node).await;
+    with_timeout(async {
+        while segments() == before {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+    cluster.stop_all().await;
 }
 
 /// Asserts that passwords still work, the group and the asset are intact, and a new message gets

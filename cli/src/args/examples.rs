@@ -166,6 +166,10 @@ pub(super) const EXAMPLES: &[Example] = &[
         "synod recover apply --config n1.toml --confirm synod --name ada",
     ),
     (
+        "Build a new cluster from a survivor, and from a backup for the shards that it lacks",
+        "synod recover merge --survivor n1.toml --from backups --config new.toml --cluster again",
+    ),
+    (
         "Accept the loss on a stopped node of the cluster named `synod`",
         "synod recover accept-loss --config /etc/synod/node.toml --confirm synod",
     ),

@@ -4,14 +4,19 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
+use super::BackupSelector;
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum RecoverCommand {
-    /// Show which surviving node has the most up-to-date log for each shard, without changing
-    /// anything
+    /// Show which surviving node has the most up-to-date log for each shard, and which shards have
+    /// no survivor, without changing anything
     Plan(PlanRecoveryArgs),
-    /// Force one surviving node to become the whole cluster; data that only the other nodes had is
-    /// lost
+    /// Force one surviving node that has every shard to become the whole cluster; data that only
+    /// the other nodes had is lost
     Apply(ApplyRecoveryArgs),
+    /// Build a new cluster from the newest copy of each shard on the surviving nodes and in a
+    /// backup, when no surviving node has every shard
+    Merge(Box<MergeRecoveryArgs>),
     /// Accept the loss of a node's damaged last journal batch, so that the node stops waiting for
     /// its peers and votes again
     AcceptLoss(AcceptLossArgs),
@@ -64,6 +69,40 @@ pub(crate) struct ApplyRecoveryArgs {
     pub(crate) name: String,
     /// Check that recovery is possible and list the nodes that would be removed, without changing
     /// anything
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MergeRecoveryArgs {
+    /// Configuration file of a surviving node, which must be stopped; may be repeated
+    #[arg(long, value_name = "FILE", required = true)]
+    pub(crate) survivor: Vec<PathBuf>,
+    /// Read a survivor's node key from this file; give one for each --survivor, in the same order
+    #[arg(long, value_name = "FILE")]
+    pub(crate) survivor_key: Vec<PathBuf>,
+    /// Take the shards that have no survivor from the backups in this directory
+    #[arg(long, value_name = "DIR")]
+    pub(crate) from: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) selector: BackupSelector,
+    /// Start these shards, such as 3,7, without their users and conversations if there is no copy
+    /// of them
+    #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
+    pub(crate) accept_loss: Vec<u32>,
+    /// Configuration file of the new cluster's node, whose data directory must be empty
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: PathBuf,
+    /// Read the new node's key from this file, if `storage.node_key` exists only while it runs
+    #[arg(long, value_name = "FILE")]
+    pub(crate) node_key: Option<PathBuf>,
+    /// Name of the new cluster; must match the configuration file
+    #[arg(long, value_name = "NAME")]
+    pub(crate) cluster: Option<String>,
+    /// Merge and report the result, then remove everything that was written
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Print the result as JSON

@@ -9,7 +9,7 @@ use api_types::cluster::{
     BackupDirectory, BackupEntry, BackupStarted, FailedBackup, NodeBackups, RestoreWindow,
 };
 use futures::future::join_all;
-use node::backup::{self, CheckReport, Error, RestoreSource};
+use node::backup::{self, CheckReport, Error, PreparedNode, RestoreSource};
 use serde_json::{Value, json};
 
 use crate::address::Address;
@@ -19,7 +19,7 @@ use crate::args::{
     RestoreArgs,
 };
 use crate::commands::status::ClusterStatus;
-use crate::commands::{init, start};
+use crate::commands::{init, recover, start};
 use crate::exit::{CommandResult, Exit, Failure, exit_for_io_error};
 use crate::node_clients::NodeClients;
 use crate::operations::{self, Credential};
@@ -345,13 +345,13 @@ pub(crate) fn restore(args: &RestoreArgs) -> CommandResult {
             "at": backup::rfc3339(restored.at_ms),
             "restoreArgs": restored.repeat_args(),
             "fromCluster": restored.manifest.cluster,
-            "cluster": restored.cluster,
-            "historyEpoch": restored.history_epoch,
-            "data": restored.data,
-            "ca": restored.credentials.as_ref().map(|bootstrap| &bootstrap.ca_file),
-            "joinToken": restored.credentials.as_ref().map(|bootstrap| bootstrap.join_token.reveal()),
-            "claim": restored.credentials.as_ref().map(|bootstrap| &bootstrap.claim),
-            "contents": contents_to_json(&restored.report),
+            "cluster": restored.node.cluster,
+            "historyEpoch": restored.node.history_epoch,
+            "data": restored.node.data,
+            "ca": restored.node.credentials.as_ref().map(|bootstrap| &bootstrap.ca_file),
+            "joinToken": restored.node.credentials.as_ref().map(|bootstrap| bootstrap.join_token.reveal()),
+            "claim": restored.node.credentials.as_ref().map(|bootstrap| &bootstrap.claim),
+            "contents": contents_to_json(&restored.node.report),
             "dryRun": args.dry_run,
         });
         outln!("{output}");
@@ -361,17 +361,29 @@ pub(crate) fn restore(args: &RestoreArgs) -> CommandResult {
     outln!(
         "{} {verb} a node of cluster {}, restored to {} (backup {} of cluster {}, history \
          epoch {}): {}",
-        restored.data.display(),
-        restored.cluster,
+        restored.node.data.display(),
+        restored.node.cluster,
         backup::rfc3339(restored.at_ms),
         restored.manifest.id,
         restored.manifest.cluster,
-        restored.history_epoch,
-        summarize(&restored.report, restored.manifest.assets.missing)
+        restored.node.history_epoch,
+        summarize(&restored.node.report, restored.manifest.assets.missing)
     );
-    if args.dry_run {
-        return Ok(Exit::Ok);
+    if !args.dry_run {
+        let command = format!("`synod restore {}` from the same directory", restored.repeat_args());
+        print_next_steps(&restored.node, &config, &args.config, &command);
     }
+    Ok(Exit::Ok)
+}
+
+/// Prints how to start the new cluster of `prepared`. `command` describes what the other bootstrap
+/// nodes must run.
+pub(super) fn print_next_steps(
+    prepared: &PreparedNode,
+    config: &node::config::Config,
+    config_file: &Path,
+    command: &str,
+) {
     let others: Vec<String> = config
         .cluster
         .nodes
@@ -379,26 +391,26 @@ pub(crate) fn restore(args: &RestoreArgs) -> CommandResult {
         .filter(|member| member.id != config.node)
         .map(|member| member.id.to_string())
         .collect();
-    if let Some(bootstrap) = &restored.credentials {
+    if let Some(bootstrap) = &prepared.credentials {
         outln!("");
         init::print_next_steps(
             bootstrap,
-            &args.config.display(),
+            &config_file.display(),
             &format!("up to {}", backup::JOIN_TOKEN_USES_MAX),
         );
     }
     if !others.is_empty() {
         outln!(
-            "run `synod restore {}` from the same directory with the configuration files of \
-             nodes {} too, before you start any node",
-            restored.repeat_args(),
+            "run {command} with the configuration files of nodes {} too, before you start any node",
             others.join(", ")
         );
     }
-    Ok(Exit::Ok)
 }
 
-fn backup_source(dir: &Path, selector: &BackupSelector) -> Result<RestoreSource, Failure> {
+pub(super) fn backup_source(
+    dir: &Path,
+    selector: &BackupSelector,
+) -> Result<RestoreSource, Failure> {
     let to_ms = selector.to.as_deref().map(|text| {
         backup::parse_time(text).ok_or_else(|| {
             Failure::usage(format!(
@@ -424,7 +436,7 @@ fn require_directory(dir: &Path) -> Result<(), Failure> {
 
 /// Summarizes a backup's contents. `missing` counts the assets whose data no node had when the
 /// backup was taken.
-fn summarize(contents: &CheckReport, missing: u64) -> String {
+pub(super) fn summarize(contents: &CheckReport, missing: u64) -> String {
     let CheckReport { rows, conversations, messages, users, assets, .. } = contents;
     let counts = format!(
         "{rows} data rows, {conversations} conversations, {messages} messages, {users} users, \
@@ -433,7 +445,7 @@ fn summarize(contents: &CheckReport, missing: u64) -> String {
     if missing == 0 { counts } else { format!("{counts} ({missing} without data)") }
 }
 
-fn contents_to_json(contents: &CheckReport) -> Value {
+pub(super) fn contents_to_json(contents: &CheckReport) -> Value {
     json!({
         "rows": contents.rows, "conversations": contents.conversations, "messages": contents.messages,
         "users": contents.users, "assets": contents.assets, "reconciled": contents.reconciled,
@@ -442,8 +454,9 @@ fn contents_to_json(contents: &CheckReport) -> Value {
 }
 
 /// Maps a backup error to its exit code.
-fn backup_failure(error: Error) -> Failure {
+pub(super) fn backup_failure(error: Error) -> Failure {
     let exit = match &error {
+        Error::Survivor(error) => return recover::recover_failure(error),
         Error::Damaged { .. } => Exit::VerificationFailed,
         Error::NotFound { .. } => Exit::NotFound,
         Error::WrongKey { .. } => Exit::NotAllowed,
@@ -451,7 +464,7 @@ fn backup_failure(error: Error) -> Failure {
         | Error::NotEmpty { .. }
         | Error::Refused(_)
         | Error::UnsupportedVersion { .. } => Exit::Rejected,
-        Error::GroupNotHosted(_)
+        Error::LayoutChanged
         | Error::Unavailable(_)
         | Error::MirrorFailed(_)
         | Error::DiskFull { .. } => Exit::Unavailable,

@@ -1,16 +1,21 @@
-//! `synod recover plan|apply|accept-loss`: recovery after a permanent loss of quorum, by continuing
-//! with one surviving node. These commands run offline, on the data directories of stopped nodes.
+//! `synod recover plan|apply|merge|accept-loss`: recovery after a permanent loss of quorum, from
+//! the surviving nodes. These commands run offline, on the data directories of stopped nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use node::recover::{RecoverError, SurvivorReport};
+use node::backup::{MergeRepairs, MergeResult, MergeSources, rfc3339};
+use node::config::Config;
+use node::recover::{CopySource, RecoverError, ShardPlan, SurvivorReport};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::admin::join_ids;
-use crate::args::{AcceptLossArgs, ApplyRecoveryArgs, PlanRecoveryArgs, RecoverCommand};
-use crate::commands::start;
+use crate::args::{
+    AcceptLossArgs, ApplyRecoveryArgs, BackupSelector, MergeRecoveryArgs, PlanRecoveryArgs,
+    RecoverCommand,
+};
+use crate::commands::{backup, start};
 use crate::exit::{CommandResult, Exit, Failure, exit_for_io_error, exit_for_store_error};
 use crate::node_clients;
 use crate::output::print_table;
@@ -20,6 +25,7 @@ pub(crate) fn run(args: &RecoverCommand) -> CommandResult {
     match args {
         RecoverCommand::Plan(args) => plan(args),
         RecoverCommand::Apply(args) => apply(args),
+        RecoverCommand::Merge(args) => merge(args),
         RecoverCommand::AcceptLoss(args) => accept_loss(args),
     }
 }
@@ -44,7 +50,7 @@ fn inspect_survivor(file: &Path, node_key: Option<&Path>) -> Result<SurvivorRepo
     node::recover::inspect(config).map_err(|error| recover_failure(&error))
 }
 
-fn recover_failure(error: &RecoverError) -> Failure {
+pub(super) fn recover_failure(error: &RecoverError) -> Failure {
     let exit = match error {
         RecoverError::Identity(error) => return start::identity_failure(error),
         RecoverError::Store(error) => exit_for_store_error(error),
@@ -72,12 +78,14 @@ fn plan(args: &PlanRecoveryArgs) -> CommandResult {
         return Err(Failure::usage(message));
     }
     let groups = group_summaries(&survivors);
+    let lost = node::recover::shards_without_survivor(&survivors);
     if args.json {
         let nodes: Vec<u64> = survivors.iter().map(|survivor| survivor.node).collect();
         let output = json!({
             "schema": "synod/recover-plan/v1", "cluster": first.cluster, "nodes": first.nodes,
             "survivors": nodes, "historyEpoch": first.history_epoch, "groups": groups,
             "incomplete": incomplete_survivors(&survivors).map(|survivor| survivor.node).collect::<Vec<_>>(),
+            "shardsWithoutSurvivor": lost,
         });
         outln!("{output}");
         return Ok(Exit::Ok);
@@ -104,10 +112,19 @@ fn plan(args: &PlanRecoveryArgs) -> CommandResult {
     outln!("If another node may still come back, wait for it: with a majority, nothing is lost.");
     for SurvivorReport { node, missing_shards: missing, .. } in incomplete_survivors(&survivors) {
         let missing = join_ids(missing);
-        outln!("Node {node} cannot be used for recovery: it has no data for shards {missing}.");
+        outln!("Node {node} cannot recover the cluster alone: it lacks shards {missing}.");
     }
     if incomplete_survivors(&survivors).count() == survivors.len() {
-        outln!("Otherwise, inspect other surviving nodes or restore a backup.");
+        if !lost.is_empty() {
+            outln!(
+                "Shards without a survivor, which must come from a backup: {}.",
+                join_ids(&lost)
+            );
+        }
+        outln!("Otherwise, merge all survivors and the newest backup into a new cluster:");
+        outln!(
+            "  synod recover merge --survivor FILE --from DIR --config NEW-FILE --cluster NEW-NAME"
+        );
         return Ok(Exit::Ok);
     }
     outln!("Otherwise, recover from the node that is furthest ahead in most shards:");
@@ -115,7 +132,7 @@ fn plan(args: &PlanRecoveryArgs) -> CommandResult {
     Ok(Exit::Ok)
 }
 
-/// Returns the survivors that lack a shard and so cannot be used for recovery.
+/// Returns the survivors that lack a shard and so cannot recover the cluster alone.
 fn incomplete_survivors(survivors: &[SurvivorReport]) -> impl Iterator<Item = &SurvivorReport> {
     survivors.iter().filter(|survivor| !survivor.missing_shards.is_empty())
 }
@@ -150,7 +167,10 @@ fn group_summaries(survivors: &[SurvivorReport]) -> Vec<GroupSummary> {
 /// Summarizes one group: each survivor's log position, and the most up-to-date one by Raft's rule
 /// (the higher term, then the higher index).
 fn group_summary(group: u32, survivors: &[SurvivorReport]) -> GroupSummary {
-    let position = |survivor: &SurvivorReport| survivor.groups.get(&group).copied();
+    let position = |survivor: &SurvivorReport| {
+        // The log of a replica that was moved away stays on its node.
+        survivor.groups.get(&group).copied().filter(|_| !survivor.missing_shards.contains(&group))
+    };
     let describe = |survivor: &SurvivorReport| {
         let position = position(survivor)?;
         Some(LogPosition {
@@ -219,8 +239,117 @@ fn apply(args: &ApplyRecoveryArgs) -> CommandResult {
     Ok(Exit::Ok)
 }
 
-/// Fails if another node of the cluster is running. That node would learn of its removal and stop,
-/// and any data that only it has would be lost.
+fn merge(args: &MergeRecoveryArgs) -> CommandResult {
+    let config = start::load_stopped_config(&args.config, args.node_key.as_deref())?;
+    let source = match (&args.from, &args.selector) {
+        (Some(dir), selector) => Some(backup::backup_source(dir, selector)?),
+        (None, BackupSelector { backup: None, to: None, key: None }) => None,
+        (None, _) => return Err(Failure::usage("--backup, --to and --key need --from")),
+    };
+    let (survivors, accept_loss) = (load_survivors(args)?, args.accept_loss.iter().copied());
+    let sources = MergeSources { survivors, backup: source, accept_loss: accept_loss.collect() };
+    let merged = node::backup::merge(&sources, &config, args.cluster.as_deref(), args.dry_run);
+    let merged = merged.map_err(backup::backup_failure)?;
+    if args.json {
+        outln!("{}", merge_to_json(&merged, args.dry_run));
+        return Ok(Exit::Ok);
+    }
+    print_merge(&merged, args.dry_run);
+    if !args.dry_run {
+        outln!("Never start a node of the old cluster again.");
+        let command = "`synod recover merge` with the same survivors and backup";
+        backup::print_next_steps(&merged.node, &config, &args.config, command);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Loads the survivors' configurations, and checks that no node of their cluster is running.
+fn load_survivors(args: &MergeRecoveryArgs) -> Result<Vec<Config>, Failure> {
+    let keys = &args.survivor_key;
+    if !keys.is_empty() && keys.len() != args.survivor.len() {
+        return Err(Failure::usage(
+            "give one --survivor-key for each --survivor, in the same order",
+        ));
+    }
+    let (mut configs, mut others) = (Vec::new(), BTreeMap::new());
+    for (index, file) in args.survivor.iter().enumerate() {
+        let key = keys.get(index).map(PathBuf::as_path);
+        others.extend(inspect_survivor(file, key)?.peer_client_addresses);
+        configs.push(start::load_stopped_config(file, key)?);
+    }
+    let first = configs.first().expect("clap requires at least one --survivor");
+    crate::block_on(ensure_others_are_down(others, first.tls.ca_file.clone()))?;
+    Ok(configs)
+}
+
+/// Names the sources of a shard.
+fn source_names(plan: &ShardPlan) -> BTreeSet<String> {
+    let names = plan.copies.iter().map(|copy| match copy.source {
+        CopySource::Node(node) => format!("node {node}"),
+        CopySource::Backup => "backup".to_owned(),
+    });
+    names.chain((!plan.is_complete).then(|| "lost".to_owned())).collect()
+}
+
+fn merge_to_json(merged: &MergeResult, dry_run: bool) -> serde_json::Value {
+    let MergeResult { node, shards, backup: used, repairs } = merged;
+    let shards =
+        shards.iter().map(|plan| json!({ "shard": plan.shard, "from": source_names(plan) }));
+    let suspended: Vec<String> = repairs.suspended_users.iter().map(ToString::to_string).collect();
+    let credentials = node.credentials.as_ref();
+    json!({
+        "schema": "synod/merged/v1",
+        "cluster": node.cluster,
+        "historyEpoch": node.history_epoch,
+        "data": node.data,
+        "shards": shards.collect::<Vec<_>>(),
+        "backup": used.as_ref().map(|(id, _)| id),
+        "backupAt": used.as_ref().map(|(_, at_ms)| rfc3339(*at_ms)),
+        "suspendedUsers": suspended,
+        "listEntriesAdded": repairs.list_entries,
+        "assetsMissing": repairs.assets_missing,
+        "assetsInObjectStore": repairs.assets_in_object_store,
+        "ca": credentials.map(|bootstrap| &bootstrap.ca_file),
+        "joinToken": credentials.map(|bootstrap| bootstrap.join_token.reveal()),
+        "claim": credentials.map(|bootstrap| &bootstrap.claim),
+        "contents": backup::contents_to_json(&node.report),
+        "dryRun": dry_run,
+    })
+}
+
+fn print_merge(merged: &MergeResult, dry_run: bool) {
+    let MergeResult { node, shards, backup: used, repairs } = merged;
+    let MergeRepairs { suspended_users, assets_missing, assets_in_object_store, .. } = repairs;
+    let rows = shards.iter().map(|plan| {
+        row![plan.shard, source_names(plan).into_iter().collect::<Vec<_>>().join(", ")]
+    });
+    print_table(&["shard", "taken from"], rows);
+    outln!("");
+    if let Some((id, at_ms)) = used {
+        outln!("Backup {id} has everything acknowledged by {}.", rfc3339(*at_ms));
+    }
+    outln!(
+        "{} {} a node of cluster {}, history epoch {}: {}",
+        node.data.display(),
+        if dry_run { "would contain" } else { "now contains" },
+        node.cluster,
+        node.history_epoch,
+        backup::summarize(&node.report, *assets_missing)
+    );
+    if !suspended_users.is_empty() {
+        let users = join_ids(&suspended_users.iter().collect::<Vec<_>>());
+        outln!("These users lost their accounts, and now have suspended ones: {users}");
+    }
+    if *assets_in_object_store > 0 {
+        outln!(
+            "{assets_in_object_store} assets are only in the object store: copy the old cluster's \
+             `assets` prefix to that of the new cluster."
+        );
+    }
+}
+
+/// Fails if another node of the cluster is running, because any data that only it has would be
+/// lost.
 async fn ensure_others_are_down(others: BTreeMap<u64, String>, ca_file: PathBuf) -> CommandResult {
     let ca_pem = std::fs::read(&ca_file).map_err(|error| {
         Failure::new(exit_for_io_error(&error), format!("{}: {error}", ca_file.display()))
@@ -233,7 +362,7 @@ async fn ensure_others_are_down(others: BTreeMap<u64, String>, ca_file: PathBuf)
     };
     let message = format!(
         "nothing was changed: a node of this cluster is running at {address} and would be \
-         removed. If a majority of the nodes is running, there is nothing to recover: start \
+         left out. If a majority of the nodes is running, there is nothing to recover: start \
          this node normally. Otherwise, stop all other nodes first"
     );
     Err(Failure::new(Exit::Rejected, message))

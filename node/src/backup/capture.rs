@@ -1,4 +1,5 @@
-//! Captures one backup of the whole cluster on a serving node that has a replica of every group.
+//! Captures one backup of the whole cluster on a serving node. It reads each shard from its own
+//! replica if it has one, and otherwise from another node's: see [`replicas`](super::replicas).
 //!
 //! The read order makes the backup consistent without stopping writes: **a reference is read before
 //! its target.**
@@ -21,6 +22,7 @@
 mod asset_list;
 mod segment;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,8 +35,9 @@ use proto::backup::{
     SCHEMA, StoredAsset,
 };
 use proto::keys::{self, Key};
-use raft::{AppliedState, Group, Position, Raft, RowReader};
+use raft::{Group, Raft};
 use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
 use store::tables::Row;
 use tokio::time::sleep;
 
@@ -42,26 +45,28 @@ use self::asset_list::AssetListBuilder;
 use super::Error;
 use super::chunker::RowChunker;
 use super::previous::PreviousBackup;
+use super::replicas::{AppliedPosition, Page, PageReader, RowSource, ShardReplicas};
 use super::repository::BackupRepository;
 use crate::assets::AssetService;
 use crate::runtime::blocking::blocking;
 use crate::runtime::byte_rate::ByteRateLimiter;
 use crate::shard::config_watch::ClusterConfigWatch;
 
-/// Bytes of rows read per blocking call. Other work can use the thread in between.
-const STEP_BYTES: usize = 256 << 10;
 /// Size of the chunks into which asset data is split.
 const DATA_CHUNK_BYTES: usize = 1 << 20;
 /// Entries per asset list chunk, at about 150 bytes each.
 const ASSETS_PER_CHUNK: usize = 4096;
-/// Attempts at a linearizable read before the backup fails. Together with the retry interval, they
-/// outlast an election.
-const LINEARIZE_ATTEMPTS_MAX: u32 = 20;
-const LINEARIZE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// Attempts at a read before the backup fails. Together with the retry interval, they outlast an
+/// election.
+pub(super) const ATTEMPTS_MAX: u32 = 20;
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How many views of one shard are started before the backup fails, if each is lost midway.
+const VIEW_ATTEMPTS_MAX: u32 = 4;
 
 /// The inputs for capturing a backup or an archive segment.
 pub(super) struct BackupCapture {
     pub(super) raft: Raft,
+    pub(super) replicas: ShardReplicas,
     pub(super) tables: Arc<dyn store::tables::Tables>,
     pub(super) config: Arc<ClusterConfig>,
     /// The current cluster config, to detect changes to `config` during the capture.
@@ -86,11 +91,20 @@ struct ChunkWriter {
     rows: u64,
 }
 
-/// Copies the rows of one view that match `filter` into chunks.
-struct RowCopier {
-    rows: Box<dyn RowReader>,
-    filter: fn(&Key) -> bool,
-    writer: ChunkWriter,
+/// One of the two passes over each shard.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Pass {
+    /// Conversations and the group's own state.
+    Conversations,
+    /// The users and assets that conversations refer to.
+    Users,
+}
+
+impl Pass {
+    /// Returns the pass in which a row is read.
+    pub(super) fn of(key: &Key) -> Self {
+        if is_user_row(key) { Self::Users } else { Self::Conversations }
+    }
 }
 
 impl BackupCapture {
@@ -106,31 +120,35 @@ impl BackupCapture {
             ChunkWriter { repo, chunker: RowChunker::default(), chunks: Vec::new(), rows: 0 };
         let mut limiter = ByteRateLimiter::new(self.bytes_per_second);
         let mut sections = Vec::with_capacity(1 + self.config.shards.len());
+        self.check_shards()?;
         for (id, shard) in &self.config.shards {
-            let (state, copier) = self.open_view(*id, is_conversation_row, writer).await?;
-            writer = copy_rows(copier, &mut limiter).await?;
-            sections.push(finish_section(*id, shard, state, &mut writer));
+            let copy =
+                self.copy_shard(*id, &shard.slots, Pass::Conversations, writer, &mut limiter);
+            let position;
+            (position, writer) = Box::pin(copy).await?;
+            sections.push(finish_section(*id, &shard.slots, position, &mut writer));
         }
         let mut user_chunks = Vec::new();
         for section in &mut sections {
-            let (state, copier) =
-                self.open_view(GroupId(section.group), is_user_row, writer).await?;
-            writer = copy_rows(copier, &mut limiter).await?;
-            section.users_index = applied_index(&state);
+            let (id, slots) = (GroupId(section.group), section.first_slot..section.end_slot);
+            let copy = self.copy_shard(id, &slots, Pass::Users, writer, &mut limiter);
+            let position;
+            (position, writer) = Box::pin(copy).await?;
+            section.users_index = position.index;
             section.rows += std::mem::take(&mut writer.rows);
             user_chunks.extend(&writer.chunks);
             section.chunks.append(&mut writer.chunks);
         }
         let (writer, assets) =
             self.capture_assets(user_chunks, now_ms(), writer, &mut limiter).await?;
-        let (state, copier) = self.open_view(GroupId::META, |_| true, writer).await?;
+        let viewed = self.linearized_meta_group().await?.view().await;
+        let (state, rows) = viewed.map_err(|error| Error::Unavailable(error.to_string()))?;
         self.check_shards()?;
-        let mut writer = copy_rows(copier, &mut limiter).await?;
-        let placeholder =
-            Shard::clone(self.config.shards.values().next().expect("there are shards"));
-        let mut cluster = finish_section(GroupId::META, &placeholder, state, &mut writer);
-        (cluster.first_slot, cluster.end_slot) = (0, 0);
-        sections.insert(0, cluster);
+        let source = RowSource::Local(PageReader::new(rows, None));
+        let (copied, mut writer) = copy_rows(source, writer, &mut limiter).await;
+        copied?;
+        let position = AppliedPosition::from_state(&state);
+        sections.insert(0, finish_section(GroupId::META, &(0..0), position, &mut writer));
         let manifest = self.base_manifest(start, now_ms(), &writer.repo);
         Ok((writer.repo, Manifest { groups: sections, assets, ..manifest }))
     }
@@ -166,10 +184,7 @@ impl BackupCapture {
     /// and linearizably, so it knows of any split that has started.
     fn check_shards(&self) -> Result<Arc<ClusterConfig>, Error> {
         let current = self.configured.borrow().clone();
-        let same = current.filter(|current| same_shards(&self.config, current));
-        let changed =
-            || Error::Unavailable("the shard layout changed during the backup".to_owned());
-        same.ok_or_else(changed)
+        current.filter(|current| same_shards(&self.config, current)).ok_or(Error::LayoutChanged)
     }
 
     /// Backs up the data of every asset whose record is in `chunks`. Reading the records from the
@@ -196,24 +211,40 @@ impl BackupCapture {
         Ok((writer, asset_list.section))
     }
 
-    /// Returns the group once its local replica has applied everything acknowledged before the
-    /// call.
-    async fn linearized_group(&self, id: GroupId) -> Result<Group, Error> {
-        let group = self.raft.group(id).ok_or(Error::GroupNotHosted(id))?;
+    /// Returns the metadata group once its local replica has applied everything acknowledged before
+    /// the call.
+    async fn linearized_meta_group(&self) -> Result<Group, Error> {
+        let stopped = || Error::Unavailable("the metadata group is not running".to_owned());
+        let group = self.raft.group(GroupId::META).ok_or_else(stopped)?;
         linearize(&group).await?;
         Ok(group)
     }
 
-    /// Opens a view of the group that includes everything acknowledged before the call.
-    async fn open_view(
+    /// Copies one pass over a shard from a view that includes everything acknowledged before the
+    /// call. If the view is lost, starts again with a new one, which keeps the read order.
+    async fn copy_shard(
         &self,
         id: GroupId,
-        filter: fn(&Key) -> bool,
-        writer: ChunkWriter,
-    ) -> Result<(AppliedState, RowCopier), Error> {
-        let viewed = self.linearized_group(id).await?.view().await;
-        let (state, rows) = viewed.map_err(|error| Error::Unavailable(error.to_string()))?;
-        Ok((state, RowCopier { rows, filter, writer }))
+        slots: &Range<u16>,
+        pass: Pass,
+        mut writer: ChunkWriter,
+        limiter: &mut ByteRateLimiter,
+    ) -> Result<(AppliedPosition, ChunkWriter), Error> {
+        let mut attempts = 1;
+        loop {
+            let (position, source) = self.replicas.open_view(id, slots, pass).await?;
+            let copied;
+            (copied, writer) = copy_rows(source, writer, limiter).await;
+            match copied {
+                Ok(()) => return Ok((position, writer)),
+                Err(Error::Unavailable(reason)) if attempts < VIEW_ATTEMPTS_MAX => {
+                    tracing::warn!(%reason, "the backup reads a shard again from its start");
+                    writer.discard_section();
+                    attempts += 1;
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Adds an asset to the list, reusing the previous backup's chunks or copying its data.
@@ -292,6 +323,20 @@ impl ChunkWriter {
         Ok((put?, writer))
     }
 
+    fn push_rows(&mut self, rows: Vec<Row>) -> Result<(), Error> {
+        for row in rows {
+            let chunk = self.chunker.push(row);
+            self.write_rows(chunk)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the rows that do not fill a chunk.
+    fn finish_rows(&mut self) -> Result<(), Error> {
+        let last = self.chunker.finish();
+        self.write_rows(last)
+    }
+
     fn write_rows(&mut self, rows: Option<Vec<Row>>) -> Result<(), Error> {
         if let Some(rows) = rows {
             self.rows += rows.len() as u64;
@@ -299,25 +344,11 @@ impl ChunkWriter {
         }
         Ok(())
     }
-}
 
-impl RowCopier {
-    /// Copies the next rows and returns the number of bytes read, or `None` at the end of the view.
-    fn step(&mut self) -> Result<Option<usize>, Error> {
-        let Some(rows) = self.rows.next_chunk(STEP_BYTES)? else {
-            let last = self.writer.chunker.finish();
-            self.writer.write_rows(last)?;
-            return Ok(None);
-        };
-        let mut bytes = 0;
-        for (key, value) in rows {
-            bytes += key.len() + value.len();
-            if (self.filter)(&keys::parse(&key).map_err(|error| undecodable_row(&error))?) {
-                let chunk = self.writer.chunker.push((key, value));
-                self.writer.write_rows(chunk)?;
-            }
-        }
-        Ok(Some(bytes))
+    /// Forgets the rows of the current section.
+    fn discard_section(&mut self) {
+        self.repo.count_discarded(&std::mem::take(&mut self.chunks));
+        (self.chunker, self.rows) = (RowChunker::default(), 0);
     }
 }
 
@@ -330,16 +361,24 @@ fn next_data_chunk(buffer: &mut BytesMut, ended: bool, is_first: bool) -> Option
     is_ready.then(|| buffer.split_to(length).freeze())
 }
 
-/// Copies the whole view at a limited rate.
+/// Copies the whole view at a limited rate. Returns the writer also after an error.
 async fn copy_rows(
-    mut copier: RowCopier,
+    mut source: RowSource,
+    mut writer: ChunkWriter,
     limiter: &mut ByteRateLimiter,
-) -> Result<ChunkWriter, Error> {
+) -> (Result<(), Error>, ChunkWriter) {
     loop {
-        let (result, returned) = blocking(move || (copier.step(), copier)).await;
-        let Some(bytes) = result? else { return Ok(returned.writer) };
-        copier = returned;
-        limiter.throttle(bytes).await;
+        let (Page { rows, bytes_read }, rest) = match source.next_page().await {
+            Ok(Some(next)) => next,
+            Ok(None) => return blocking(move || (writer.finish_rows(), writer)).await,
+            Err(error) => return (Err(error), writer),
+        };
+        let (written, returned) = blocking(move || (writer.push_rows(rows), writer)).await;
+        if written.is_err() {
+            return (written, returned);
+        }
+        (source, writer) = (rest, returned);
+        limiter.throttle(bytes_read).await;
     }
 }
 
@@ -358,11 +397,6 @@ fn asset_records(
         }
     }
     Ok(records)
-}
-
-/// Returns whether the row is read in the first pass: conversations and the group's own state.
-fn is_conversation_row(key: &Key) -> bool {
-    !is_user_row(key)
 }
 
 /// Returns whether the row is read in the second pass: the users and assets that conversations
@@ -437,42 +471,38 @@ fn same_shards(before: &ClusterConfig, now: &ClusterConfig) -> bool {
 
 fn finish_section(
     id: GroupId,
-    shard: &Shard,
-    state: AppliedState,
+    slots: &Range<u16>,
+    position: AppliedPosition,
     writer: &mut ChunkWriter,
 ) -> GroupSection {
     GroupSection {
         group: id.0,
-        first_slot: shard.slots.start,
-        end_slot: shard.slots.end,
-        term: state.position.map_or(0, |at: Position| at.term),
-        index: applied_index(&state),
-        users_index: applied_index(&state),
+        first_slot: slots.start,
+        end_slot: slots.end,
+        term: position.term,
+        index: position.index,
+        users_index: position.index,
         rows: std::mem::take(&mut writer.rows),
         chunks: std::mem::take(&mut writer.chunks),
     }
-}
-
-fn applied_index(state: &AppliedState) -> u64 {
-    state.position.map_or(0, |at| at.index)
 }
 
 /// Waits until the local replica has applied everything acknowledged before the call, retrying
 /// across elections.
 async fn linearize(group: &Group) -> Result<(), Error> {
     let mut last_error = None;
-    for _ in 0..LINEARIZE_ATTEMPTS_MAX {
+    for _ in 0..ATTEMPTS_MAX {
         match group.ensure_linearizable().await {
             Ok(()) => return Ok(()),
             Err(error) => last_error = Some(error),
         }
-        sleep(LINEARIZE_RETRY_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
     }
     let reason = last_error.map_or_else(String::new, |error| error.to_string());
     Err(Error::Unavailable(format!("linearizable read of group {} failed: {reason}", group.id())))
 }
 
-fn undecodable_row(error: &proto::DecodeError) -> Error {
+pub(super) fn undecodable_row(error: &proto::DecodeError) -> Error {
     Error::Fatal(raft::FatalError::new(format!("cannot decode a row on this node: {error}")))
 }
 

@@ -55,6 +55,8 @@ struct ConversationProgress {
 /// The state of one pass over the rows.
 struct StateChecker<'a> {
     tables: &'a dyn Tables,
+    /// Whether the tables have the rows of a slot. References into other slots are not checked.
+    is_held: &'a dyn Fn(u16) -> bool,
     report: CheckReport,
     slot: u16,
     conversations: BTreeMap<ConversationId, ConversationProgress>,
@@ -68,27 +70,36 @@ struct StateChecker<'a> {
 /// # Errors
 /// If the tables cannot be read or written.
 pub(super) fn check_and_reconcile(tables: &dyn Tables) -> Result<CheckReport, StoreError> {
-    let mut checker = StateChecker::new(tables);
+    let all_held = |_: u16| true;
+    let mut checker = StateChecker::new(tables, &all_held);
     checker.check_slots(0, chat::SLOTS, true)?;
     tables.write(std::mem::take(&mut checker.fixes))?;
     tables.flush()?;
     Ok(checker.report)
 }
 
-/// Checks the rows of one slot without writing anything.
+/// Checks the rows of one slot without writing anything. The report is empty unless the slot
+/// `is_held` both before and after, because a replica that arrives or leaves is incomplete.
 ///
 /// # Errors
 /// If the tables cannot be read.
-pub(super) fn check_slot(tables: &dyn Tables, slot: u16) -> Result<CheckReport, StoreError> {
-    let mut checker = StateChecker::new(tables);
-    checker.check_slots(slot, slot + 1, false)?;
-    Ok(checker.report)
+pub(super) fn check_slot(
+    tables: &dyn Tables,
+    slot: u16,
+    is_held: &dyn Fn(u16) -> bool,
+) -> Result<CheckReport, StoreError> {
+    let mut checker = StateChecker::new(tables, is_held);
+    if is_held(slot) {
+        checker.check_slots(slot, slot + 1, false)?;
+    }
+    Ok(if is_held(slot) { checker.report } else { CheckReport::default() })
 }
 
 impl<'a> StateChecker<'a> {
-    fn new(tables: &'a dyn Tables) -> Self {
-        let (conversations, fixes) = (BTreeMap::new(), Batch::new());
-        Self { tables, report: CheckReport::default(), slot: 0, conversations, user: None, fixes }
+    fn new(tables: &'a dyn Tables, is_held: &'a dyn Fn(u16) -> bool) -> Self {
+        let (report, conversations, fixes) =
+            (CheckReport::default(), BTreeMap::new(), Batch::new());
+        Self { tables, is_held, report, slot: 0, conversations, user: None, fixes }
     }
 
     /// Checks the slots `from..to` in one consistent view. Full batches of reconciled rows are
@@ -153,7 +164,7 @@ impl StateChecker<'_> {
             Key::Member(id, user) => {
                 let decoded = row::decode_member(value).map(drop);
                 self.require_conversation(id, "a member");
-                if self.tables.get(&keys::user(&user))?.is_none() {
+                if self.tables.get(&keys::user(&user))?.is_none() && (self.is_held)(user.slot()) {
                     self.add_problem(format_args!(
                         "conversation {id} has a member without an account"
                     ));

@@ -3,15 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use proto::DecodeError;
-use raft::{FatalError, GroupId};
+use raft::FatalError;
 use store::StoreError;
+
+use crate::control::recover::RecoverError;
 
 /// An error from taking, reading or restoring a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// This node has no replica of the group.
-    #[error("this node has no replica of group {0}: use a node that hosts all groups")]
-    GroupNotHosted(GroupId),
+    /// A shard was split while it was being read.
+    #[error("the shard layout changed during the backup: retry when no shard is being split")]
+    LayoutChanged,
     /// The cluster or the object store is temporarily unavailable.
     #[error("{0}; nothing was overwritten, retry when the cluster is available")]
     Unavailable(String),
@@ -86,6 +88,9 @@ pub enum Error {
          backup copies both): {0}"
     )]
     MirrorFailed(Box<Error>),
+    /// The data directory of a surviving node cannot be used.
+    #[error(transparent)]
+    Survivor(#[from] RecoverError),
     /// A storage operation failed.
     #[error(transparent)]
     Store(#[from] StoreError),

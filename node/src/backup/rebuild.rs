@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{Digest, Holder};
-use cluster_config::{ClusterConfig, GroupId, NodeId, RestoreSpec};
+use cluster_config::{AuditRecord, ClusterConfig, GroupId, NodeId, RestoreSpec, Slot};
 use proto::backup::{Chunk, ChunkRef, DataChunkRef, GroupSection, Manifest, StoredAsset};
 use proto::keys::{self, AuditId, Key};
 use proto::row;
@@ -17,7 +17,7 @@ use store::BlobStore;
 use store::tables::{Batch, Tables};
 
 use super::Error;
-use super::replay::LogReplay;
+use super::replay::{HoldersOfSlot, LogReplay};
 use super::repository::BackupRepository;
 use crate::runtime::upgrade::SupportedLevels;
 use crate::shard::state;
@@ -40,6 +40,52 @@ pub(super) struct RebuiltState {
     pub(super) groups: BTreeMap<GroupId, AppliedState>,
 }
 
+/// Returns the config of the cluster that `bootstrap` describes and that continues from `old`.
+pub(super) fn restored_config(
+    old: &ClusterConfig,
+    bootstrap: &RestoreSpec,
+) -> Result<ClusterConfig, Error> {
+    old.restored_as(bootstrap).map_err(|refusal| Error::Refused(refusal.to_string()))
+}
+
+/// Returns the nodes of a new cluster that store the assets of `slot`: the replicas of its shard.
+pub(super) fn asset_holders(config: &ClusterConfig, slot: u16) -> BTreeSet<Holder> {
+    config.replicas(config.shard_of(Slot(slot))).iter().map(|node| Holder(node.0)).collect()
+}
+
+/// Durably writes the config of the new cluster, its first audit record and the initial Raft state
+/// of each group. The shards' rows must be in `tables`. A group starts above its `last_index` in
+/// the old cluster, so that no index is reused.
+pub(super) fn initialize_groups(
+    tables: &dyn Tables,
+    config: ClusterConfig,
+    record: &AuditRecord,
+    last_index: impl Fn(GroupId) -> u64,
+) -> Result<RebuiltState, Error> {
+    let (mut groups, mut batch) = (BTreeMap::new(), Batch::new());
+    for id in config.groups() {
+        let members: BTreeSet<NodeId> = config.replicas(id).iter().copied().collect();
+        let initial = raft::bootstrap_state(&members, last_index(id) + 1);
+        let initial = initial.map_err(|error| Error::Refused(error.to_string()))?;
+        let applied = if id == GroupId::META {
+            state::encode_applied(&initial)
+        } else {
+            let missing = || Error::Damaged { what: format!("group {id} has no applied index") };
+            let stored = tables.get(&keys::applied(id))?.ok_or_else(missing)?;
+            state::rebase_applied_row(&stored, &initial)?
+        };
+        batch.put(keys::applied(id), applied);
+        groups.insert(id, initial);
+    }
+    // The highest index, so that the record follows all others of its time.
+    let id = AuditId { at_ms: record.at_ms, index: u64::MAX, command: 0 };
+    batch.put(keys::audit(id), proto::cluster::encode_audit_record(record));
+    batch.put(keys::cluster_config(), proto::cluster::encode_cluster_config(&config));
+    tables.write(batch)?;
+    tables.flush()?;
+    Ok(RebuiltState { config, groups })
+}
+
 impl BackupReader<'_> {
     /// Writes all rows into empty tables and applies `replay`, which yields the initial state of
     /// the cluster described by `bootstrap`. The rows are durable on return.
@@ -50,18 +96,23 @@ impl BackupReader<'_> {
         replay: &LogReplay,
     ) -> Result<RebuiltState, Error> {
         let old_config = self.config_after_replay(replay)?;
-        let config = old_config.restored_as(bootstrap);
-        let config = config.map_err(|refusal| Error::Refused(refusal.to_string()))?;
-        let mut groups = BTreeMap::new();
-        for id in config.groups() {
-            let members: BTreeSet<NodeId> = config.replicas(id).iter().copied().collect();
-            // Start above every index of the old group, so that no index is reused.
+        let config = restored_config(&old_config, bootstrap)?;
+        self.restore_shards(tables, replay, &config)?;
+        self.restore_audit_logs(&**tables, replay, bootstrap.at_ms)?;
+        initialize_groups(&**tables, config, &bootstrap.audit_record(&old_config), |id| {
             let backup_index = self.manifest.group(id.0).map_or(0, |section| section.users_index);
-            let state =
-                raft::bootstrap_state(&members, backup_index.max(replay.last_index(id.0)) + 1);
-            let state = state.map_err(|error| Error::Refused(error.to_string()))?;
-            groups.insert(id, state);
-        }
+            backup_index.max(replay.last_index(id.0))
+        })
+    }
+
+    /// Writes the rows of all shards into empty tables and applies `replay`. Assets get their
+    /// holders in the new cluster, which has `config`.
+    pub(super) fn restore_shards(
+        &self,
+        tables: &Arc<dyn Tables>,
+        replay: &LogReplay,
+        config: &ClusterConfig,
+    ) -> Result<(), Error> {
         let backup_config = self.cluster_config()?;
         if let Some(missing) =
             backup_config.shards.keys().find(|id| self.manifest.group(id.0).is_none())
@@ -69,37 +120,27 @@ impl BackupReader<'_> {
             return Err(self.damaged(format!("group {missing} is missing")));
         }
         let mut shards = self.manifest.groups.iter().filter(|section| section.group != 0);
-        let holders: BTreeSet<Holder> = config.nodes.keys().map(|node| Holder(node.0)).collect();
+        let holders = |slot: u16| asset_holders(config, slot);
         shards.try_for_each(|section| {
             self.restore_shard(section, &**tables, &backup_config, &holders)
         })?;
-        replay.apply(self.manifest, tables, &holders)?;
-        for source in std::iter::once(*self).chain(replay.segments()) {
-            source.restore_audit_log(&**tables, bootstrap.at_ms)?;
-        }
-        let mut batch = Batch::new();
-        let record = proto::cluster::encode_audit_record(&bootstrap.audit_record(&old_config));
-        // The highest index, so that the record follows all others of its time.
-        let id = AuditId { at_ms: bootstrap.at_ms, index: u64::MAX, command: 0 };
-        batch.put(keys::audit(id), record);
-        for id in config.shards.keys().copied() {
-            let key = keys::applied(id);
-            let value = tables.get(&key)?;
-            let value =
-                value.ok_or_else(|| self.damaged(format!("group {id} has no applied index")))?;
-            batch.put(key, state::rebase_applied_row(&value, &groups[&id])?);
-        }
-        batch.put(keys::cluster_config(), proto::cluster::encode_cluster_config(&config));
-        let applied = state::encode_applied(&groups[&GroupId::META]);
-        batch.put(keys::applied(GroupId::META), applied);
-        tables.write(batch)?;
-        tables.flush()?;
-        Ok(RebuiltState { config, groups })
+        replay.apply(self.manifest, tables, &holders)
+    }
+
+    /// Writes the audit records of this backup and of the segments of `replay`, up to `until_ms`.
+    pub(super) fn restore_audit_logs(
+        &self,
+        tables: &dyn Tables,
+        replay: &LogReplay,
+        until_ms: u64,
+    ) -> Result<(), Error> {
+        self.restore_audit_log(tables, until_ms)?;
+        replay.segments().try_for_each(|segment| segment.restore_audit_log(tables, until_ms))
     }
 
     /// Returns the cluster config at or shortly before the restore point, with the shards that
     /// exist after `replay`.
-    fn config_after_replay(&self, replay: &LogReplay) -> Result<ClusterConfig, Error> {
+    pub(super) fn config_after_replay(&self, replay: &LogReplay) -> Result<ClusterConfig, Error> {
         let mut config = replay.config_source().unwrap_or(*self).cluster_config()?;
         let last = replay.last_segment().unwrap_or(*self).cluster_config()?;
         if last.shards.len() > config.shards.len() {
@@ -149,7 +190,7 @@ impl BackupReader<'_> {
         section: &GroupSection,
         tables: &dyn Tables,
         config: &ClusterConfig,
-        holders: &BTreeSet<Holder>,
+        holders: HoldersOfSlot<'_>,
     ) -> Result<(), Error> {
         let id = GroupId(section.group);
         let slots = config.shards.get(&id).map(|shard| &shard.slots);
@@ -170,7 +211,7 @@ impl BackupReader<'_> {
                     {
                         value
                     }
-                    Key::Asset(_) => self.with_holders(&value, holders)?,
+                    Key::Asset(asset) => self.with_holders(&value, holders(asset.slot()))?,
                     _ if is_in_group_slots(&key, section) => value,
                     _ => {
                         return Err(
@@ -193,22 +234,29 @@ impl BackupReader<'_> {
         Ok(())
     }
 
-    /// Re-encodes an asset record with the bootstrap nodes as its holders.
-    fn with_holders(&self, value: &[u8], holders: &BTreeSet<Holder>) -> Result<Bytes, Error> {
+    /// Re-encodes an asset record with new holders.
+    fn with_holders(&self, value: &[u8], holders: BTreeSet<Holder>) -> Result<Bytes, Error> {
         let mut asset = row::decode_asset(value).map_err(|error| self.damaged(error))?;
-        asset.holders.clone_from(holders);
+        asset.holders = holders;
         Ok(row::encode_asset(&asset))
     }
 
-    /// Reads and verifies the data of every asset, and writes it to `blobs` if given.
-    pub(super) fn restore_assets(&self, blobs: Option<&BlobStore>) -> Result<(), Error> {
+    /// Reads and verifies the data of every asset, and writes it to `blobs` if that is given
+    /// and the asset's slot `is_placed` on this node.
+    pub(super) fn restore_assets(
+        &self,
+        blobs: Option<&BlobStore>,
+        is_placed: impl Fn(u16) -> bool,
+    ) -> Result<(), Error> {
         for chunk in &self.manifest.assets.chunks {
             let Chunk::Assets(assets) = self.repo.get(chunk)? else {
                 return Err(
                     self.damaged("a chunk that should hold an asset list holds something else")
                 );
             };
-            assets.iter().try_for_each(|stored| self.restore_asset(stored, blobs))?;
+            for stored in &assets {
+                self.restore_asset(stored, blobs.filter(|_| is_placed(stored.asset.slot())))?;
+            }
         }
         Ok(())
     }

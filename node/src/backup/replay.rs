@@ -42,6 +42,9 @@ use super::{Error, archive};
 use crate::runtime::upgrade::is_simulated_command;
 use crate::shard::state::ShardStateMachine;
 
+/// Returns the holders to record for the assets of a slot.
+pub(super) type HoldersOfSlot<'a> = &'a dyn Fn(u16) -> BTreeSet<Holder>;
+
 /// The archive segments needed to roll a backup forward to a target time.
 pub(super) struct LogReplay {
     repo: BackupRepository,
@@ -87,8 +90,7 @@ struct ShardReplay {
 struct ShardReplays<'a> {
     all: BTreeMap<u32, ShardReplay>,
     tables: &'a Arc<dyn Tables>,
-    /// The holders to record for every asset.
-    holders: &'a BTreeSet<Holder>,
+    holders: HoldersOfSlot<'a>,
 }
 
 impl LogReplay {
@@ -170,7 +172,7 @@ impl LogReplay {
         &self,
         backup: &Manifest,
         tables: &Arc<dyn Tables>,
-        holders: &BTreeSet<Holder>,
+        holders: HoldersOfSlot<'_>,
     ) -> Result<(), Error> {
         if self.segments.is_empty() {
             return Ok(());
@@ -351,7 +353,7 @@ impl ShardReplay {
         &mut self,
         entry: ArchivedEntry,
         to_ms: u64,
-        holders: &BTreeSet<Holder>,
+        holders: HoldersOfSlot<'_>,
     ) -> Result<bool, DecodeError> {
         if entry.index != self.next_index {
             return Ok(entry.index < self.next_index);
@@ -381,7 +383,7 @@ impl ShardReplay {
         payload: Bytes,
         index: u64,
         to_ms: u64,
-        holders: &BTreeSet<Holder>,
+        holders: HoldersOfSlot<'_>,
     ) -> Result<Bytes, DecodeError> {
         let entry = proto::decode_entry(payload)?;
         // Timestamps are ignored in fully applied segments, where a leader's clock may have been
@@ -409,11 +411,11 @@ impl ShardReplay {
 
 /// Rewrites an asset creation to have `holders`, and drops `AddHolder` commands. Other commands are
 /// unchanged.
-fn with_holders(holders: &BTreeSet<Holder>, mut command: Command, bytes: Bytes) -> Option<Bytes> {
+fn with_holders(holders: HoldersOfSlot<'_>, mut command: Command, bytes: Bytes) -> Option<Bytes> {
     match &mut command {
         Command::Asset { command: AssetCommand::AddHolder { .. }, .. } => None,
-        Command::Asset { command: AssetCommand::Create { holders: old_holders, .. }, .. } => {
-            old_holders.clone_from(holders);
+        Command::Asset { id, command: AssetCommand::Create { holders: old_holders, .. } } => {
+            *old_holders = holders(id.slot());
             Some(command.encode())
         }
         _ => Some(bytes),

@@ -202,6 +202,13 @@ impl BackupRepository {
         self.totals.bytes += data_chunks.iter().map(|data_chunk| data_chunk.bytes).sum::<u64>();
     }
 
+    /// Removes chunks that this backup will not reference from its totals. They stay on the disk
+    /// until the next pruning.
+    pub(super) fn count_discarded(&mut self, chunks: &[ChunkRef]) {
+        self.totals.chunks -= chunks.len() as u64;
+        self.totals.bytes -= chunks.iter().map(|chunk| chunk.bytes).sum::<u64>();
+    }
+
     fn check_free_space(&self) -> Result<(), Error> {
         let disk = FsDisk::open_allowing_network_fs(&self.root)?;
         let is_low = |space: store::disk::DiskSpace| {

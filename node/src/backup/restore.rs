@@ -4,21 +4,27 @@
 //! Invariant: a node can start in a restored data directory only once everything in it is checked
 //! and durable. Until then the data is in a staging subdirectory, see `staging`. Both operations
 //! share one code path, so `verify` accepts exactly what `restore` would prepare.
+//!
+//! The check follows references between shards, so every node rebuilds all shards, and then deletes
+//! those that are not placed on it.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::iter;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use chat::Holder;
 use cluster_config::{
-    Addresses, AdmissionState, ClusterId, GroupId, NodeId, NodeSpec, RestoreSpec,
+    Addresses, AdmissionState, ClusterConfig, ClusterId, NodeId, NodeSpec, RestoreSpec,
 };
 use proto::backup::{BackupId, Manifest};
-use store::NodeKey;
 use store::disk::run_and_restore_ownership;
+use store::tables::Tables;
+use store::{BlobStore, NodeKey};
 
 use super::check::{CheckReport, check_and_reconcile};
-use super::rebuild::{BackupReader, RebuiltState};
+use super::rebuild::{BackupReader, RebuiltState, asset_holders};
 use super::replay::LogReplay;
 use super::repository::{self, BackupRepository};
 use super::time::rfc3339_millis;
@@ -28,6 +34,7 @@ use crate::control::identity::{self, NewCluster};
 use crate::runtime::clock::{SystemClock, SystemEntropy};
 use crate::runtime::config::{self, Config};
 use crate::runtime::disk::{self, DataDir, NodeStorage};
+use crate::shard::state::offline;
 
 /// Maximum number of nodes that may join a restored cluster with its first join token.
 pub const JOIN_TOKEN_USES_MAX: u32 = 16;
@@ -68,7 +75,14 @@ pub struct RestoreResult {
     /// The time of the restored state, in milliseconds since the Unix epoch. It includes everything
     /// acknowledged by then.
     pub at_ms: u64,
-    /// Row counts of the restored state.
+    /// The new node.
+    pub node: PreparedNode,
+}
+
+/// A node of a new cluster whose data directory has been prepared.
+#[derive(Debug)]
+pub struct PreparedNode {
+    /// Row counts of the whole cluster's state.
     pub report: CheckReport,
     /// The credentials with which other nodes join and the first operator signs in. `None` in a dry
     /// run, or if `cluster.nodes` lists the bootstrap nodes.
@@ -94,24 +108,77 @@ impl RestoreResult {
 }
 
 /// A backup and the archive segments to replay on top of it.
-struct RestorePlan {
+pub(super) struct RestorePlan {
     repo: BackupRepository,
-    manifest: Manifest,
-    replay: LogReplay,
+    pub(super) manifest: Manifest,
+    pub(super) replay: LogReplay,
     /// The backup key's file. The new cluster keeps this key, so the operator's copy stays valid.
-    key_file: PathBuf,
+    pub(super) key_file: PathBuf,
 }
 
 impl RestorePlan {
-    fn at_ms(&self) -> u64 {
+    pub(super) fn at_ms(&self) -> u64 {
         self.replay.until_ms().unwrap_or(self.manifest.started_at_ms)
     }
 
     /// Returns the time of the restore's audit log entry, which is not before any entry in the
     /// restored state.
-    fn bootstrap_at_ms(&self) -> u64 {
+    pub(super) fn bootstrap_at_ms(&self) -> u64 {
         self.at_ms().max(self.manifest.ended_at_ms)
     }
+
+    pub(super) fn reader(&self) -> BackupReader<'_> {
+        BackupReader { repo: &self.repo, manifest: &self.manifest }
+    }
+
+    /// Verifies the data of all assets. Writes those that `config` places on `node` to `blobs`, if
+    /// that is given.
+    pub(super) fn restore_assets(
+        &self,
+        blobs: Option<&BlobStore>,
+        config: &ClusterConfig,
+        node: NodeId,
+    ) -> Result<(), Error> {
+        let is_placed = |slot: u16| asset_holders(config, slot).contains(&Holder(node.0));
+        iter::once(self.reader())
+            .chain(self.replay.segments())
+            .try_for_each(|reader| reader.restore_assets(blobs, is_placed))
+    }
+
+    /// Restores the rows into `tables`, and the assets like [`RestorePlan::restore_assets`].
+    fn rebuild(
+        &self,
+        tables: &Arc<dyn Tables>,
+        blobs: Option<&BlobStore>,
+        bootstrap: &RestoreSpec,
+        node: NodeId,
+    ) -> Result<RebuiltState, Error> {
+        let rebuilt = self.reader().restore_rows(tables, bootstrap, &self.replay)?;
+        self.restore_assets(blobs, &rebuilt.config, node)?;
+        Ok(rebuilt)
+    }
+}
+
+/// The parameters for preparing a node of a new cluster.
+pub(super) struct NewNode<'a> {
+    pub(super) config: &'a Config,
+    /// Overrides the cluster name in `config`.
+    pub(super) cluster: Option<&'a str>,
+    pub(super) old_cluster: &'a str,
+    /// The file of the backup key that the new cluster keeps.
+    pub(super) key_file: Option<&'a Path>,
+    /// See [`RestoreSpec::at_ms`].
+    pub(super) at_ms: u64,
+    pub(super) dry_run: bool,
+}
+
+/// A new node whose storage is open in its staging directory.
+pub(super) struct StagedNode<'a> {
+    /// The node's configuration, with the staging directory as its data directory.
+    pub(super) config: &'a Config,
+    pub(super) storage: &'a NodeStorage,
+    pub(super) bootstrap: &'a RestoreSpec,
+    pub(super) node: NodeId,
 }
 
 /// Rebuilds a backup in a temporary directory under `scratch`, checks every row and removes the
@@ -129,7 +196,7 @@ pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Er
     // The name only has to differ from that of the backed-up cluster.
     let name = if manifest.cluster == SCRATCH_CLUSTER { "verified" } else { SCRATCH_CLUSTER };
     let bootstrap = RestoreSpec {
-        cluster: new_cluster_id(name, manifest)?,
+        cluster: new_cluster_id(name, &manifest.cluster)?,
         nodes: BTreeMap::from([(NodeId(1), bootstrap_node)]),
         replication: 1,
         admission: AdmissionState::default(),
@@ -148,9 +215,11 @@ pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Er
     staging::ensure_empty(&dir)?;
     let report = (|| {
         let opened = disk::open_data_dir(&home)?;
-        let rebuilt = rebuild_and_check(&plan, &opened, &bootstrap, false);
+        let rebuilt = plan.rebuild(&opened.tables, None, &bootstrap, NodeId(1));
+        let report =
+            rebuilt.and_then(|rebuilt| check_and_create_logs(&opened, &rebuilt, NodeId(1)));
         opened.journal.close();
-        rebuilt.map(|(_, report)| report)
+        report
     })();
     fs::remove_dir_all(&dir).map_err(Error::io(&dir))?;
     Ok(VerifyResult { report: report?, at_ms: plan.at_ms(), manifest: plan.manifest })
@@ -194,147 +263,164 @@ fn run_restore(
     dry_run: bool,
 ) -> Result<RestoreResult, Error> {
     let plan = plan_restore(source)?;
-    let name = cluster.unwrap_or(&config.cluster.id);
-    if config.is_static_cluster() && config.cluster.id != name {
-        let configured = &config.cluster.id;
-        return Err(Error::Refused(format!(
-            "the config file sets cluster.id = {configured:?}, which differs from {name:?}"
-        )));
-    }
-    new_cluster_id(name, &plan.manifest)?;
-    let mut config = config.clone();
-    config.cluster.id = name.to_owned();
-    let existed = config.data.exists();
-    let (dir, _lock) = staging::create(&config.data)?;
-    let data = std::mem::replace(&mut config.data, dir);
-    // The node may run as a different user than the restore.
-    let prepared = run_and_restore_ownership(&data, || restore_into_staging(&plan, &config));
-    let (rebuilt, report, mut credentials) = prepared.inspect_err(|_| {
-        // If this fails, no node starts from the leftovers and the next restore removes them.
-        let _ = staging::roll_back(&data);
-    })?;
-    if dry_run {
-        staging::roll_back(&data).map_err(Error::io(&data))?;
-        if !existed {
-            fs::remove_dir(&data).map_err(Error::io(&data))?;
-        }
-        credentials = None;
-    } else {
-        staging::commit(&data).map_err(Error::io(&data))?;
-    }
-    if let Some(credentials) = &mut credentials {
-        credentials.ca_file = data.join("identity").join("ca.pem");
-    }
-    Ok(RestoreResult {
-        at_ms: plan.at_ms(),
-        manifest: plan.manifest,
-        report,
-        credentials,
-        data,
-        cluster: name.to_owned(),
-        history_epoch: rebuilt.config.history_epoch,
-    })
-}
-
-/// Builds and checks the state in `config.data`, which is the staging directory.
-fn restore_into_staging(
-    plan: &RestorePlan,
-    config: &Config,
-) -> Result<(RebuiltState, CheckReport, Option<NewCluster>), Error> {
-    let (bootstrap, node, credentials) = bootstrap_params(config, plan)?;
-    let home = DataDir {
-        path: &config.data,
-        storage: &config.storage,
-        cluster: &config.cluster.id,
-        node,
-        has_peers: false,
-        started_markers: Vec::new(),
-    };
-    let opened = disk::open_data_dir(&home)?;
-    let prepared = rebuild_and_check(plan, &opened, &bootstrap, true);
-    opened.journal.close();
-    let (rebuilt, report) = prepared?;
-    if !report.problems.is_empty() {
-        return Err(Error::Damaged { what: report.problems.join("; ") });
-    }
-    // The cluster is bootstrapped, and its state now holds the CA key.
-    identity::BootstrapState::remove(config);
-    Ok((rebuilt, report, credentials))
-}
-
-/// Returns the new cluster's bootstrap parameters, this node's id and any generated credentials.
-fn bootstrap_params(
-    config: &Config,
-    plan: &RestorePlan,
-) -> Result<(RestoreSpec, u64, Option<NewCluster>), Error> {
-    let refused = |error: &dyn std::fmt::Display| Error::Refused(error.to_string());
-    let cluster = new_cluster_id(&config.cluster.id, &plan.manifest)?;
+    let (old_cluster, key_file) = (plan.manifest.cluster.as_str(), Some(plan.key_file.as_path()));
     let at_ms = plan.bootstrap_at_ms();
-    if config.is_static_cluster() {
-        let nodes = config.cluster.nodes.iter().map(identity::bootstrap_node).collect();
-        // No operator claim, because its expiry would differ between the bootstrap nodes. The
-        // existing operators are restored and can invite others.
-        let ca = boot::load_ca_key(config).map_err(|error| refused(&error))?;
-        let key = identity::backup_key::read(&plan.key_file).map_err(|error| refused(&error))?;
-        let admission = AdmissionState { ca, backup_key: Some(key), ..AdmissionState::default() };
-        let replication = config.cluster.replication;
-        let bootstrap = RestoreSpec { cluster, nodes, replication, admission, at_ms };
-        return Ok((bootstrap, config.node, None));
-    }
-    let key_file = Some(plan.key_file.as_path());
-    let credentials = identity::init_cluster_with_key(
-        config,
-        JOIN_TOKEN_USES_MAX,
-        key_file,
-        &SystemClock,
-        &SystemEntropy,
-    );
-    let credentials = credentials.map_err(|error| refused(&error))?;
-    let loaded = identity::BootstrapState::load(config).map_err(|error| refused(&error))?;
-    let identity::BootstrapState { replication, node, admission, .. } =
-        loaded.expect("the bootstrap file was just written");
-    let first = NodeId(identity::FIRST_NODE_ID);
-    let bootstrap =
-        RestoreSpec { cluster, nodes: [(first, node)].into(), replication, admission, at_ms };
-    Ok((bootstrap, first.0, Some(credentials)))
+    let node =
+        NewNode { config, cluster, old_cluster, key_file, at_ms, dry_run }.prepare(|staged| {
+            let NodeStorage { tables, blobs, .. } = staged.storage;
+            plan.rebuild(tables, Some(blobs), staged.bootstrap, staged.node)
+        })?;
+    Ok(RestoreResult { at_ms: plan.at_ms(), manifest: plan.manifest, node })
 }
 
-/// Restores rows and assets, checks the state and then initializes each group's log. The logs come
-/// last, because a log that starts at an index implies that the state before it is durable.
-fn rebuild_and_check(
-    plan: &RestorePlan,
-    opened: &NodeStorage,
-    bootstrap: &RestoreSpec,
-    write_assets: bool,
-) -> Result<(RebuiltState, CheckReport), Error> {
-    let RestorePlan { repo, manifest, replay, .. } = plan;
-    let backup = BackupReader { repo, manifest };
-    let rebuilt = backup.restore_rows(&opened.tables, bootstrap, replay)?;
-    let blobs = write_assets.then_some(&opened.blobs);
-    iter::once(backup)
-        .chain(replay.segments())
-        .try_for_each(|reader| reader.restore_assets(blobs))?;
-    let report = check_and_reconcile(&*opened.tables)?;
-    for (group, state) in &rebuilt.groups {
-        raft::bootstrap_log(&opened.journal, GroupId(group.0), state)?;
+impl NewNode<'_> {
+    /// Prepares the data directory with the state that `rebuild` writes, if that passes the check.
+    pub(super) fn prepare(
+        self,
+        rebuild: impl FnOnce(&StagedNode<'_>) -> Result<RebuiltState, Error>,
+    ) -> Result<PreparedNode, Error> {
+        let mut config = self.config.clone();
+        let name = self.cluster.unwrap_or(&self.config.cluster.id);
+        if config.is_static_cluster() && config.cluster.id != name {
+            let configured = &config.cluster.id;
+            return Err(Error::Refused(format!(
+                "the config file sets cluster.id = {configured:?}, which differs from {name:?}"
+            )));
+        }
+        new_cluster_id(name, self.old_cluster)?;
+        config.cluster.id = name.to_owned();
+        let existed = config.data.exists();
+        let (dir, _lock) = staging::create(&config.data)?;
+        let data = std::mem::replace(&mut config.data, dir);
+        // The node may run as a different user than the restore.
+        let prepared = run_and_restore_ownership(&data, || self.stage(&config, rebuild));
+        let mut prepared = prepared.inspect_err(|_| {
+            // If this fails, no node starts from the leftovers and the next restore removes them.
+            let _ = staging::roll_back(&data);
+        })?;
+        if self.dry_run {
+            staging::roll_back(&data).map_err(Error::io(&data))?;
+            if !existed {
+                fs::remove_dir(&data).map_err(Error::io(&data))?;
+            }
+            prepared.credentials = None;
+        } else {
+            staging::commit(&data).map_err(Error::io(&data))?;
+        }
+        if let Some(credentials) = &mut prepared.credentials {
+            credentials.ca_file = data.join("identity").join("ca.pem");
+        }
+        Ok(prepared)
     }
-    Ok((rebuilt, report))
+
+    /// Builds and checks the state in `config.data`, which is the staging directory.
+    fn stage(
+        &self,
+        config: &Config,
+        rebuild: impl FnOnce(&StagedNode<'_>) -> Result<RebuiltState, Error>,
+    ) -> Result<PreparedNode, Error> {
+        let (bootstrap, node, credentials) = self.bootstrap_params(config)?;
+        let storage = disk::open_data_dir(&DataDir {
+            path: &config.data,
+            storage: &config.storage,
+            cluster: &config.cluster.id,
+            node: node.0,
+            has_peers: false,
+            started_markers: Vec::new(),
+        })?;
+        let rebuilt =
+            rebuild(&StagedNode { config, storage: &storage, bootstrap: &bootstrap, node });
+        let checked = rebuilt.and_then(|rebuilt| {
+            Ok((check_and_create_logs(&storage, &rebuilt, node)?, rebuilt.config.history_epoch))
+        });
+        storage.journal.close();
+        let (report, history_epoch) = checked?;
+        if !report.problems.is_empty() {
+            return Err(Error::Damaged { what: report.problems.join("; ") });
+        }
+        // The cluster is bootstrapped, and its state now holds the CA key.
+        identity::BootstrapState::remove(config);
+        let (data, cluster) = (self.config.data.clone(), config.cluster.id.clone());
+        Ok(PreparedNode { report, credentials, data, cluster, history_epoch })
+    }
+
+    /// Returns the new cluster's bootstrap parameters, this node's id and any generated
+    /// credentials.
+    fn bootstrap_params(
+        &self,
+        config: &Config,
+    ) -> Result<(RestoreSpec, NodeId, Option<NewCluster>), Error> {
+        let refused = |error: &dyn std::fmt::Display| Error::Refused(error.to_string());
+        let (cluster, at_ms) = (new_cluster_id(&config.cluster.id, self.old_cluster)?, self.at_ms);
+        if config.is_static_cluster() {
+            let nodes = config.cluster.nodes.iter().map(identity::bootstrap_node).collect();
+            // No operator claim, because its expiry would differ between the bootstrap nodes. The
+            // existing operators are restored and can invite others.
+            let ca = boot::load_ca_key(config).map_err(|error| refused(&error))?;
+            let backup_key = self.key_file.map(identity::backup_key::read).transpose();
+            let backup_key = backup_key.map_err(|error| refused(&error))?;
+            let admission = AdmissionState { ca, backup_key, ..AdmissionState::default() };
+            let replication = config.cluster.replication;
+            let bootstrap = RestoreSpec { cluster, nodes, replication, admission, at_ms };
+            return Ok((bootstrap, NodeId(config.node), None));
+        }
+        let credentials = identity::init_cluster_with_key(
+            config,
+            JOIN_TOKEN_USES_MAX,
+            self.key_file,
+            &SystemClock,
+            &SystemEntropy,
+        );
+        let credentials = credentials.map_err(|error| refused(&error))?;
+        let loaded = identity::BootstrapState::load(config).map_err(|error| refused(&error))?;
+        let identity::BootstrapState { replication, node, admission, .. } =
+            loaded.expect("the bootstrap file was just written");
+        let first = NodeId(identity::FIRST_NODE_ID);
+        let bootstrap =
+            RestoreSpec { cluster, nodes: [(first, node)].into(), replication, admission, at_ms };
+        Ok((bootstrap, first, Some(credentials)))
+    }
+}
+
+/// Checks the state, deletes the shards that are not placed on `node`, and initializes the logs of
+/// the other groups. The logs come last, because a log that starts at an index implies that the
+/// state before it is durable.
+fn check_and_create_logs(
+    storage: &NodeStorage,
+    rebuilt: &RebuiltState,
+    node: NodeId,
+) -> Result<CheckReport, Error> {
+    let tables = &*storage.tables;
+    let report = check_and_reconcile(tables)?;
+    let mut groups = rebuilt.groups.clone();
+    for (group, shard) in &rebuilt.config.shards {
+        if !shard.replicas.contains(&node) {
+            offline::delete_rows(tables, *group, shard.slots.clone())?;
+            groups.remove(group);
+        }
+    }
+    if groups.len() < rebuilt.groups.len() {
+        tables.flush()?;
+        tables.compact()?;
+    }
+    for (group, state) in &groups {
+        raft::bootstrap_log(&storage.journal, *group, state)?;
+    }
+    Ok(report)
 }
 
 /// Validates the new cluster's name, which must differ from the old one's.
-fn new_cluster_id(cluster: &str, manifest: &Manifest) -> Result<ClusterId, Error> {
-    if cluster == manifest.cluster {
+fn new_cluster_id(cluster: &str, old_cluster: &str) -> Result<ClusterId, Error> {
+    if cluster == old_cluster {
         let advice = "a restored cluster needs a new name, so that no node of the old cluster can take \
              part: pass --cluster, or change cluster.id and the certificates that contain it";
-        return Err(Error::Refused(format!(
-            "the backup's cluster is also named {cluster:?}: {advice}"
-        )));
+        return Err(Error::Refused(format!("the old cluster is also named {cluster:?}: {advice}")));
     }
     ClusterId::parse(cluster).map_err(|error| Error::Refused(format!("cluster: {error}")))
 }
 
 /// Selects the backup and the archive segments that `source` asks for.
-fn plan_restore(source: &RestoreSource) -> Result<RestorePlan, Error> {
+pub(super) fn plan_restore(source: &RestoreSource) -> Result<RestorePlan, Error> {
     let key = NodeKey::load(&source.key)?;
     let repo = BackupRepository::new(source.dir.clone(), &key);
     let id = match &source.backup {

@@ -2,6 +2,8 @@
 //! restore, to detect corruption before the data is needed. Each slot is read in one consistent
 //! view. Assets are checked by their own sweep, and journal records by the `journal` submodule.
 //!
+//! Only the slots that this node holds are checked, and only references into those.
+//!
 //! Rows are spread evenly over slots, so each slot gets the remaining time divided by the
 //! remaining slots. If reading a slot takes longer, there is no pause, and the background runtime's priority
 //! keeps it from delaying messages. If a round takes longer than a day, a warning is logged.
@@ -46,9 +48,13 @@ const _: () = assert!(
         && ROUND_DURATION.as_secs() < DAY.as_secs()
 );
 
+/// Returns whether this node holds a slot now.
+pub(crate) type HeldSlots = Arc<dyn Fn(u16) -> bool + Send + Sync>;
+
 /// Scrubs forever, resuming from the saved progress.
 pub(crate) async fn scrub_rows(
     tables: Arc<dyn Tables>,
+    held: HeldSlots,
     clock: Arc<dyn Clock>,
     damages: CorruptionReports,
 ) {
@@ -58,7 +64,7 @@ pub(crate) async fn scrub_rows(
         let slots = chat::SLOTS - progress.slot;
         metrics::gauge!("synod_scrub_remaining_slots").set(f64::from(slots));
         let next_slot_at = Instant::now() + slot_interval(remaining, slots);
-        scrub_slot(&tables, progress.slot, RECHECK_DELAY, &damages).await;
+        scrub_slot(&tables, &held, progress.slot, RECHECK_DELAY, &damages).await;
         progress = advance(progress, clock.now());
         if progress.slot.is_multiple_of(CHECKPOINT_SLOTS) {
             save_progress(&tables, progress).await;
@@ -124,14 +130,15 @@ fn slot_interval(remaining: Duration, slots: u16) -> Duration {
 /// for any snapshot installation to finish.
 pub(super) async fn scrub_slot(
     tables: &Arc<dyn Tables>,
+    held: &HeldSlots,
     slot: u16,
     recheck_delay: Duration,
     damages: &CorruptionReports,
 ) {
     let location = format!("slot {slot}");
     let check = || {
-        let tables = Arc::clone(tables);
-        blocking(move || check_slot(&*tables, slot))
+        let (tables, held) = (Arc::clone(tables), Arc::clone(held));
+        blocking(move || check_slot(&*tables, slot, &*held))
     };
     let mut result = check().await;
     if has_problems(&result) {

@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::capture::{BackupCapture, BackupStart};
 use super::mirror::{self, TransferStats};
+use super::replicas::ShardReplicas;
 use super::repository::{self, BackupRepository, ListedBackup};
 use super::{Error, rfc3339, time};
 use crate::assets::WeakAssetService;
@@ -41,11 +42,16 @@ const FIRST_BACKUP_DELAY: Duration = Duration::from_secs(600);
 /// Backoff range for scheduled backups after a failure. It goes up to an hour because each attempt
 /// may read all data.
 const RETRY_DELAY_MS: RangeInclusive<u64> = 30_000..=3_600_000;
+/// How often a backup starts again because a shard was split, and the pause in which the split can
+/// finish.
+const SPLIT_RESTARTS_MAX: u32 = 3;
+const SPLIT_PAUSE: Duration = Duration::from_secs(2);
 
 /// The dependencies of [`BackupService`].
 pub(crate) struct BackupDeps {
     pub(crate) config: Config,
     pub(crate) raft: Raft,
+    pub(crate) replicas: ShardReplicas,
     pub(crate) tables: Arc<dyn store::tables::Tables>,
     pub(crate) configured: ClusterConfigWatch,
     pub(crate) assets: Arc<OnceLock<WeakAssetService>>,
@@ -67,6 +73,8 @@ struct ServiceInner {
     archive: tokio::sync::Mutex<Option<mirror::FileIndex>>,
     /// The last archived log index of each group, as far as this process knows.
     archived_indexes: Mutex<BTreeMap<GroupId, u64>>,
+    /// The applied index of each shard that this node does not hold, as last reported.
+    remote_indexes: Mutex<BTreeMap<GroupId, u64>>,
 }
 
 /// The running backup and the last failure.
@@ -118,6 +126,7 @@ impl BackupService {
             state,
             archive,
             archived_indexes: Mutex::default(),
+            remote_indexes: Mutex::default(),
         }))
     }
 
@@ -157,7 +166,15 @@ impl BackupService {
     /// anyway.
     async fn take_backup(&self, id: &BackupId, at_ms: u64) -> Result<(), Error> {
         let start = || BackupStart { id: id.clone(), at_ms };
-        let result = Box::pin(self.try_take_backup(start())).await;
+        let mut result = Box::pin(self.try_take_backup(start())).await;
+        for _ in 0..SPLIT_RESTARTS_MAX {
+            if !matches!(result, Err(Error::LayoutChanged)) {
+                break;
+            }
+            tracing::info!(backup = %id, "the backup starts again because a shard was split");
+            tokio::time::sleep(SPLIT_PAUSE).await;
+            result = Box::pin(self.try_take_backup(start())).await;
+        }
         let is_full = matches!(result, Err(Error::DiskFull { .. }));
         if !is_full || self.prune_archive(1).await.unwrap_or(0) == 0 {
             return result;
@@ -208,6 +225,7 @@ impl BackupService {
         Ok(BackupCapture {
             tables: Arc::clone(&deps.tables),
             raft: deps.raft.clone(),
+            replicas: deps.replicas.clone(),
             config,
             configured: deps.configured.clone(),
             assets,

@@ -184,13 +184,15 @@ fn undecodable_rows_are_reported_and_the_check_continues() {
 fn check_slot_reports_problems_without_writing() {
     let tables = valid_tables();
     let slot = direct().slot();
-    let report = super::check::check_slot(&*tables, slot).expect("in-memory tables cannot fail");
+    let report =
+        super::check::check_slot(&*tables, slot, &|_| true).expect("in-memory tables cannot fail");
     assert_eq!((report.conversations, report.messages), (1, 5));
     assert_eq!(report.problems, Vec::<String>::new());
     remove(&*tables, keys::message(direct(), Seq(2)));
-    let report = super::check::check_slot(&*tables, slot).expect("in-memory tables cannot fail");
+    let report =
+        super::check::check_slot(&*tables, slot, &|_| true).expect("in-memory tables cannot fail");
     assert!(report.problems[0].contains("message 2 is missing"), "{:?}", report.problems);
-    let other = super::check::check_slot(&*tables, (slot + 1) % chat::SLOTS);
+    let other = super::check::check_slot(&*tables, (slot + 1) % chat::SLOTS, &|_| true);
     assert_eq!(other.expect("in-memory tables cannot fail").conversations, 0);
     let starts = [(direct(), Seq(9))].into();
     let device = Device {
@@ -203,7 +205,7 @@ fn check_slot_reports_problems_without_writing() {
     };
     let key = keys::device(&user("anna"), DEVICE);
     put(&*tables, key.clone(), row::encode_device(&device));
-    let users = super::check::check_slot(&*tables, user("anna").slot());
+    let users = super::check::check_slot(&*tables, user("anna").slot(), &|_| true);
     assert_eq!(users.expect("in-memory tables cannot fail").problems, Vec::<String>::new());
     assert_eq!(
         tables.get(&key).expect("readable"),
@@ -212,16 +214,33 @@ fn check_slot_reports_problems_without_writing() {
     );
 }
 
+#[test]
+fn slots_that_are_not_held_are_neither_checked_nor_expected() {
+    let (tables, slot) = (valid_tables(), direct().slot());
+    let problems = |is_held: &dyn Fn(u16) -> bool| {
+        let report = super::check::check_slot(&*tables, slot, is_held);
+        report.expect("in-memory tables cannot fail").problems.len()
+    };
+    remove(&*tables, keys::user(&user("ben")));
+    assert_eq!((problems(&|_| true), problems(&|other| other == slot)), (1, 0));
+    remove(&*tables, keys::head(direct()));
+    assert_eq!(problems(&|other| other != slot), 0, "the replica is being deleted");
+}
+
+fn all_held() -> super::HeldSlots {
+    Arc::new(|_| true)
+}
+
 #[tokio::test(start_paused = true)]
 async fn scrub_rechecks_before_reporting() {
     let tables: Arc<dyn Tables> = valid_tables();
     let (slot, recheck_delay) = (direct().slot(), std::time::Duration::from_secs(60));
-    let damages = CorruptionReports::default();
-    super::scrub::scrub_slot(&tables, slot, recheck_delay, &damages).await;
+    let (held, damages) = (all_held(), CorruptionReports::default());
+    super::scrub::scrub_slot(&tables, &held, slot, recheck_delay, &damages).await;
     assert!(damages.descriptions().is_empty());
     remove(&*tables, keys::message(direct(), Seq(5)));
     let started = tokio::time::Instant::now();
-    super::scrub::scrub_slot(&tables, slot, recheck_delay, &damages).await;
+    super::scrub::scrub_slot(&tables, &held, slot, recheck_delay, &damages).await;
     assert!(
         damages.descriptions()[0].starts_with(&format!("slot {slot}: ")),
         "{:?}",
@@ -240,14 +259,14 @@ async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
     let row = tables.get(&head).expect("readable").expect("the head row exists");
     remove(&*tables, head.clone());
     put(&*tables, marker.clone(), Bytes::new());
-    let recheck_delay = std::time::Duration::from_secs(60);
+    let (held, recheck_delay) = (all_held(), std::time::Duration::from_secs(60));
     let installed = async {
         tokio::time::sleep(10 * recheck_delay).await;
         put(&*tables, head, row);
         remove(&*tables, marker);
     };
     tokio::join!(
-        super::scrub::scrub_slot(&tables, direct().slot(), recheck_delay, &damages),
+        super::scrub::scrub_slot(&tables, &held, direct().slot(), recheck_delay, &damages),
         installed
     );
     assert_eq!(damages.descriptions(), Vec::<String>::new());

@@ -6,10 +6,16 @@
 //! far each log reaches, and the operator chooses the survivor. Recovery appends one entry to each
 //! log, like an ordinary membership change. The entry in the metadata group records the actor and
 //! starts a new history epoch.
+//!
+//! This needs a survivor that has every shard. Otherwise `backup::merge` combines several survivors
+//! and a backup, with the copies that [`plan`] chooses.
 
-use std::collections::BTreeMap;
+mod plan;
 
-use cluster_config::{ClusterConfig, Command, SHARDS_MAX};
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use cluster_config::{ClusterConfig, Command, SHARDS_MAX, Slot};
 use prost::Message as _;
 use proto::cluster::ClusterCommand;
 use raft::{AppliedState, FatalError, GroupId, LogExtent, NodeId, Position};
@@ -17,12 +23,14 @@ use store::disk::run_and_restore_ownership;
 use store::tables::{Direction, KeyRange};
 use thiserror::Error;
 
+pub(crate) use self::plan::plan_shards;
+pub use self::plan::{CopySource, ShardCopy, ShardPlan};
 use crate::control::identity::{self, IdentityError};
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::config::Config;
 use crate::runtime::disk;
 use crate::runtime::upgrade::SupportedLevels;
-use crate::shard::state as shard;
+use crate::shard::state::{self as shard, offline};
 
 /// Why a recovery operation was refused or did not complete.
 #[derive(Debug, Error)]
@@ -56,8 +64,15 @@ pub struct SurvivorReport {
     pub history_epoch: u64,
     /// How far each group's log reaches.
     pub groups: BTreeMap<u32, LogProgress>,
-    /// Shards of which this node has no data, because it had just joined or was lagging when they
-    /// were split off. With any of these, it cannot be the survivor.
+    /// The epoch of the last cluster config that this node knew.
+    pub config_epoch: u64,
+    /// The slots of each shard in that config.
+    pub shards: BTreeMap<u32, Range<u16>>,
+    /// The replicas that recovery can use: those in which this node votes and whose rows and log
+    /// together have no gap.
+    pub replicas: Vec<ShardCopy>,
+    /// Shards of which this node has no such replica. With any of these, it cannot recover the
+    /// cluster alone.
     pub missing_shards: Vec<u32>,
     /// Shards that were being split off and have not started on this node.
     pub pending_splits: Vec<u32>,
@@ -77,10 +92,26 @@ pub struct LogProgress {
 }
 
 /// An open data directory, locked so that its node cannot start.
-struct DataDir {
-    opened: disk::NodeStorage,
-    config: Config,
-    cluster: ClusterConfig,
+pub(crate) struct SurvivorDir {
+    pub(crate) opened: disk::NodeStorage,
+    pub(crate) config: Config,
+    /// The cluster config as of the end of the node's log.
+    pub(crate) cluster: ClusterConfig,
+}
+
+/// Returns the shards of which `survivors` together have no complete copy.
+#[must_use]
+pub fn shards_without_survivor(survivors: &[SurvivorReport]) -> Vec<u32> {
+    let newest = survivors.iter().max_by_key(|report| (report.history_epoch, report.config_epoch));
+    let copies: Vec<ShardCopy> =
+        survivors.iter().flat_map(|report| &report.replicas).cloned().collect();
+    let plans = newest.map_or_else(Vec::new, |newest| plan_shards(&newest.shards, &copies));
+    plans.iter().filter(|plan| !plan.is_complete).map(|plan| plan.shard).collect()
+}
+
+/// Returns the slots of each shard.
+pub(crate) fn shard_slots(config: &ClusterConfig) -> BTreeMap<u32, Range<u16>> {
+    config.shards.iter().map(|(group, shard)| (group.0, shard.slots.clone())).collect()
 }
 
 /// Inspects the data directory of `config` without changing its contents.
@@ -88,7 +119,7 @@ struct DataDir {
 /// # Errors
 /// A [`RecoverError`].
 pub fn inspect(config: Config) -> Result<SurvivorReport, RecoverError> {
-    with_data_dir(config, DataDir::build_report)
+    with_data_dir(config, SurvivorDir::build_report)
 }
 
 /// Makes the node of `config` the only member of its cluster, and records `actor` in the audit log.
@@ -128,19 +159,30 @@ pub fn accept_loss(mut config: Config, cluster: &str) -> Result<Vec<u32>, Recove
     })
 }
 
-/// Runs `work` on the opened data directory. Afterwards, new files are handed to the directory's
-/// owner so that the node can open them.
+/// Runs `work` on the opened data directories. Afterwards, new files are handed to each directory's
+/// owner so that its node can open them.
+pub(crate) fn with_survivors<T, E: From<RecoverError>>(
+    configs: &[Config],
+    work: impl FnOnce(&[SurvivorDir]) -> Result<T, E>,
+) -> Result<T, E> {
+    let mut dirs = Vec::with_capacity(configs.len());
+    let opened = configs
+        .iter()
+        .try_for_each(|config| SurvivorDir::open(config.clone()).map(|dir| dirs.push(dir)));
+    let result = opened.map_err(E::from).and_then(|()| work(&dirs));
+    dirs.into_iter().for_each(|dir| dir.opened.journal.close());
+    let handed_over: Result<(), RecoverError> =
+        configs.iter().try_for_each(|config| run_and_restore_ownership(&config.data, || Ok(())));
+    let output = result?;
+    handed_over?;
+    Ok(output)
+}
+
 fn with_data_dir(
     config: Config,
-    work: impl FnOnce(&DataDir) -> Result<SurvivorReport, RecoverError>,
+    work: impl FnOnce(&SurvivorDir) -> Result<SurvivorReport, RecoverError>,
 ) -> Result<SurvivorReport, RecoverError> {
-    let data = config.data.clone();
-    run_and_restore_ownership(&data, || {
-        let dir = DataDir::open(config)?;
-        let result = work(&dir);
-        dir.opened.journal.close();
-        result
-    })
+    with_survivors(&[config], |dirs| work(&dirs[0]))
 }
 
 /// Checks that [`recover`] is possible and returns the report that it would return. Changes
@@ -156,7 +198,7 @@ pub fn dry_run(config: Config) -> Result<SurvivorReport, RecoverError> {
     })
 }
 
-impl DataDir {
+impl SurvivorDir {
     fn open(mut config: Config) -> Result<Self, RecoverError> {
         identity::load_into_config(&mut config)?;
         let opened = disk::open_survivor(&config)?;
@@ -166,7 +208,7 @@ impl DataDir {
         Ok(Self { opened, config, cluster })
     }
 
-    fn build_report(&self) -> Result<SurvivorReport, RecoverError> {
+    pub(crate) fn build_report(&self) -> Result<SurvivorReport, RecoverError> {
         let mut groups = BTreeMap::new();
         for (group, LogExtent { last, .. }) in raft::log_extents(&self.opened.journal)? {
             let Some(last) = last else { continue };
@@ -175,7 +217,10 @@ impl DataDir {
         }
         let lacks = |group: &GroupId| !groups.contains_key(&group.0);
         let shards = &self.cluster.shards;
-        let missing = shards.keys().filter(|group| lacks(group)).map(|group| group.0).collect();
+        let replicas = self.usable_replicas(&groups)?;
+        let is_usable = |group: &GroupId| replicas.iter().any(|replica| replica.group == group.0);
+        let missing = shards.keys().filter(|group| lacks(group) || !is_usable(group));
+        let missing = missing.map(|group| group.0).collect();
         let splits = shards.values().filter_map(|shard| Some(shard.splitting.as_ref()?.to));
         let pending_splits = splits.filter(lacks).map(|group| group.0).collect();
         let others = self.cluster.nodes.iter().filter(|(id, _)| id.0 != self.config.node);
@@ -187,9 +232,48 @@ impl DataDir {
             peer_client_addresses: others,
             history_epoch: self.cluster.history_epoch,
             groups,
+            config_epoch: self.cluster.epoch,
+            shards: shard_slots(&self.cluster),
+            replicas,
             missing_shards: missing,
             pending_splits,
         })
+    }
+
+    /// Returns the replicas of shards that recovery can use. `logs` has the end of each log.
+    ///
+    /// A log alone proves nothing, because it outlives a replica that was moved away. Nor do rows,
+    /// unless the node votes: a replica that is arriving or being deleted has only some.
+    fn usable_replicas(
+        &self,
+        logs: &BTreeMap<u32, LogProgress>,
+    ) -> Result<Vec<ShardCopy>, RecoverError> {
+        let (tables, node) = (&*self.opened.tables, self.config.node);
+        let mut groups: BTreeSet<GroupId> = logs.keys().copied().map(GroupId).collect();
+        groups.extend(offline::stored_groups(tables)?);
+        groups.remove(&GroupId::META);
+        let mut replicas = Vec::new();
+        for group in groups {
+            let offline::StoredState { position, slots } = offline::stored_state(tables, group)?;
+            let Some(slots) = slots.or_else(|| self.cluster.initial_slots(group)) else { continue };
+            // A group that was just split off has the voters of its parent.
+            let listed = match self.cluster.shards.contains_key(&group) {
+                true => group,
+                false => self.cluster.shard_of(Slot(slots.start)),
+            };
+            let is_voter = self.cluster.replicas(listed).contains(&NodeId(node));
+            let log = logs.get(&group.0);
+            let purged = log.and_then(|_| self.opened.journal.group(group.0).state().purged);
+            let has_gap = purged.map(|at| at.index) > position.map(|at| at.index);
+            let applied = position.map(|at| (at.term, at.index));
+            let last = log.map(|log| (log.term, log.index)).max(applied);
+            if let Some((term, index)) = last.filter(|_| is_voter && !has_gap) {
+                let (source, history_epoch) = (CopySource::Node(node), self.cluster.history_epoch);
+                let group = group.0;
+                replicas.push(ShardCopy { source, history_epoch, group, slots, term, index });
+            }
+        }
+        Ok(replicas)
     }
 
     /// Checks that the cluster can continue with this node alone.
@@ -201,10 +285,9 @@ impl DataDir {
         }
         if let Some(missing) = report.missing_shards.first() {
             let problem = format!(
-                "node {survivor} has no data of shard {missing}: it had just joined, or was \
-                 lagging when that shard was split off. Recover from a survivor that has the \
-                 shard (`synod recover plan` with the config files of all survivors shows \
-                 which do), or restore a backup"
+                "node {survivor} has no replica of shard {missing}, so it cannot recover the \
+                 cluster alone. `synod recover plan` with the config files of all survivors shows \
+                 which shards they have, and `synod recover merge` combines them with a backup"
             );
             return Err(RecoverError::Refused(problem));
         }
@@ -350,11 +433,14 @@ mod tests {
             proto::cluster::encode_cluster_config(&cluster.expect("the cluster is bootstrapped"));
         let mut batch = Batch::new();
         batch.put(proto::keys::cluster_config(), row);
+        let initial_state =
+            raft::bootstrap_state(&[NodeId(1)].into(), 7).expect("one voter is enough");
+        for group in groups {
+            batch.put(proto::keys::applied(GroupId(*group)), shard::encode_applied(&initial_state));
+        }
         opened.tables.write(batch).expect("the write succeeds");
         opened.tables.flush().expect("the flush succeeds");
         for group in groups {
-            let initial_state =
-                raft::bootstrap_state(&[NodeId(1)].into(), 7).expect("one voter is enough");
             let result = raft::bootstrap_log(&opened.journal, GroupId(*group), &initial_state);
             result.expect("the group has no log yet");
         }
@@ -376,6 +462,22 @@ mod tests {
         assert!(has_advice, "{message}");
         let after = inspect(config).expect("readable");
         assert_eq!(after.groups, report.groups, "nothing was changed");
+    }
+
+    #[test]
+    fn log_without_the_rows_before_it_is_not_a_replica() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let config = create_data_dir(dir.path(), &[0, 1, 2]);
+        let lost = || shards_without_survivor(&[inspect(config.clone()).expect("readable")]);
+        assert!(lost().is_empty());
+        let disk::NodeStorage { journal, tables, .. } =
+            disk::open(&config).expect("the directory is intact");
+        offline::delete_rows(&*tables, GroupId(2), 0..0).expect("the write succeeds");
+        tables.flush().expect("the flush succeeds");
+        journal.close();
+        drop(tables);
+        assert_eq!(lost(), [2]);
+        assert!(matches!(recover(config, "ada"), Err(RecoverError::Refused(_))));
     }
 
     #[test]

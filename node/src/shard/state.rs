@@ -29,6 +29,7 @@ mod executor;
 mod feed;
 mod install;
 mod load;
+pub(crate) mod offline;
 mod outbox;
 mod pending_batch;
 mod prefetch;

@@ -18,16 +18,16 @@ use cluster_config::GroupId;
 use futures::future::try_join_all;
 use proto::backup::{ArchivedEntry, AssetSection, Chunk, GroupSection, Manifest};
 use proto::{Command, DecodeError};
-use raft::{FatalError, GroupStatus, Raft};
+use raft::FatalError;
 
 use super::{
-    AssetListBuilder, BackupCapture, BackupStart, ByteRateLimiter, ChunkWriter, RowCopier,
-    copy_rows,
+    AssetListBuilder, BackupCapture, BackupStart, ByteRateLimiter, ChunkWriter, copy_rows,
 };
 use crate::backup::Error;
 use crate::backup::archive::ArchiveSegment;
 use crate::backup::chunker::RowChunker;
 use crate::backup::previous::PreviousBackup;
+use crate::backup::replicas::{AppliedPosition, PageReader, RowSource};
 use crate::backup::repository::BackupRepository;
 use crate::runtime::blocking::blocking;
 use crate::runtime::upgrade::is_simulated_command;
@@ -64,8 +64,9 @@ impl BackupCapture {
         at_ms: u64,
         now_ms: impl Fn() -> u64,
     ) -> Result<(BackupRepository, Manifest), Error> {
-        let (conversations, users) = (self.shard_statuses().await?, self.shard_statuses().await?);
-        let meta_status = self.linearized_status(GroupId::META).await?;
+        let (conversations, users) = (self.shard_positions().await?, self.shard_positions().await?);
+        let meta = self.linearized_meta_group().await?.status();
+        let meta = AppliedPosition { term: meta.term, index: meta.applied_index.unwrap_or(0) };
         let config = self.check_shards()?;
         let ended_at_ms = now_ms();
         let ends = self.config.shards.iter().zip(conversations.iter().zip(&users));
@@ -82,7 +83,7 @@ impl BackupCapture {
         if let Some(previous) = previous {
             let is_complete;
             (is_complete, entries) =
-                self.copy_entries(previous, &mut groups, entries, &mut limiter).await?;
+                Box::pin(self.copy_entries(previous, &mut groups, entries, &mut limiter)).await?;
             let same_series = ArchiveSegment::parse(previous.id.clone()).filter(|_| is_complete);
             since_ms = same_series.map_or(at_ms, |previous| previous.since_ms);
         }
@@ -92,10 +93,11 @@ impl BackupCapture {
         let previous_at_ms = previous.map_or(at_ms, |previous| previous.started_at_ms);
         let audit_since_ms = previous_at_ms.saturating_sub(AUDIT_OVERLAP_MS);
         let rows = Box::new(MetaView::open(&*self.tables, Some(config), audit_since_ms)?);
-        let copier = RowCopier { rows, filter: |_| true, writer };
-        let mut writer = copy_rows(copier, &mut limiter).await?;
+        let source = RowSource::Local(PageReader::new(rows, None));
+        let (copied, mut writer) = copy_rows(source, writer, &mut limiter).await;
+        copied?;
         let (rows, chunks) = (std::mem::take(&mut writer.rows), std::mem::take(&mut writer.chunks));
-        let cluster = section_at(GroupId::META, &(0..0), &meta_status, &meta_status);
+        let cluster = section_at(GroupId::META, &(0..0), &meta, &meta);
         groups.insert(0, GroupSection { rows, chunks, ..cluster });
         let (assets, writer) = self.capture_new_assets(assets, writer, &mut limiter).await?;
         let id = ArchiveSegment::new(since_ms, at_ms, self.node).id;
@@ -103,14 +105,13 @@ impl BackupCapture {
         Ok((writer.repo, Manifest { groups, assets, log, ..manifest }))
     }
 
-    /// Returns the local status of every shard after a linearizable read.
-    async fn shard_statuses(&self) -> Result<Vec<GroupStatus>, Error> {
-        try_join_all(self.config.shards.keys().map(|id| self.linearized_status(*id))).await
-    }
-
-    /// Returns the local status of a group after a linearizable read.
-    async fn linearized_status(&self, id: GroupId) -> Result<GroupStatus, Error> {
-        Ok(self.linearized_group(id).await?.status())
+    /// Returns the position of every shard after a linearizable read.
+    async fn shard_positions(&self) -> Result<Vec<AppliedPosition>, Error> {
+        let mut reads = Vec::with_capacity(self.config.shards.len());
+        for (id, shard) in &self.config.shards {
+            reads.push(self.replicas.linearized_position(*id, shard.slots.clone()));
+        }
+        try_join_all(reads).await
     }
 
     /// Copies each group's entries between the `previous` segment's end and the new one. Returns
@@ -130,8 +131,8 @@ impl BackupCapture {
                 return Ok(entries.into_gap());
             };
             while next < end {
-                let raft = self.raft.clone();
-                let work = move || (entries.read_batch(&raft, group, next..end), entries);
+                let payloads = self.replicas.read_log(group, next..end).await?;
+                let work = move || (entries.push_batch(group, next, payloads), entries);
                 let (result, returned) = blocking(work).await;
                 entries = returned;
                 let (count, bytes) = result?;
@@ -164,18 +165,15 @@ impl BackupCapture {
 }
 
 impl EntryWriter {
-    /// Reads one batch of entries from the start of `range`. Returns their number and their size in
-    /// bytes.
-    fn read_batch(
+    /// Adds consecutive entries from index `first` on. Returns their number and their size in bytes.
+    fn push_batch(
         &mut self,
-        raft: &Raft,
         group: GroupId,
-        range: Range<u64>,
+        first: u64,
+        payloads: Vec<Option<Bytes>>,
     ) -> Result<(u64, usize), Error> {
-        let (first, bytes_before) = (range.start, self.bytes);
-        let payload = raft.read_payloads(group, range)?;
-        let count = payload.len() as u64;
-        for (index, payload) in (first..).zip(payload) {
+        let (count, bytes_before) = (payloads.len() as u64, self.bytes);
+        for (index, payload) in (first..).zip(payloads) {
             let payload = payload.unwrap_or_default();
             self.bytes += payload.len();
             let scanned = self.scan_entry(index, payload.clone());
@@ -230,16 +228,16 @@ impl EntryWriter {
 fn section_at(
     id: GroupId,
     slots: &Range<u16>,
-    conversations: &GroupStatus,
-    users: &GroupStatus,
+    conversations: &AppliedPosition,
+    users: &AppliedPosition,
 ) -> GroupSection {
     GroupSection {
         group: id.0,
         first_slot: slots.start,
         end_slot: slots.end,
         term: conversations.term,
-        index: conversations.applied_index.unwrap_or(0),
-        users_index: users.applied_index.unwrap_or(0),
+        index: conversations.index,
+        users_index: users.index,
         rows: 0,
         chunks: Vec::new(),
     }

@@ -119,7 +119,7 @@ impl Fixture {
         batch.put(keys::applied(GROUP), crate::shard::state::encode_applied(&applied));
         tables.write(batch)?;
         let replay = LogReplay::plan(&self.repo, &self.backup, to_ms)?;
-        replay.apply(&self.backup, &tables, &[Holder(1)].into())?;
+        replay.apply(&self.backup, &tables, &|_| [Holder(1)].into())?;
         Ok((replay.until_ms(), tables))
     }
 }

@@ -5,6 +5,7 @@
 //! another node that shares the directory, resumes there. If the shards have already purged the
 //! entries after it, a new series of segments starts and a backup becomes due.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,13 +22,32 @@ use crate::runtime::blocking::blocking;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the backlog gauge is updated.
 const LAG_INTERVAL: Duration = Duration::from_secs(1);
-/// A segment is due early once this many bytes were appended to all logs together, so entries are
+/// A segment is due early once this many bytes were appended to the logs of one node, so entries are
 /// archived before they are purged. After a snapshot a shard retains 64 MiB or 50,000 entries, and
 /// even the smallest 50,000 entries exceed this size.
 const UNARCHIVED_BYTES_MAX: u64 = 4 << 20;
 /// The archive is retained for this many of the newest backups. Its size grows with everything
 /// written since the oldest of them.
 pub(super) const REPLAYABLE_BACKUPS_MAX: usize = 2;
+
+/// Counts the bytes that each node has appended to its logs since the last segment.
+#[derive(Default)]
+struct AppendedBytes {
+    /// The total that each node last reported. It drops when the node restarts or loses a replica.
+    totals: BTreeMap<u64, u64>,
+    unarchived: BTreeMap<u64, u64>,
+}
+
+impl AppendedBytes {
+    fn record(&mut self, node: u64, total: u64) {
+        let previous = self.totals.insert(node, total).unwrap_or(total);
+        *self.unarchived.entry(node).or_default() += total.saturating_sub(previous);
+    }
+
+    fn is_over_limit(&self) -> bool {
+        self.unarchived.values().any(|bytes| *bytes >= UNARCHIVED_BYTES_MAX)
+    }
+}
 
 impl BackupService {
     /// Appends a segment whenever one is due while this node leads the metadata group.
@@ -54,25 +74,45 @@ impl BackupService {
             return 0;
         }
         let shards = raft.groups().into_iter().filter(|id| *id != GroupId::META);
-        let lags = shards.filter_map(|id| {
-            let applied = raft.group(id)?.status().applied_index?;
-            Some(applied.saturating_sub(*archived.entry(id).or_insert(applied)))
-        });
+        let local = shards.filter_map(|id| Some((id, raft.group(id)?.status().applied_index?)));
+        let mut applied: BTreeMap<GroupId, u64> = local.collect();
+        applied.extend(self.0.remote_indexes.lock().clone());
+        let lags = applied
+            .into_iter()
+            .map(|(id, applied)| applied.saturating_sub(*archived.entry(id).or_insert(applied)));
         lags.sum()
     }
 
     async fn append_due_segments(&self, interval: Duration) {
         let deps = &self.0.deps;
-        let (mut last, mut bytes) = (Instant::now(), deps.raft.bytes_appended());
+        let (mut last, mut appended) = (Instant::now(), AppendedBytes::default());
+        appended.record(deps.config.node, deps.raft.bytes_appended());
         loop {
             sleep(POLL_INTERVAL.min(interval)).await;
-            let appended = deps.raft.bytes_appended();
-            let over_limit = appended.saturating_sub(bytes) >= UNARCHIVED_BYTES_MAX;
-            if self.is_meta_leader() && (over_limit || last.elapsed() >= interval) {
-                (last, bytes) = (Instant::now(), appended);
+            if !self.is_meta_leader() {
+                continue;
+            }
+            appended.record(deps.config.node, deps.raft.bytes_appended());
+            Box::pin(self.poll_remote_shards(&mut appended)).await;
+            if appended.is_over_limit() || last.elapsed() >= interval {
+                last = Instant::now();
+                appended.unarchived.clear();
                 self.archive_log().await;
             }
         }
+    }
+
+    /// Records how far the logs of the shards that this node does not hold have grown.
+    async fn poll_remote_shards(&self, appended: &mut AppendedBytes) {
+        let config = self.0.deps.configured.borrow().clone();
+        let Some(config) = config else { return };
+        let (mut indexes, mut totals) = (BTreeMap::new(), BTreeMap::new());
+        for status in self.0.deps.replicas.remote_statuses(&config).await {
+            indexes.insert(GroupId(status.group), status.applied.index);
+            totals.insert(status.node, status.node_bytes_appended);
+        }
+        totals.into_iter().for_each(|(node, total)| appended.record(node, total));
+        *self.0.remote_indexes.lock() = indexes;
     }
 
     /// Appends a segment and mirrors it. Returns the time up to which the archive is complete, or
@@ -173,4 +213,20 @@ impl BackupService {
 /// appended a segment.
 fn set_archived_gauge(at_ms: u64) {
     metrics::gauge!("synod_backup_log_timestamp_seconds").set(at_ms as f64 / 1000.0);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segment_is_due_early_when_the_logs_of_any_node_grow() {
+        let (mut appended, half) = (AppendedBytes::default(), UNARCHIVED_BYTES_MAX / 2);
+        for (node, total) in [(1, 0), (1, half), (2, 9 * half), (2, 10 * half), (2, 0)] {
+            appended.record(node, total);
+            assert!(!appended.is_over_limit());
+        }
+        appended.record(2, half);
+        assert!(appended.is_over_limit(), "node 2 appended half before its restart, half after");
+    }
 }
