@@ -265,7 +265,7 @@ impl Shards {
         match &self.0.replicas {
             Replicas::Cluster(remote) => remote.local().planted_replica(slot),
             #[cfg(test)]
-            Replicas::Fixed(_) => None,
+            Replicas::Fixed(_) | Replicas::Placed(_) => None,
         }
     }
 
