@@ -455,9 +455,7 @@ impl RunningNode {
             membership: membership.clone(),
             stop: self.stop.clone(),
         };
-        let mut groups = self.tasks.sibling();
-        supervisor.start_groups(&mut groups).await?;
-        self.tasks.spawn_critical("groups", supervisor.run(groups));
+        supervisor.start(&mut self.tasks, &self.node.handlers).await?;
         membership.start_tasks(&mut self.tasks, bootstrapped, &self.stop);
         self.tasks
             .spawn_finite("announcement", announce_ready(meta.clone(), id, self.stop.clone()));
@@ -508,6 +506,7 @@ impl RunningNode {
             Box::new(node.push_hints.clone()),
             Box::new(node.retention_hints.clone()),
             Box::new(node.cleanup_hints.clone()),
+            Box::new(node.digests.clone()),
             Box::new(DeletedAssetListener::new(self.assets.clone())),
             Box::new(FeedListener(node.applied.clone())),
         ];

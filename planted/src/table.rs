@@ -121,6 +121,10 @@ bugs! {
         "The event feed never reads a shard that was split off after its cursor was issued";
     UnheldShardReadsEmpty, "unheld_shard_reads_empty", "node", "reads", "more nodes than replicas",
         "A node answers a query for a shard that it does not hold from its own tables";
+    ReplicaDeletedWithoutProof, "replica_deleted_without_proof", "node", "placement", "shard moves",
+        "A replica is deleted as soon as the local cluster config shows a move away from its node";
+    RemovedReplicaKept, "removed_replica_kept", "node", "placement", "shard moves",
+        "A replica is never deleted after its shard has moved away";
     EditNotStored, "edit_not_stored", "node", "changes", "none",
         "An edit is acknowledged and published, but the message keeps its old text";
     DeletedContentRetained, "deleted_content_retained", "node", "changes", "none",

@@ -16,8 +16,8 @@ use crate::proposal::queue::OutcomeReceiver;
 use crate::replica::Replica;
 use crate::storage::pending_views::ViewAvailability;
 use crate::{
-    AppliedState, Error, GroupId, MembershipProgress, NodeId, ProposeError, ReadError, RowReader,
-    TargetMembership,
+    AppliedState, Error, FatalError, GroupId, MembershipProgress, NodeId, Position, ProposeError,
+    ReadError, RowReader, TargetMembership,
 };
 
 /// The status of a group as seen by this node.
@@ -109,7 +109,7 @@ impl Group {
     pub async fn view(&self) -> Result<(AppliedState, Box<dyn RowReader>), Error> {
         let replica = self.0.clone();
         let view = self.0.runtime.spawn(async move { replica.state_machine.view().await }).await;
-        Ok(view.map_err(|_| Error::Stopped)??)
+        view.map_err(|_| Error::Stopped)?.map_err(|fatal| self.stopped_or(fatal))
     }
 
     /// Returns a view of this replica's state after exactly the entry at `index`, waiting until
@@ -128,11 +128,23 @@ impl Group {
         let replica = self.0.clone();
         let availability =
             self.0.runtime.spawn(async move { replica.state_machine.view_at(index).await }).await;
-        match availability.map_err(|_| Error::Stopped)?? {
+        match availability.map_err(|_| Error::Stopped)?.map_err(|fatal| self.stopped_or(fatal))? {
             ViewAvailability::Now(view) => Ok(Some(view)),
             ViewAvailability::Later(receiver) => Ok(receiver.await.ok()),
             ViewAvailability::Never => Ok(None),
         }
+    }
+
+    /// Converts an error of the state machine, which fails all calls once the group is stopped.
+    fn stopped_or(&self, fatal: FatalError) -> Error {
+        if self.0.log.is_closed() { Error::Stopped } else { Error::Fatal(fatal) }
+    }
+
+    /// Proves that `node` is not a member. After a linearizable read, returns the applied position
+    /// if the membership there is not joint and has `node` neither as a voter nor as a learner.
+    /// Returns `None` otherwise, and if the read fails.
+    pub async fn removal_position(&self, node: NodeId) -> Option<Position> {
+        self.0.removal_position(node).await
     }
 
     /// Returns when the entry that this replica applied at `applied_us` became durable in the local

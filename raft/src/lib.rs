@@ -5,7 +5,8 @@
 //! * An outcome is returned only after its entry is committed by a quorum and applied locally.
 //! * An error that says "not written" is final. A command that may still be committed fails with
 //!   [`ProposeError::Unknown`].
-//! * The log is purged only up to what the state machine has made durable.
+//! * The log is purged only up to what the state machine has made durable, or discarded after
+//!   this node was removed from the group.
 //! * No openraft type leaves this crate. The disk and wire formats are our own.
 //!
 //! The crate opens no sockets or files, does not read the system clock and does not interpret
@@ -53,6 +54,7 @@ pub use error::{
 pub use group::{Group, GroupStatus, PendingProposal};
 pub use membership::bootstrap::{bootstrap_log, bootstrap_state, split_state};
 pub use membership::reconfiguration::{MembershipProgress, StartMode, TargetMembership};
+pub use membership::removal::LogSummary;
 pub use multi_raft::Raft;
 pub use network::{Network, NodeHealth};
 pub use recovery::quorum_loss::{LogExtent, force_single_voter, log_extents};

@@ -3,3 +3,4 @@
 pub(crate) mod bootstrap;
 pub(crate) mod leadership;
 pub(crate) mod reconfiguration;
+pub(crate) mod removal;

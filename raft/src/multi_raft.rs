@@ -27,7 +27,7 @@ use crate::storage::log_reader;
 use crate::threads::GroupRuntimes;
 use crate::{
     Clock, Config, Error, FatalError, Group, GroupId, Network, NetworkError, NodeHealth, NodeId,
-    StartMode, StateMachine, codec, startup,
+    StartMode, StateMachine, ThreadingMode, codec, startup,
 };
 
 /// A handle to all Raft groups of this node. Cheap to clone.
@@ -146,14 +146,25 @@ impl Raft {
         Ok(Group(replica))
     }
 
-    /// Stops a group after this node was removed from it, leaving its log and state on disk. Later
-    /// RPCs are answered as for an unknown group. Does nothing if the group is not running.
+    /// Stops a group and leaves its log and state on disk. When this returns, the state machine is
+    /// no longer called, and RPCs are answered as for an unknown group. The group may be started
+    /// again.
+    ///
+    /// A [`Raft::start`] that is waiting for a snapshot fails with [`Error::Stopped`] instead, unless
+    /// a transfer in progress succeeds. Otherwise this does nothing if the group is not running.
     pub async fn stop_group(&self, group: GroupId) {
+        self.inner.rebuilding.lock().remove(&group);
         let replica = self.inner.groups.write().remove(&group);
         if let Some(replica) = replica {
             // The only possible error is a panic of the task, which `watch_engine` handles.
-            let _ = stop_replica(replica).await;
+            let _ = stop_replica(replica.clone()).await;
+            replica.state_machine.close().await;
         }
+    }
+
+    /// Returns the threads on which the groups run.
+    pub fn threading(&self) -> ThreadingMode {
+        self.inner.config.threading
     }
 
     /// Returns whether the local log of `group` has ever held an entry from a leader. The bootstrap
@@ -314,11 +325,13 @@ impl Raft {
     }
 
     /// Snapshots each group and requests a purge of its log up to the index in `ends`, regardless
-    /// of `retain_entries`. Entries that are not applied yet stay; call it again for those.
+    /// of `retain_entries`. Entries stay if they are not applied yet, or if a replica needs them
+    /// after its snapshot; call it again for those.
     pub async fn purge_logs(&self, ends: &BTreeMap<GroupId, u64>) {
         let replicas: Vec<_> = self.inner.groups.read().values().cloned().collect();
         for replica in replicas {
             let Some(end) = ends.get(&replica.id).copied() else { continue };
+            let end = end.min(replica.first_held_index().saturating_sub(1));
             let purged = self.inner.journal.group(replica.id.0).state().purged;
             if purged.is_none_or(|purged| purged.index < end) {
                 // `watch_engine` reports it if openraft has stopped.
@@ -385,6 +398,7 @@ impl Raft {
     /// Stops all groups and threads. Commands in flight fail with an unknown outcome.
     pub async fn shutdown(&self) {
         self.inner.maintenance.abort();
+        self.inner.rebuilding.lock().clear();
         let replicas = std::mem::take(&mut *self.inner.groups.write());
         join_all(replicas.into_values().map(stop_replica).collect::<Vec<_>>()).await;
         self.inner.threads.shutdown().await;

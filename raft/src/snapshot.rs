@@ -1,5 +1,6 @@
 //! Snapshot transfer to a replica that is behind the purged part of the log.
 
 pub(crate) mod admission;
+pub(crate) mod log_holds;
 pub(crate) mod receiver;
 pub(crate) mod sender;

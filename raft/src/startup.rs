@@ -2,7 +2,7 @@
 //!
 //! A new group is bootstrapped by writing the same first entry on every initial voter, so their
 //! logs cannot conflict. An existing group is reopened from its log. A joining replica stays empty
-//! until the leader replicates to it.
+//! until the leader replicates to it, or first fetches a snapshot (see `lost_state`).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -62,18 +62,13 @@ impl GroupStartup {
             use_blocking_pool,
         )
         .await?;
-        match store.is_new() {
-            true => initialize_log(group, &self.mode, &state_machine, &store).await?,
-            false => {
-                lost_state::restore_and_reconcile(inner, group, &state_machine, &store).await?
-            }
-        }
+        prepare_storage(inner, group, &self.mode, &state_machine, &store).await?;
         let (clock, fatal_latch) = (inner.clock.clone(), inner.fatal_latch.clone());
         let queue = ProposalQueue::new(&config, clock, fatal_latch, uses_reserve);
         let adapter =
             StateMachineAdapter::open(&config, state_machine.clone(), log.clone(), queue.clone())?;
         let status = watch::Sender::new(GroupStatus::default());
-        let network = group_network(inner, group, status.subscribe());
+        let network = group_network(inner, group, log.clone(), status.subscribe());
         let engine =
             Engine::build(config.node.0, inner.engine_config.clone(), network, store, adapter)
                 .await;
@@ -113,6 +108,7 @@ impl GroupStartup {
 fn group_network(
     inner: &RaftInner,
     group: GroupId,
+    log: Arc<SharedLogState>,
     status: watch::Receiver<GroupStatus>,
 ) -> GroupNetwork {
     GroupNetwork {
@@ -121,6 +117,7 @@ fn group_network(
         network: inner.network.clone(),
         snapshot_permits: inner.snapshot_permits.clone(),
         chunk_bytes: inner.config.chunk_bytes,
+        log,
         status,
     }
 }
@@ -139,6 +136,28 @@ fn start_replica(inner: &RaftInner, replica: &Arc<Replica>) {
     if replica.preferred_leader() == replica.node {
         replica.campaign(None);
     }
+}
+
+/// Makes the log and the state machine consistent with each other. May wait for a snapshot.
+async fn prepare_storage(
+    inner: &Arc<RaftInner>,
+    group: GroupId,
+    mode: &StartMode,
+    state_machine: &Arc<StateMachineHandle>,
+    store: &LogStore,
+) -> Result<(), Error> {
+    let applied = state_machine.state().position;
+    if *mode == StartMode::Snapshot && applied.is_none() {
+        // Without any record in the journal, a crash after the installation would look like a lost
+        // log.
+        store.raise_vote(leader_id(0, inner.config.node.0)).await?;
+        lost_state::restore_from_peer(inner, group, state_machine, store).await?;
+    } else if store.is_new() {
+        return initialize_log(group, mode, state_machine, store).await;
+    } else if lost_state::is_state_lost(applied, store.last_purged().map(|at| at.index)) {
+        lost_state::restore_from_peer(inner, group, state_machine, store).await?;
+    }
+    Ok(lost_state::reconcile_log(state_machine, store).await?)
 }
 
 /// Initializes the log of a group that has none on this node.
@@ -161,7 +180,7 @@ async fn initialize_log(
         (StartMode::Bootstrap(members), None) => {
             store.bootstrap(bootstrap_entry(members)?).await.map_err(FatalError::from)?;
         }
-        (StartMode::Split | StartMode::Join, None) => {}
+        (StartMode::Split | StartMode::Join | StartMode::Snapshot, None) => {}
     }
     Ok(())
 }

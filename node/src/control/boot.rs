@@ -229,7 +229,7 @@ fn preferred_leader(
     let configured = configured.and_then(|config| config.voters.first());
     let first = match start_mode {
         StartMode::Bootstrap(voters) => voters.first(),
-        StartMode::Join | StartMode::Split => None,
+        StartMode::Join | StartMode::Split | StartMode::Snapshot => None,
     };
     configured.or(first).copied().unwrap_or(NodeId(node))
 }

@@ -4,8 +4,8 @@
 //! moves its group towards that target (`reconciler`), and the metadata group's leader plans the
 //! next target (`controller`).
 //!
-//! Every node runs every group, as a voter or as a learner. So any node can serve any user from
-//! local state, and moving a vote moves no data. The tasks persist nothing: they compare actual
+//! Every node is a voter or a learner of the metadata group. A shard has only its voters, and
+//! learners while they catch up to become voters. The tasks persist nothing: they compare actual
 //! with target state, so a new leader continues where the previous one stopped. The
 //! `cluster-config` crate decides the target, and the `raft` crate carries out each membership
 //! change.
@@ -73,11 +73,12 @@ pub(crate) fn start_mode(cluster: &ClusterConfig, group: GroupId, node: NodeId) 
     }
 }
 
-/// Returns the group's target membership: its voters from the cluster config, and all other nodes
-/// as learners.
+/// Returns the group's target membership: its voters from the cluster config and, in the metadata
+/// group, all other nodes as learners.
 fn target_membership(config: &ClusterConfig, group: GroupId) -> TargetMembership {
     let voters: BTreeSet<NodeId> = config.target_voters(group).iter().copied().collect();
-    let learners = config.nodes.keys().copied().filter(|id| !voters.contains(id)).collect();
+    let is_learner = |id: &NodeId| group.is_meta() && !voters.contains(id);
+    let learners = config.nodes.keys().copied().filter(is_learner).collect();
     TargetMembership { voters, learners }
 }
 

@@ -1,37 +1,50 @@
-//! Starts the Raft group of every shard on this node, at startup and whenever a split creates a new
-//! shard.
+//! Runs the replicas that belong on this node, and deletes those of shards that have moved away.
 //!
-//! Invariant: a group starts only when no other local group holds any of its slots. For a group
-//! created by a split, there are three cases:
+//! Invariants:
+//! * No two replicas on this node have the same slot. `inventory` decides which may start, and with
+//!   which slots.
+//! * A replica with state runs until it is proven that its group no longer needs it (`removal`).
+//! * A replica without state starts on empty slots. `row_collector` first deletes all rows that no
+//!   replica owns. One task does both, so it never deletes the rows of a replica that has started.
 //!
-//! * This node applied the split: the new group starts from the state that the split left.
-//! * The parent group installed a snapshot taken after the split: the new group starts empty and
-//!   gets its state from its leader. It starts before the split is finished, because electing that
-//!   leader may need its vote.
-//! * The parent group lags behind the split: the new group does not start yet.
+//! See `docs/decisions/0070-replica-removal.md`.
 
-use std::collections::BTreeMap;
-use std::ops::Range;
+mod inventory;
+mod removal;
+mod row_collector;
+#[cfg(test)]
+mod tests;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, GroupId, NodeId, SHARDS_MAX};
-use proto::keys;
-use raft::{FatalError, Raft};
-use store::tables::{Direction, KeyRange, Tables};
+use cluster_config::{ClusterConfig, GroupId, NodeId};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join, ready};
+use raft::{FatalError, Raft, ThreadingMode};
+use store::tables::Tables;
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::control::membership::{MembershipController, start_mode};
+use crate::control::membership::MembershipController;
+use crate::runtime::blocking::blocking;
 use crate::runtime::tasks::TaskSet;
 use crate::shard::config_watch::feature_level_source;
 use crate::shard::local_shards::LocalShards;
 use crate::shard::router::{Router, SlotOwners};
-use crate::shard::state::{self as shard, Outbox, ShardListener, ShardStateMachine};
+use crate::shard::rpc::RpcHandlers;
+use crate::shard::state::{Outbox, ShardListener, ShardStateMachine};
+use inventory::{Inventory, StartPlan};
+use row_collector::RowCollector;
 
 /// How often to check for groups to start when no change is signalled.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts the shard groups of this node and their background tasks.
+/// Resolves to the background tasks of a group once it has started.
+type GroupStart = BoxFuture<'static, Result<TaskSet, raft::Error>>;
+
+/// Starts and removes the shard groups of this node and their background tasks.
+#[derive(Clone)]
 pub(crate) struct ShardSupervisor {
     pub(crate) raft: Raft,
     pub(crate) tables: Arc<dyn Tables>,
@@ -52,89 +65,121 @@ pub(crate) struct ShardSupervisor {
 }
 
 impl ShardSupervisor {
-    /// Runs until `stop` is cancelled. `tasks` holds the tasks of the groups that are already
-    /// running.
-    pub(crate) async fn run(self, mut tasks: TaskSet) {
-        let stop = self.stop.clone();
-        stop.run_until_cancelled(self.supervise(&mut tasks)).await;
-        tasks.abort_all().await;
+    /// Starts the groups that need no other node to start, then continues as a task in `tasks`
+    /// until `stop` is cancelled.
+    ///
+    /// # Errors
+    /// If a group fails to start.
+    pub(crate) async fn start(
+        self,
+        tasks: &mut TaskSet,
+        handlers: &RpcHandlers,
+    ) -> Result<(), FatalError> {
+        removal::register_handler(handlers, self.raft.clone());
+        self.apply_config(&self.membership.meta.config());
+        let (mut replicas, mut collector) = (tasks.sibling(), RowCollector::default());
+        self.run_round(&mut replicas, &mut collector).await?;
+        tasks.spawn_critical("groups", async move {
+            let supervise = self.supervise(&mut replicas, &mut collector);
+            self.stop.run_until_cancelled(join(self.follow_config(), supervise)).await;
+            replicas.abort_all().await;
+        });
+        Ok(())
     }
 
-    async fn supervise(&self, tasks: &mut TaskSet) {
+    async fn follow_config(&self) {
         let mut config_watch = self.membership.meta.watch_config();
-        let mut owner_changes = self.owners.subscribe();
         config_watch.mark_changed();
-        loop {
-            if config_watch.has_changed().unwrap_or(false)
-                && let Some(config) = config_watch.borrow_and_update().clone()
-            {
-                self.owners.apply_config(&config);
-                self.local.apply_config(&config);
-            }
-            owner_changes.mark_unchanged();
-            match self.start_groups(tasks).await {
-                Ok(()) => {}
-                Err(raft::Error::Fatal(fatal)) => self.raft.report_fatal(fatal),
-                Err(error) => {
-                    tracing::warn!(%error, "cannot start a shard's Raft group; will retry")
-                }
-            }
-            let changed = async {
-                tokio::select! {
-                    changed = config_watch.changed() => changed.is_ok(),
-                    changed = owner_changes.changed() => changed.is_ok(),
-                }
-            };
-            // A watch closes only when the process is stopping.
-            let _ = tokio::time::timeout(CHECK_INTERVAL, changed).await;
+        // The watch closes only when the process is stopping.
+        while config_watch.changed().await.is_ok() {
+            self.apply_config(&self.membership.meta.config());
         }
     }
 
-    /// Starts every group whose slots no other local group holds.
-    ///
-    /// # Errors
-    /// If a group fails to start. Groups started before it keep running.
-    pub(crate) async fn start_groups(&self, tasks: &mut TaskSet) -> Result<(), raft::Error> {
-        let config = self.membership.meta.config();
-        // In order of group id, so that a parent starts before the groups split off from it.
-        for (group, slots) in self.pending_groups(&config)? {
-            if self.owners.is_free(group, &slots) {
-                self.start_group(&config, group, slots, tasks).await?;
+    fn apply_config(&self, config: &ClusterConfig) {
+        self.raft.add_known_nodes(config.nodes.keys().copied());
+        self.owners.apply_config(config);
+        self.local.apply_config(config);
+    }
+
+    /// Never returns.
+    async fn supervise(&self, replicas: &mut TaskSet, collector: &mut RowCollector) {
+        // Signals a new cluster config too.
+        let mut owner_changes = self.owners.subscribe();
+        loop {
+            owner_changes.mark_unchanged();
+            replicas.reap();
+            if let Err(fatal) = self.run_round(replicas, collector).await {
+                self.raft.report_fatal(fatal);
+                return std::future::pending().await;
             }
+            if collector.is_done() {
+                // `self` holds the sender, so the watch stays open.
+                let _ = timeout(CHECK_INTERVAL, owner_changes.changed()).await;
+            } else {
+                sleep(row_collector::STEP_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Starts the replicas that have state, deletes some of the rows that no replica owns and, once
+    /// none is left, starts the replicas without state.
+    async fn run_round(
+        &self,
+        replicas: &mut TaskSet,
+        collector: &mut RowCollector,
+    ) -> Result<(), FatalError> {
+        let (config, node) = (self.membership.meta.config(), self.membership.node);
+        let inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
+        for plan in inventory.stored_starts(&config, node) {
+            self.start_replica(&config, plan, replicas).await?;
+        }
+        collector.set_ranges(inventory.unowned_ranges(&config));
+        if !collector.is_done() {
+            let (mut moved, tables) = (std::mem::take(collector), Arc::clone(&self.tables));
+            *collector = self.run_blocking(move || moved.step(&*tables).map(|()| moved)).await?;
+        }
+        if !collector.is_done() {
+            return Ok(());
+        }
+        for plan in inventory.empty_starts(&config, node) {
+            // The replica writes to ranges that the collector has found empty.
+            *collector = RowCollector::default();
+            self.start_replica(&config, plan, replicas).await?;
         }
         Ok(())
     }
 
-    /// Returns the groups that are not running yet, with their slots: those in the cluster config,
-    /// those of its unfinished splits, and those with applied state in the local tables.
-    fn pending_groups(
+    /// Starts a replica, and the task that runs until it is removed. Waits for the group to start
+    /// unless that takes a snapshot from another node.
+    async fn start_replica(
         &self,
         config: &ClusterConfig,
-    ) -> Result<BTreeMap<GroupId, Range<u16>>, FatalError> {
-        let initial_slots = |id: &GroupId| Some((*id, config.initial_slots(*id)?));
-        let mut pending: BTreeMap<_, _> = config.shards.keys().filter_map(initial_slots).collect();
-        let splits = config.shards.values().filter_map(|shard| shard.splitting.as_ref());
-        pending.extend(splits.map(|split| (split.to, split.slots.clone())));
-        let range = keys::applied_range();
-        let range = KeyRange::new(range.start, range.end);
-        let rows = self.tables.scan(range, Direction::Ascending, 1 + SHARDS_MAX as usize)?;
-        for (key, row) in rows {
-            let group = keys::decode_applied(&key).map_err(|e| FatalError::new(e.to_string()))?;
-            if let Some(slots) = shard::decode_owned_slots(&row)? {
-                pending.insert(group, slots);
-            }
+        plan: StartPlan,
+        replicas: &mut TaskSet,
+    ) -> Result<(), FatalError> {
+        let (id, needs_snapshot) = (plan.group, plan.needs_snapshot);
+        let mut start = self.open_replica(config, plan)?;
+        if !needs_snapshot {
+            let tasks = start.await.map_err(to_fatal)?;
+            start = ready(Ok(tasks)).boxed();
         }
-        pending.retain(|group, _| self.raft.group(*group).is_none());
-        Ok(pending)
+        let supervisor = self.clone();
+        replicas.spawn_finite("replica", async move {
+            if let Err(error) = supervisor.run_until_removed(id, start).await {
+                supervisor.raft.report_fatal(to_fatal(error));
+            }
+        });
+        Ok(())
     }
 
-    async fn start_group(
+    /// Opens a replica's state machine, which holds its slots from then on.
+    fn open_replica(
         &self,
         config: &ClusterConfig,
-        id: GroupId,
-        slots: Range<u16>,
-        tasks: &mut TaskSet,
-    ) -> Result<(), raft::Error> {
+        plan: StartPlan,
+    ) -> Result<GroupStart, FatalError> {
+        let StartPlan { group: id, slots, mode, .. } = plan;
         let level = feature_level_source(self.membership.meta.watch_config());
         let outbox = Outbox::new(id, Arc::clone(&self.tables), self.router.clone(), level);
         let state_machine = ShardStateMachine::open(
@@ -146,16 +191,36 @@ impl ShardSupervisor {
             self.owners.clone(),
         )?
         .with_cache_bytes(self.cache_bytes);
-        let mode = start_mode(config, id, self.membership.node);
         let leader = preferred_leader(config, id).unwrap_or(self.membership.node);
-        let group = self.raft.start(id, Box::new(state_machine), mode, leader).await?;
-        let (membership, stop) = (self.membership.clone(), self.stop.clone());
-        tasks.spawn_critical("outbox", outbox.run(group.clone(), self.stop.clone()));
-        tasks.spawn_critical("voters", async move {
-            stop.run_until_cancelled(membership.reconcile_group(group)).await;
-        });
-        self.owners.notify();
-        Ok(())
+        let Self { raft, owners, membership, stop, .. } = self.clone();
+        Ok(Box::pin(async move {
+            let group = raft.start(id, Box::new(state_machine), mode, leader).await?;
+            let mut tasks = TaskSet::new(&raft, &stop);
+            tasks.spawn_critical("outbox", outbox.run(group.clone(), stop.clone()));
+            tasks.spawn_critical("voters", async move {
+                stop.run_until_cancelled(membership.reconcile_group(group)).await;
+            });
+            owners.notify();
+            Ok::<_, raft::Error>(tasks)
+        }))
+    }
+
+    /// Runs `work` on the blocking pool, or inline in a simulation.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        match self.raft.threading() {
+            ThreadingMode::Simulation => work(),
+            ThreadingMode::Dedicated(_) | ThreadingMode::Shared => blocking(work).await,
+        }
+    }
+}
+
+fn to_fatal(error: raft::Error) -> FatalError {
+    match error {
+        raft::Error::Fatal(fatal) => fatal,
+        other => FatalError::new(format!("cannot start or remove a shard's replica: {other}")),
     }
 }
 

@@ -55,6 +55,11 @@ impl TaskSet {
         self.running.spawn(self.raft.catch_panic(name, task).map(drop));
     }
 
+    /// Frees the memory of tasks that have exited.
+    pub(crate) fn reap(&mut self) {
+        while self.running.try_join_next().is_some() {}
+    }
+
     /// Waits for all tasks to exit, and aborts those still running after `timeout`.
     pub(crate) async fn join_all(&mut self, timeout: Duration) {
         let joined = async { while self.running.join_next().await.is_some() {} };

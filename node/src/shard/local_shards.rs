@@ -313,4 +313,8 @@ impl ShardListener for LocalShards {
         let index = self.0.state.read().replicas.get(&group).map_or(0, HeldShard::applied_index);
         self.replace(group, slots, index);
     }
+
+    fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
+        self.release(group);
+    }
 }

@@ -40,6 +40,9 @@ pub enum StartMode {
     Split,
     /// Waits until the leader of a group that was bootstrapped elsewhere adds this node.
     Join,
+    /// Like `Join`, but an empty state machine first gets a snapshot from another replica, whether
+    /// or not a log exists. For a state machine that cannot replay the log from its start.
+    Snapshot,
 }
 
 /// The result of one step towards a target membership.

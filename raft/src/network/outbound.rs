@@ -24,6 +24,7 @@ use crate::network::catch_up::{self, CatchUpThrottle};
 use crate::network::inbound::DISK_FULL;
 use crate::snapshot::receiver::is_transient_refusal;
 use crate::storage::apply::SnapshotContent;
+use crate::storage::log_store::SharedLogState;
 use crate::type_config::{
     AppendEntriesRequest, AppendEntriesResponse, Snapshot, TransferLeaderRequest, TypeConfig, Vote,
     VoteRequest, VoteResponse,
@@ -47,6 +48,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) network: Arc<dyn Network>,
     pub(crate) snapshot_permits: Arc<Semaphore>,
     pub(crate) chunk_bytes: usize,
+    pub(crate) log: Arc<SharedLogState>,
     pub(crate) status: watch::Receiver<GroupStatus>,
 }
 
@@ -222,6 +224,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 closed = cancel => Err(closed.into()),
             };
         }
+        self.group_network.log.holds.hold(self.to, last.index);
         let membership = snapshot.meta.last_membership;
         let header = SnapshotHeader {
             group: self.group_network.group,
@@ -244,6 +247,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             );
             self.parts_refused = refused && !self.parts_refused;
             let vote = response.and_then(codec::decode_vote);
+            if vote.is_err() {
+                self.group_network.log.holds.release(self.to);
+            }
             let vote = vote.map_err(|error| StreamingError::from(unreachable(&error)))?;
             Ok(SnapshotResponse::new(vote))
         };

@@ -1,5 +1,6 @@
 //! Restores a lost state machine from another replica's snapshot before the group starts. This is
-//! needed when the tables were damaged and quarantined while the log and the vote are intact.
+//! needed when the tables were damaged and quarantined while the log and the vote are intact,
+//! when a group returns to a node that had discarded it, and for [`crate::StartMode::Snapshot`].
 //!
 //! It is an ordinary Raft snapshot, except that the receiver requests it. The snapshot must be at
 //! or after the last purged entry of the local log. The vote and the log are retained, so the
@@ -7,13 +8,13 @@
 //! not be the leader, because any applied state is committed. The replica does not take part in the
 //! group until the snapshot is installed.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::codec::{self, RpcRequest, RpcResponse, SnapshotHeader};
 use crate::multi_raft::RaftInner;
@@ -23,13 +24,15 @@ use crate::snapshot::receiver::{ChunkStream, StagedSnapshot};
 use crate::startup::is_bootstrap_position;
 use crate::storage::log_store::LogStore;
 use crate::storage::state_machine_handle::{StateMachineHandle, to_applied_state};
-use crate::type_config::{Vote, log_id, position};
+use crate::type_config::{Vote, leader_id, log_id, position};
 use crate::{Error, FatalError, GroupId, NodeId, Position};
 
 /// Timeout for a peer's response to a `FetchState` request.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a snapshot to start arriving before all peers are asked again.
-const FETCH_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// How long to wait for a promised snapshot to start arriving before the next peer is asked.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay after a failed transfer, or after no peer could send a snapshot.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum queued snapshot offers. The first valid one is installed and the others are refused.
 const OFFERS_MAX: usize = 4;
 
@@ -64,67 +67,69 @@ pub(crate) fn offer_snapshot(
 /// so that the split was applied again, while this group's log had advanced. Any other state that
 /// is behind the purged log indicates a bug rather than disk damage, and must not be repaired
 /// silently.
-fn needs_snapshot(state_machine: &StateMachineHandle, log: &LogStore) -> bool {
-    let Some(purged) = log.last_purged() else { return false };
-    state_machine
-        .state()
-        .position
-        .is_none_or(|at| is_bootstrap_position(at) && at.index < purged.index)
+pub(crate) fn is_state_lost(applied: Option<Position>, purged_index: Option<u64>) -> bool {
+    let Some(purged_index) = purged_index else { return false };
+    applied.is_none_or(|at| is_bootstrap_position(at) && at.index < purged_index)
 }
 
-/// Fetches a snapshot if the state machine needs one, then discards the log if it conflicts with
-/// the state machine.
-pub(crate) async fn restore_and_reconcile(
-    inner: &Arc<RaftInner>,
-    group: GroupId,
-    state_machine: &Arc<StateMachineHandle>,
-    log: &LogStore,
-) -> Result<(), Error> {
-    if needs_snapshot(state_machine, log) {
-        restore_from_peer(inner, group, state_machine, log).await?;
-    }
-    Ok(reconcile_log(state_machine, log).await?)
-}
-
-/// Requests snapshots from other nodes until one is installed.
-async fn restore_from_peer(
+/// Requests snapshots from other nodes until one is installed, or fails with [`Error::Stopped`]
+/// once the group is stopped.
+pub(crate) async fn restore_from_peer(
     inner: &Arc<RaftInner>,
     group: GroupId,
     state_machine: &Arc<StateMachineHandle>,
     log: &LogStore,
 ) -> Result<(), Error> {
     let purged_index = log.last_purged().map_or(0, |at| at.index);
-    tracing::warn!(%group, purged_index, "group state is lost; requesting a snapshot from other nodes");
+    tracing::info!(%group, purged_index, "this node has no state of the group; requesting a snapshot from other nodes");
     let (offers, mut incoming) = mpsc::channel(OFFERS_MAX);
     inner.rebuilding.lock().insert(group, offers);
+    let mut last_sender = inner.config.node;
     let rebuilt = loop {
-        request_snapshot(inner, group, purged_index).await;
-        let Ok(Some(offer)) = timeout(FETCH_RETRY_INTERVAL, incoming.recv()).await else {
-            continue;
+        let sender = request_snapshot(inner, group, purged_index, last_sender).await;
+        last_sender = sender.unwrap_or(last_sender);
+        let wait = if sender.is_some() { OFFER_TIMEOUT } else { RETRY_INTERVAL };
+        let offer = match timeout(wait, incoming.recv()).await {
+            Ok(Some(offer)) => offer,
+            Ok(None) => break Err(Error::Stopped),
+            Err(_) => continue,
         };
         match accept_offer(offer, purged_index, state_machine).await {
             Ok(at) => break Ok(at),
             Err(Error::Fatal(fatal)) => break Err(Error::Fatal(fatal)),
             Err(error) => {
-                tracing::info!(%group, %error, "cannot restore group state from a snapshot; retrying")
+                tracing::info!(%group, %error, "cannot restore group state from a snapshot; retrying");
+                sleep(RETRY_INTERVAL).await;
             }
         }
     };
     inner.rebuilding.lock().remove(&group);
     let at = rebuilt?;
     metrics::counter!("raft_states_rebuilt_total").increment(1);
-    tracing::warn!(%group, index = at.index, "group state restored from a snapshot");
+    tracing::info!(%group, index = at.index, "group state restored from a snapshot");
     Ok(())
 }
 
-/// Asks all known nodes for a snapshot. Each one that has a recent enough state starts sending.
-async fn request_snapshot(inner: &Arc<RaftInner>, group: GroupId, min_index: u64) {
-    let known: BTreeSet<NodeId> = inner.known_nodes.lock().clone();
-    let requests = known.into_iter().filter(|node| *node != inner.config.node).map(|node| {
+/// Asks the known nodes in turn, starting with the one that follows `after`, and returns the first
+/// that starts sending a snapshot.
+async fn request_snapshot(
+    inner: &Arc<RaftInner>,
+    group: GroupId,
+    min_index: u64,
+    after: NodeId,
+) -> Option<NodeId> {
+    let mut nodes: Vec<NodeId> = inner.known_nodes.lock().iter().copied().collect();
+    nodes.retain(|node| *node != inner.config.node);
+    nodes.sort_by_key(|node| (!inner.network.is_alive(*node), *node <= after));
+    for node in nodes {
         let request = codec::encode_request(group, RpcRequest::FetchState { min_index });
-        timeout(FETCH_TIMEOUT, inner.network.call(node, request, FETCH_TIMEOUT))
-    });
-    join_all(requests).await;
+        let call = inner.network.call(node, request, FETCH_TIMEOUT);
+        let response = timeout(FETCH_TIMEOUT, call).await.ok().and_then(Result::ok);
+        if matches!(response.map(codec::decode_response), Some(Ok(RpcResponse::FetchState))) {
+            return Some(node);
+        }
+    }
+    None
 }
 
 async fn accept_offer(
@@ -170,16 +175,18 @@ async fn install_snapshot(
     Ok(at)
 }
 
-/// Reconciles the log with the state machine's position, which is committed. A different entry at
-/// that index was never committed, so it and all later entries are discarded.
-async fn reconcile_log(
+/// Reconciles the log and the vote with the state machine's position, which is committed. A
+/// different entry at that index was never committed, so it and all later entries are discarded.
+/// A leader older than the one that wrote the position is no longer accepted.
+pub(crate) async fn reconcile_log(
     state_machine: &StateMachineHandle,
     log: &LogStore,
 ) -> Result<(), FatalError> {
-    match state_machine.state().position {
-        Some(at) => Ok(log.reconcile_with(at).await?),
-        None => Ok(()),
+    let Some(at) = state_machine.state().position else { return Ok(()) };
+    if !is_bootstrap_position(at) {
+        log.raise_vote(leader_id(at.term, at.node)).await?;
     }
+    Ok(log.reconcile_with(at).await?)
 }
 
 impl Replica {
@@ -199,9 +206,15 @@ impl Replica {
             }
             return RpcResponse::Failure("behind".to_owned());
         }
+        // The requester asks another replica or asks again, so requests must not queue up here.
+        let Ok(permit) = self.snapshot_permits.clone().try_acquire_owned() else {
+            return RpcResponse::Failure("busy".to_owned());
+        };
         let replica = self.clone();
         self.runtime.spawn(async move {
+            let _permit = permit;
             if let Err(error) = replica.send_state(to).await {
+                replica.log.holds.release(to);
                 tracing::info!(group = %replica.id, %to, %error, "cannot send the requested snapshot");
             }
         });
@@ -209,10 +222,9 @@ impl Replica {
     }
 
     async fn send_state(&self, to: NodeId) -> Result<(), Error> {
-        let permit = self.snapshot_permits.acquire().await;
-        let _permit = permit.map_err(|_| Error::Stopped)?;
         let (state, rows) = self.state_machine.view().await?;
         let last = log_id(state.position.expect("the state machine has applied an entry"));
+        self.log.holds.hold(to, last.index);
         let membership = codec::decode_membership(state.membership)?;
         // This vote is not a claim to leadership. It names the leader that wrote the last applied
         // entry, which is committed.

@@ -149,6 +149,7 @@ impl StateMachineHandle {
                     self.stage(staging_id, rows).await?;
                 }
                 SnapshotChunk::End(sent) if sent == received => {
+                    self.check_installable().await?;
                     return Ok(StagedSnapshot::Complete);
                 }
                 SnapshotChunk::EndOfPart(sent) if sent == received => {

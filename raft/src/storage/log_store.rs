@@ -11,7 +11,7 @@ use std::{
     ops::{Bound, RangeBounds},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -25,9 +25,10 @@ use store::{GroupLog, LogPosition, LogRecord, StoreError};
 use tokio::sync::oneshot;
 
 use crate::fatal_latch::FatalLatch;
+use crate::snapshot::log_holds::LogHolds;
 use crate::storage::entry_times::EntryTimes;
 use crate::storage::flush_notifier::FlushNotifier;
-use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id};
+use crate::type_config::{Entry, LeaderId, LogId, TypeConfig, Vote, log_id};
 use crate::{Clock, FatalError, GroupId, Position, codec};
 
 /// Maximum bytes per read for replication or apply. Bounds the memory used per lane.
@@ -46,6 +47,10 @@ pub(crate) struct SharedLogState {
     durable_next: AtomicU64,
     sizes: Mutex<LogSizeTracker>,
     pub(crate) times: EntryTimes,
+    pub(crate) holds: LogHolds,
+    /// Whether the group was stopped. Its log and state may then be deleted while some of openraft's
+    /// tasks still try to use them, so their errors are not fatal.
+    closed: AtomicBool,
 }
 
 impl SharedLogState {
@@ -63,7 +68,17 @@ impl SharedLogState {
             durable_next,
             sizes,
             times: EntryTimes::new(clock),
+            holds: LogHolds::default(),
+            closed: AtomicBool::new(false),
         })
+    }
+
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
     }
 
     /// Records that the state machine is durable up to and including `index`.
@@ -119,19 +134,20 @@ impl LogSizeTracker {
         self.total += bytes;
     }
 
-    fn tail_start_index(&mut self, bytes: u64) -> u64 {
+    fn tail_start_index(&self, bytes: u64) -> u64 {
         if self.total <= bytes {
             // The tail starts before this process did, at an unknown index, so retain everything.
             return 0;
         }
         let floor = self.total - bytes;
-        // Keep the newest checkpoint at or below the floor. Older ones are never needed again.
-        while self.checkpoints.get(1).is_some_and(|(_, before)| *before <= floor) {
+        let up_to_floor = self.checkpoints.partition_point(|(_, before)| *before <= floor);
+        up_to_floor.checked_sub(1).map_or(0, |newest| self.checkpoints[newest].0)
+    }
+
+    /// Drops the checkpoints of purged entries, except the newest.
+    fn record_purge(&mut self, up_to: u64) {
+        while self.checkpoints.get(1).is_some_and(|(index, _)| *index <= up_to) {
             self.checkpoints.pop_front();
-        }
-        match self.checkpoints.front() {
-            Some((index, before)) if *before <= floor => *index,
-            _ => 0,
         }
     }
 }
@@ -188,6 +204,17 @@ impl LogStore {
         Ok(())
     }
 
+    /// Durably votes for `leader`, unless the stored vote is at least as high.
+    pub(crate) async fn raise_vote(&self, leader: LeaderId) -> Result<(), FatalError> {
+        let to_fatal = |error: io::Error| FatalError::new(error.to_string());
+        let mut store = self.clone();
+        let stored = store.read_vote().await.map_err(to_fatal)?;
+        if stored.is_some_and(|vote| vote.leader_id >= leader) {
+            return Ok(());
+        }
+        store.save_vote(&Vote { leader_id: leader, committed: false }).await.map_err(to_fatal)
+    }
+
     /// Appends the first entry of a new group, which is identical on every bootstrap node, and
     /// waits until it is durable.
     pub(crate) async fn bootstrap(&self, first: Entry) -> Result<(), StoreError> {
@@ -199,7 +226,9 @@ impl LogStore {
     /// Reports a fatal storage error and converts it into the error type that openraft expects.
     fn report_fatal(&self, error: impl ToString) -> io::Error {
         let text = format!("log of group {}: {}", self.shared.group, error.to_string());
-        self.shared.fatal_latch.report(FatalError::new(&text));
+        if !self.shared.is_closed() {
+            self.shared.fatal_latch.report(FatalError::new(&text));
+        }
         io::Error::other(text)
     }
 
@@ -413,6 +442,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.shared.group,
             up_to.index
         );
+        self.shared.sizes.lock().record_purge(up_to.index);
         // Purging only reclaims space, so there is no need to wait for it.
         let shared = self.shared.clone();
         let done = move |result: Result<(), StoreError>| {
@@ -475,6 +505,10 @@ mod tests {
             0,
             "entries of unknown size are retained"
         );
+        assert_eq!(sizes.tail_start_index(50 * CHECKPOINT_BYTES), 50);
+        sizes.record_purge(60);
+        assert_eq!(sizes.tail_start_index(50 * CHECKPOINT_BYTES), 0, "less than that is left");
+        assert_eq!(sizes.tail_start_index(10 * CHECKPOINT_BYTES), 90);
         let mut restarted = LogSizeTracker::default();
         restarted.record_append(5000, CHECKPOINT_BYTES);
         assert_eq!(

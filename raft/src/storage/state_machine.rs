@@ -118,6 +118,15 @@ pub trait StateMachine: Send + 'static {
     /// Only on a disk failure.
     fn stage(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), FatalError>;
 
+    /// Returns whether the staged snapshot, which is complete, may be installed. If not, the sender
+    /// is refused and may try again with a newer one.
+    ///
+    /// # Errors
+    /// Only if the tables cannot be read.
+    fn can_install(&self) -> Result<bool, FatalError> {
+        Ok(true)
+    }
+
     /// Atomically and durably replaces the state with the staged rows and `applied`. After a crash,
     /// the installation either rolls forward or leaves the old state.
     ///

@@ -42,7 +42,7 @@ impl GuardedStateMachine {
         operation: impl FnOnce(&mut dyn StateMachine) -> Result<R, FatalError>,
     ) -> Result<R, FatalError> {
         if !std::mem::replace(&mut self.is_intact, false) {
-            return Err(FatalError::new("unusable after an earlier failure"));
+            return Err(FatalError::new("unusable after an earlier failure or a stop"));
         }
         let result = operation(self.machine.as_mut())?;
         self.is_intact = true;
@@ -197,8 +197,17 @@ impl StateMachineHandle {
     /// Reports a fatal error of the state machine and returns it.
     pub(crate) fn report_fatal(&self, reason: &impl Display) -> FatalError {
         let fatal = FatalError::new(format!("state machine of group {}: {reason}", self.group));
-        self.fatal_latch.report(fatal.clone());
+        if !self.log.is_closed() {
+            self.fatal_latch.report(fatal.clone());
+        }
         fatal
+    }
+
+    /// Waits for the running call, if any. All later calls fail without reaching the state machine.
+    pub(crate) async fn close(&self) {
+        let mut guarded = self.machine.lock().await;
+        self.log.close();
+        guarded.is_intact = false;
     }
 
     /// Records the new applied state and wakes the tasks that wait for it.
@@ -311,6 +320,14 @@ impl StateMachineHandle {
             stale => Ok(stale),
         });
         staged.await?
+    }
+
+    /// Fails unless the state machine can install the staged snapshot.
+    pub(crate) async fn check_installable(self: &Arc<Self>) -> Result<(), Error> {
+        match self.with_blocking(|machine| machine.can_install()).await? {
+            true => Ok(()),
+            false => Err(Error::Refused("the snapshot is too old for this replica".into())),
+        }
     }
 
     /// Fails unless `staging_id` is the current staging.

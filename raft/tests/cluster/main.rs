@@ -11,6 +11,7 @@ mod probing;
 mod proposals;
 mod reads;
 mod reconfiguration;
+mod removal;
 mod restart;
 mod slow_disk;
 mod snapshots;

@@ -87,6 +87,35 @@ async fn snapshot_install_does_not_block_other_groups_on_the_thread() {
 }
 
 #[tokio::test]
+async fn leader_keeps_the_log_that_follows_a_snapshot_in_transit() {
+    let mut cluster = Cluster::start(1, frequent_snapshots_on_one_thread).await;
+    let lagging = make_follower_lag(&mut cluster, 300).await;
+    let leader = cluster.leader(GROUP).await;
+    let follower = cluster.running().into_iter().find(|node| *node != leader).expect("two run");
+    let (release, gate) = std::sync::mpsc::channel();
+    let store = cluster.table(lagging, GROUP);
+    store.block_next(BlockPoint::Install, gate);
+    cluster.boot(lagging).await;
+    cluster.report_up(lagging);
+    let is_installing = || async { !store.is_block_pending(BlockPoint::Install) };
+    eventually("the installation starts", is_installing).await;
+    let group = cluster.group(leader, GROUP);
+    for number in 0..300 {
+        group.propose(format!("meanwhile {number}").into()).await.expect("two voters commit");
+    }
+    let purged = || async { cluster.purged_entries(follower, GROUP) >= 500 };
+    eventually("the other follower purges its log", purged).await;
+    cluster.raft(leader).purge_logs(&cluster.raft(leader).last_log_indexes()).await;
+    let views = cluster.table(leader, GROUP).view_count();
+    drop(release);
+    cluster.wait_converged(&ALL_NODES, GROUP, 600).await;
+    assert_eq!(cluster.table(leader, GROUP).view_count(), views, "one snapshot was enough");
+    let purged = || async { cluster.purged_entries(leader, GROUP) >= 500 };
+    eventually("the leader purges its log again", purged).await;
+    cluster.stop().await;
+}
+
+#[tokio::test]
 async fn slow_flush_blocks_neither_its_group_nor_others() {
     let cluster = Cluster::start(2, frequent_snapshots_on_one_thread).await;
     cluster.write(GROUP, "first").await;

@@ -46,6 +46,8 @@ pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("always_online", &["presence: stale-presence"]),
     ("feed_omits_new_shards", &["feed: feed-missing"]),
     ("unheld_shard_reads_empty", &["reads: ", "order: stale-read"]),
+    ("replica_deleted_without_proof", &["placement: voter-deleted"]),
+    ("removed_replica_kept", &["placement: replica-kept"]),
     ("stale_epoch_accepted", &["epoch: two-commits"]),
     ("pre_removal_keys_accepted", &["epoch: removed-reads"]),
     ("stale_members_accepted", &["keys: "]),

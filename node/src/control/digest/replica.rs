@@ -5,6 +5,7 @@
 //! that leaders have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,6 +23,7 @@ use super::{DIGEST_VERSION, DigestSchedule};
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::blocking::blocking;
 use crate::runtime::byte_rate::ByteRateLimiter;
+use crate::shard::state::ShardListener;
 
 /// Maximum number of unfinished digest jobs. Each leader requests one at a time, and every open
 /// view retains old row versions.
@@ -326,5 +328,13 @@ impl DigestService {
     /// called.
     pub(super) async fn wait_for_request(&self) -> bool {
         timeout(self.0.schedule.poll_interval, self.0.comparison_requested.notified()).await.is_ok()
+    }
+}
+
+/// Only a group's replicas learn that a divergence is resolved, so a former replica forgets it.
+impl ShardListener for DigestService {
+    fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
+        self.0.divergences.lock().remove(&group);
+        self.0.jobs.lock().remove(&group);
     }
 }

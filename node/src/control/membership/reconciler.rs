@@ -44,12 +44,14 @@ impl MembershipController {
         if !status.is_leader {
             return RECONCILE_INTERVAL;
         }
-        if let Some(split) = self.pending_split(group, &status, config) {
-            return self.propose_split(group, &split).await;
-        }
         let target = target_membership(config, group.id());
         if !matches_target(&status, &target) {
             return self.step_membership(group, &status, &target).await;
+        }
+        // The new group inherits the membership and is placed on the parent's voters, so a split
+        // waits until a cancelled move is rolled back.
+        if let Some(split) = self.pending_split(group, config) {
+            return self.propose_split(group, &split).await;
         }
         if config.move_target(group.id()).is_some() {
             self.finish_move(group, &status).await;

@@ -13,17 +13,9 @@ use super::reconciler::STEP_RETRY_INTERVAL;
 
 impl MembershipController {
     /// Returns the group's requested split if the local replica still holds the slots to split off.
-    pub(super) fn pending_split(
-        &self,
-        group: &Group,
-        status: &GroupStatus,
-        config: &ClusterConfig,
-    ) -> Option<Split> {
+    pub(super) fn pending_split(&self, group: &Group, config: &ClusterConfig) -> Option<Split> {
         let split = config.shards.get(&group.id())?.splitting.as_ref()?;
-        // The new group inherits the parent's membership, so do not split during a membership
-        // change.
-        let due = !status.in_joint_consensus && self.owners.holds(group.id(), &split.slots);
-        due.then(|| split.clone())
+        self.owners.holds(group.id(), &split.slots).then(|| split.clone())
     }
 
     /// Proposes the split to the group's log. A requested split is never withdrawn, so a stale

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
 use proto::keys;
+use store::tables::{Direction, KeyRange};
 use store::{
     BlobStore, ExecutionMode, Journal, JournalConfig, MemoryDisk, MemoryTables, SingleBlobDir,
     Tables as _,
@@ -303,7 +304,8 @@ impl TestCluster {
                 let target: BTreeSet<u64> =
                     config.target_voters(group).iter().map(|id| id.0).collect();
                 let voter_count = if group.is_meta() { meta_voters } else { 3 };
-                let learners: BTreeSet<u64> = ids.difference(&target).copied().collect();
+                let learners: BTreeSet<u64> =
+                    ids.difference(&target).copied().filter(|_| group.is_meta()).collect();
                 let is_valid_target = target.len() == voter_count && target.is_subset(&all);
                 let group_leaders = leaders(group.0);
                 let matches_target = |leader: &crate::embedded::GroupSummary| {
@@ -343,20 +345,46 @@ impl TestCluster {
         })
     }
 
-    /// Waits until all replicas of all shards have the same rows, and asserts that `users` are
-    /// among them.
+    /// Waits until the voters of each shard have the same rows and the others among `nodes` have
+    /// neither its group nor any of its rows. Asserts that the voters have `users`.
     pub(crate) async fn assert_replicas_match(&self, nodes: &[u64], users: &[UserId]) {
-        let rows = |node: &u64| {
-            let groups = (1..=4).map(|group| self.views[node].group_rows(group).expect("readable"));
-            groups.collect::<Vec<_>>()
+        let is_placed = |group: GroupId, shard: &Shard| {
+            let rows = |node: u64| self.views[&node].group_rows(group.0).expect("readable");
+            let expected = rows(shard.replicas[0].0);
+            nodes.iter().all(|node| {
+                let runs = self.views[node].groups().iter().any(|it| it.group == group.0);
+                match shard.replicas.contains(&NodeId(*node)) {
+                    true => runs && rows(*node) == expected,
+                    false => !runs && !self.has_rows(*node, group, shard),
+                }
+            })
         };
-        let same = |_: &Self| nodes.iter().all(|node| rows(node) == rows(&nodes[0]));
-        self.eventually("all replicas match", same).await;
-        for node in nodes {
-            for user in users {
-                assert!(self.views[node].has_user(user), "{user} is missing on node {node}");
+        let all_placed = |_: &Self| {
+            let config = self.config();
+            config.shards.iter().all(|(group, shard)| is_placed(*group, shard))
+        };
+        self.eventually("each shard is on its voters and nowhere else", all_placed).await;
+        let config = self.config();
+        for user in users {
+            for node in config.replicas(config.shard_of(cluster_config::Slot(user.slot()))) {
+                assert!(self.views[&node.0].has_user(user), "{user} is missing on node {node}");
             }
         }
+    }
+
+    fn has_rows(&self, node: u64, group: GroupId, shard: &Shard) -> bool {
+        let tables = &self.tables[&node];
+        let slots = keys::slot_range(shard.slots.start, shard.slots.end);
+        let rows = tables.scan(KeyRange::new(slots.start, slots.end), Direction::Ascending, 1);
+        !rows.expect("readable").is_empty()
+            || tables.get(&keys::applied(group)).expect("readable").is_some()
+    }
+
+    /// Moves a shard to the voters `to` and waits until the move is finished.
+    async fn move_shard(&self, group: GroupId, to: [u64; 3]) {
+        let (to, if_epoch) = (to.map(NodeId).to_vec(), self.config().epoch);
+        self.propose(Command::MoveShard { group, to: to.clone(), if_epoch }).await;
+        self.eventually("the shard has moved", |nodes| nodes.config().replicas(group) == to).await;
     }
 }
 
@@ -373,7 +401,7 @@ async fn static_cluster_bootstraps_once_all_initial_nodes_are_reachable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_node_runs_every_group_and_three_of_five_vote() {
+async fn each_shard_is_on_three_of_five_nodes_and_any_node_serves() {
     let nodes = TestCluster::bootstrap(5).await;
     let all = [1, 2, 3, 4, 5];
     nodes.eventually("the membership has converged", |nodes| nodes.is_converged(&all, 5)).await;
@@ -382,6 +410,26 @@ async fn every_node_runs_every_group_and_three_of_five_vote() {
     nodes.assert_replicas_match(&all, &users).await;
     let config = nodes.config();
     assert!(config.shards.values().all(|shard| shard.moves == 0), "nothing had to move");
+}
+
+#[tokio::test(start_paused = true)]
+async fn halves_of_a_split_shard_move_away_and_return_separately() {
+    let nodes = TestCluster::bootstrap(4).await;
+    let all = [1, 2, 3, 4];
+    nodes.eventually("the membership has converged", |nodes| nodes.is_converged(&all, 3)).await;
+    nodes.propose(Command::ChangeSetting(Setting::Rebalance(false))).await;
+    let users = nodes.spawn_writer(&all, "before").await.expect("no panic");
+    let (parent, child) = (GroupId(1), GroupId(5));
+    nodes.move_shard(parent, [1, 2, 3]).await;
+    let if_epoch = nodes.config().epoch;
+    nodes.propose(Command::SplitShard { group: parent, slots: 2048..4096, if_epoch }).await;
+    nodes.eventually("the shard is split", |nodes| nodes.config().shards.len() == 5).await;
+    // Node 4 gets the child and then the parent. Node 3 loses both and gets them back.
+    let moves = [(child, [1, 2, 4]), (parent, [1, 2, 4]), (parent, [1, 2, 3]), (child, [1, 2, 3])];
+    for (group, to) in moves {
+        nodes.move_shard(group, to).await;
+        nodes.assert_replicas_match(&all, &users).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -162,9 +162,15 @@ impl SlotOwners {
         held.get(&group).is_some_and(|held| held.start <= slots.start && slots.end <= held.end)
     }
 
-    /// Returns whether no local state machine of another group holds any of `slots`.
-    pub(crate) fn is_free(&self, group: GroupId, slots: &Range<u16>) -> bool {
-        other_holder(&self.0.held.lock(), group, slots).is_none()
+    /// Returns the slots that each local state machine holds.
+    pub(crate) fn held_slots(&self) -> BTreeMap<GroupId, Range<u16>> {
+        self.0.held.lock().clone()
+    }
+
+    /// Records that the local state machine of `group` has stopped and holds no slots.
+    pub(crate) fn release(&self, group: GroupId) {
+        self.0.held.lock().remove(&group);
+        self.notify();
     }
 
     /// Returns a receiver that is notified of every update.
@@ -236,11 +242,12 @@ mod tests {
     fn two_local_groups_cannot_hold_the_same_slot() {
         let owners = SlotOwners::default();
         owners.hold(OLD, 0..10).expect("the slots are free");
-        assert!(!owners.is_free(NEW, &(9..12)));
         assert!(owners.hold(NEW, 9..12).is_err());
         owners.hold(OLD, 0..9).expect("a group may shrink its own range");
-        assert!(owners.is_free(NEW, &(9..12)));
         owners.hold(NEW, 9..12).expect("the slots are free again");
         assert!(owners.hold(OLD, 0..10).is_err());
+        owners.release(NEW);
+        owners.hold(OLD, 0..10).expect("the other group has stopped");
+        assert_eq!(owners.owner(9), Some(NEW), "the slot still belongs to the newer group");
     }
 }

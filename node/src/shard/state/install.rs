@@ -72,6 +72,10 @@ impl<'a> SnapshotInstaller<'a> {
         let (is_initial, mut writer) = (self.is_initial()?, BatchWriter::new(self.tables));
         for (key, value) in rows {
             if !self.owns(&key) {
+                if within(keys::slot_range(0, chat::SLOTS), &key) {
+                    // Another group on this node may own the row. See `can_commit`.
+                    continue;
+                }
                 return Err(FatalError::new(format!(
                     "snapshot contains a row that does not belong to this shard: {key:?}"
                 )));
@@ -83,6 +87,15 @@ impl<'a> SnapshotInstaller<'a> {
             }
         }
         writer.write()
+    }
+
+    /// Returns whether the staged snapshot has only slots of this replica. An empty replica holds
+    /// just its shard's current slots, so a snapshot from before a split has more.
+    pub(super) fn can_commit(&self) -> Result<bool, FatalError> {
+        let key = keys::staging(self.group, &keys::applied(self.group));
+        let Some(row) = self.tables.get(&key)? else { return Ok(true) };
+        let slots = applied::decode(&row)?.slots;
+        Ok(slots.is_none_or(|slots| self.slots.start <= slots.start && slots.end <= self.slots.end))
     }
 
     pub(super) fn commit(&self, applied: &AppliedState) -> Result<(), FatalError> {
@@ -191,12 +204,15 @@ impl<'a> SnapshotInstaller<'a> {
     }
 
     fn owns(&self, key: &[u8]) -> bool {
-        let within = |range: Range<Bytes>| KeyRange::new(range.start, range.end).contains(key);
-        within(keys::slot_range(self.slots.start, self.slots.end))
-            || within(keys::outbox_range(self.group))
-            || within(keys::feed_range(self.group))
+        within(keys::slot_range(self.slots.start, self.slots.end), key)
+            || within(keys::outbox_range(self.group), key)
+            || within(keys::feed_range(self.group), key)
             || *key == *keys::applied(self.group)
     }
+}
+
+fn within(range: Range<Bytes>, key: &[u8]) -> bool {
+    KeyRange::new(range.start, range.end).contains(key)
 }
 
 /// Splits many writes into bounded batches, so that other shards' writes can interleave.

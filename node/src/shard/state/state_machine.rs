@@ -257,6 +257,10 @@ impl StateMachine for ShardStateMachine {
         self.installer().stage(rows)
     }
 
+    fn can_install(&self) -> Result<bool, FatalError> {
+        self.installer().can_commit()
+    }
+
     fn install(&mut self, applied: AppliedState) -> Result<(), FatalError> {
         self.installer().commit(&applied)?;
         let AppliedRow { applied: stored, counters, feed, slots } =

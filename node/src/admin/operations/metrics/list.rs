@@ -185,7 +185,17 @@ const RAFT: &[Metric] = &[
     counter("raft_snapshots_received_total", "Snapshots received and installed."),
     counter(
         "raft_states_rebuilt_total",
-        "Replica states that were lost on this node and rebuilt from another node.",
+        "Snapshots fetched before a group could start: its state was lost, or the shard returned \
+         to this node or moved here after a split.",
+    ),
+    counter(
+        "raft_log_holds_exceeded_total",
+        "Times that a leader stopped keeping log entries for a replica that caught up too slowly.",
+    ),
+    counter("synod_replicas_removed_total", "Replicas deleted after their shard moved away."),
+    counter(
+        "synod_replica_gc_bytes_total",
+        "Bytes of rows deleted because no replica on this node owns them.",
     ),
     gauge("synod_groups", "Raft groups on this node, by its role in them.")
         .with_labels(&[("role", "`leader`, `follower`, `learner`")]),

@@ -61,8 +61,8 @@ impl SnapshotInstaller<'_> {
         writer.write()
     }
 
-    /// Returns all rows of the shard. Until it has applied an entry, the shard owns its initial
-    /// slots.
+    /// Returns all rows of the shard. Until it has applied an entry, the shard owns the slots
+    /// that it was opened with.
     fn current_rows(&self) -> Result<SnapshotView, FatalError> {
         SnapshotView::open(self.group, self.slots.clone(), self.tables)
     }

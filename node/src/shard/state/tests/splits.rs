@@ -363,6 +363,30 @@ fn replica_that_missed_the_split_installs_both_halves_by_snapshot() {
 }
 
 #[test]
+fn empty_replica_refuses_a_snapshot_from_before_the_split() {
+    let (moved_peer, remaining_peer, slots) = split_fixture();
+    let mut ahead = SplitReplica::new();
+    ahead.apply_to_old(&[
+        send_direct("alice", moved_peer, 1, "m1", None),
+        send_direct("alice", remaining_peer, 1, "m1", None),
+    ]);
+    let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
+    let mut joining =
+        open(GROUP, 0..slots.start, &tables, &SlotOwners::default()).expect("no error");
+    let mut can_install = |from: &ShardStateMachine| {
+        joining.begin_install().expect("no error");
+        joining.stage(collect_rows(from.view().expect("readable"))).expect("no error");
+        joining.can_install().expect("no error")
+    };
+    assert!(!can_install(&ahead.old));
+    let split_off = keys::slot_range(slots.start, slots.end);
+    let split_off = KeyRange::new(split_off.start, split_off.end);
+    assert!(all_rows(&*tables).iter().all(|(key, _)| !split_off.contains(key)));
+    ahead.apply_to_old(&[split(&slots)]);
+    assert!(can_install(&ahead.old));
+}
+
+#[test]
 fn interrupted_installation_recovers_with_the_snapshots_slots() {
     let (moved_peer, remaining_peer, slots) = split_fixture();
     let (mut ahead, mut lagging) = (SplitReplica::new(), SplitReplica::new());

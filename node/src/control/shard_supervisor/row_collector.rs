@@ -1,0 +1,84 @@
+//! Deletes the rows that no replica on this node owns, in bounded steps: those of a removed replica,
+//! of an abandoned snapshot, and of split-off slots that a snapshot of the parent left behind.
+//!
+//! It stores no progress. After a restart it scans the unowned ranges again.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use store::StoreError;
+use store::tables::{Batch, Direction, KeyRange, Tables};
+
+/// The pause between two steps. With the limits of a step, it bounds the rate of deletion.
+pub(super) const STEP_INTERVAL: Duration = Duration::from_millis(20);
+/// A step ends after this many rows. Small in tests, which inspect the state between steps.
+const STEP_ROWS_MAX: usize = if cfg!(test) { 64 } else { 2048 };
+/// A step ends after this many bytes of keys and values.
+const STEP_BYTES_MAX: u64 = 1 << 20;
+/// Rows per scan. Few, because a row can be large.
+const SCAN_ROWS: usize = 64;
+
+/// The progress of deletion in each unowned range.
+#[derive(Default)]
+pub(super) struct RowCollector(Vec<UnownedRange>);
+
+struct UnownedRange {
+    keys: KeyRange,
+    /// Where the next scan starts, so that it need not skip the engine's deletion markers. `None`
+    /// once the range is empty.
+    next: Option<Bytes>,
+}
+
+impl RowCollector {
+    /// Sets the ranges to empty. One that was set before keeps its progress.
+    pub(super) fn set_ranges(&mut self, ranges: Vec<KeyRange>) {
+        let before = std::mem::take(&mut self.0);
+        for keys in ranges {
+            let known = before.iter().find(|range| range.keys == keys);
+            let next = known.map_or_else(|| Some(keys.start.clone()), |range| range.next.clone());
+            self.0.push(UnownedRange { keys, next });
+        }
+    }
+
+    /// Returns whether all ranges are empty.
+    pub(super) fn is_done(&self) -> bool {
+        self.0.iter().all(|range| range.next.is_none())
+    }
+
+    /// Deletes a bounded number of rows. Blocks on the disk.
+    pub(super) fn step(&mut self, tables: &dyn Tables) -> Result<(), StoreError> {
+        let (mut batch, mut bytes) = (Batch::new(), 0);
+        for range in &mut self.0 {
+            while batch.len() < STEP_ROWS_MAX && bytes < STEP_BYTES_MAX {
+                let Some(start) = range.next.take() else { break };
+                let rest = KeyRange::new(start, range.keys.end.clone());
+                let rows = tables.scan(rest, Direction::Ascending, SCAN_ROWS)?;
+                let last = rows.last().filter(|_| rows.len() == SCAN_ROWS);
+                range.next = last.map(|(key, _)| key_after(key));
+                for (key, value) in rows {
+                    bytes += (key.len() + value.len()) as u64;
+                    batch.delete(key);
+                }
+            }
+        }
+        if batch.is_empty() {
+            return Ok(());
+        }
+        tables.write(batch)?;
+        // The compactor returns the space to the file system.
+        tables.note_erased(bytes);
+        metrics::counter!("synod_replica_gc_bytes_total").increment(bytes);
+        // Otherwise a Raft thread might be the one to find the tables' buffer full.
+        if tables.would_block() {
+            tables.flush()?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the smallest key that is greater than `key`.
+fn key_after(key: &[u8]) -> Bytes {
+    let mut next = key.to_vec();
+    next.push(0);
+    next.into()
+}
