@@ -1,9 +1,9 @@
 //! The REST API for accounts, sessions, groups, history and presence.
 //!
-//! Each request is authenticated once, and its session is checked every time against the local
-//! replica of the user's shard. Every error, including an unknown route or method, is an RFC 9457
-//! problem. Handlers only turn requests into commands and reads; the business rules are in the
-//! `chat` crate.
+//! Each request is authenticated once, and its session is checked every time against the user's
+//! shard. Every error, including an unknown route or method, is an RFC 9457 problem. Handlers only
+//! turn requests into commands and shard queries; the business rules are in the `chat` crate. A
+//! query that returns a conversation's data also checks the caller's access to it.
 
 mod accounts;
 mod admin_users;
@@ -77,8 +77,10 @@ use crate::search::SearchCoordinator;
 use crate::send::SendPipeline;
 use crate::shard::config_watch::{FeatureLevelSource, SettingsSource};
 use crate::shard::conversation_lists::ConversationLists;
-use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::history::HistoryReader;
+use crate::shard::history::batch::Batch;
 use crate::shard::meta::MetaGroup;
+use crate::shard::query::{QueryServer, Shards};
 use crate::shard::router;
 use crate::shard::trace::MessageTracer;
 
@@ -90,10 +92,8 @@ pub(crate) struct ApiState {
     pub(crate) background: BackgroundRuntime,
     /// Routes commands and linearizable reads to the shards.
     pub(crate) router: router::Router,
-    /// Read access to the state applied on this node.
-    pub(crate) replica: Arc<dyn Replica>,
     /// Reads any shard.
-    pub(crate) shards: crate::shard::query::Shards,
+    pub(crate) shards: Shards,
     pub(crate) history: HistoryReader,
     pub(crate) lists: Arc<ConversationLists>,
     pub(crate) assets: AssetService,
@@ -234,6 +234,27 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(api_docs::handlers::docs_page)),
     ]
 });
+
+/// Answers the queries of the handlers for other nodes.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<accounts::ReadLastSeen>();
+    server.register::<admin_users::UserSearch>();
+    server.register::<bans::ReadBans>();
+    server.register::<Batch<blocks::ReadHasBlocked>>();
+    server.register::<encryption::ReadEncryptionState>();
+    server.register::<Batch<export::ReadAssets>>();
+    server.register::<groups::ReadGroup>();
+    server.register::<Batch<groups::ReadDepartures>>();
+    server.register::<invitations::AuthorizeInvitation>();
+    server.register::<invitations::PreviewInvitation>();
+    server.register::<messages::ReadMessage>();
+    server.register::<proposals::ReadRoster>();
+    server.register::<reports::FindOpenReport>();
+    server.register::<reports::ReadReportedMessage>();
+    server.register::<reports::ReadReports>();
+    server.register::<sessions::ReadSessions>();
+    server.register::<Batch<users::ReadAccounts>>();
+}
 
 /// Returns the method and path of every endpoint, for tests and documents that must cover all of
 /// them.

@@ -10,8 +10,11 @@ use api_types::accounts::{
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use chat::{AccountOrigin, AccountState, DeviceId, Outcome, Refusal, UserCommand, UserId};
+use chat::{
+    AccountOrigin, AccountState, DeviceId, Outcome, Refusal, Timestamp, UserCommand, UserId,
+};
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::ApiState;
@@ -24,6 +27,7 @@ use super::sessions::last_seen;
 use crate::auth::passwords::{self, PASSWORD_BYTES_MAX};
 use crate::auth::rate_limits::{AttemptOrigin, address_digest};
 use crate::auth::tokens::{AccessToken, Identity, RefreshToken, TokenError};
+use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 
 /// Create an account.
 ///
@@ -50,9 +54,9 @@ pub(super) async fn register(
         let detail = "registration is closed; ask an operator to run `synod user create NAME`, or `synod settings set open_registration=true`";
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
-    // Names are never released, so a name that is taken on the local replica is taken for good.
+    // Names are never released, so a name that is taken on any replica is taken for good.
     // Reject it before paying for a password hash.
-    if state.replica.user(&user).map_err(|error| problems::from_store(&error))?.is_some() {
+    if state.shards.user(&user).await?.is_some() {
         return Err(Problem::from_code(ProblemCode::NameTaken).into());
     }
     let password_hash = state.hash_password(address, password).await?;
@@ -99,8 +103,7 @@ pub(super) async fn login(
     state.limits.check_password_rate(Instant::now(), address).map_err(Problem::from)?;
     // Always do a linearizable read and one hash, so that timing does not reveal whether the user
     // exists.
-    state.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
-    let account = state.replica.user(&user).map_err(|error| problems::from_store(&error))?;
+    let account = state.current_account(&user).await?;
     let digest = address_digest(&user, address);
     let is_known_address =
         account.as_ref().is_some_and(|account| account.known_addresses.contains(&digest));
@@ -271,22 +274,15 @@ impl ApiState {
 
     /// Returns whether the account has this salted hash, which proves that this request created it.
     async fn has_password_hash(&self, user: &UserId, hash: &str) -> Result<bool, Problem> {
-        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
-        let account = self.replica.user(user).map_err(|error| problems::from_store(&error))?;
+        let account = self.current_account(user).await?;
         Ok(account.is_some_and(|account| account.password_hash == hash))
     }
 
-    /// Returns whether the device has been inactive for longer than the refresh token lifetime. The
-    /// local replica may be stale, so a positive result is confirmed with a linearizable read.
+    /// Returns whether the device has been inactive for longer than the refresh token lifetime. A
+    /// replica may be stale, so a positive result is confirmed with a linearizable read.
     async fn is_session_expired(&self, identity: &Identity) -> Result<bool, Problem> {
-        if !self.is_session_expired_locally(identity)? {
-            return Ok(false);
-        }
-        self.router
-            .linearize(identity.user.slot())
-            .await
-            .map_err(|error| problems::from_route(&error))?;
-        self.is_session_expired_locally(identity)
+        Ok(self.is_session_idle(identity, Recency::Monotonic).await?
+            && self.is_session_idle(identity, Recency::Linearizable).await?)
     }
 
     /// Returns the digest of the device's current refresh token, or `None` if it has no session.
@@ -298,21 +294,17 @@ impl ApiState {
             .linearize(identity.user.slot())
             .await
             .map_err(|error| problems::from_route(&error))?;
-        let device = self.replica.device(&identity.user, identity.device);
-        let device = device.map_err(|error| problems::from_store(&error))?;
+        let device = self.shards.device(&identity.user, identity.device).await?;
         Ok(device.map(|device| device.refresh_digest))
     }
 
-    fn is_session_expired_locally(&self, identity: &Identity) -> Result<bool, Problem> {
-        let store_error = |error| problems::from_store(&error);
-        let Some(device) =
-            self.replica.device(&identity.user, identity.device).map_err(store_error)?
-        else {
-            return Ok(false);
-        };
-        let account = self.replica.user(&identity.user).map_err(store_error)?;
-        let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
-        let since = last_seen(&seen, identity.device, &device);
+    async fn is_session_idle(
+        &self,
+        identity: &Identity,
+        recency: Recency,
+    ) -> Result<bool, Problem> {
+        let query = ReadLastSeen { user: identity.user.clone(), device: identity.device };
+        let Some(since) = self.shards.query_with(recency, query).await? else { return Ok(false) };
         let inactive_ms = self.clock.now().0.saturating_sub(since.0);
         Ok(Duration::from_millis(inactive_ms) > (self.settings)().session_idle_timeout())
     }
@@ -340,5 +332,28 @@ impl ApiState {
             refresh_token: self.tokens.encode_refresh_token(refresh),
             expires_at: access.expires_at.into(),
         })
+    }
+}
+
+/// Reads the last recorded activity of a device, if it has a session.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadLastSeen {
+    user: UserId,
+    device: DeviceId,
+}
+
+impl Query for ReadLastSeen {
+    const NAME: &'static str = "device_last_seen";
+    type Output = Option<Timestamp>;
+
+    fn slot(&self) -> u16 {
+        self.user.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let Some(session) = shard.device(&self.user, self.device)? else { return Ok(None) };
+        let account = shard.user(&self.user)?;
+        let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
+        Ok(Some(last_seen(&seen, self.device, &session)))
     }
 }

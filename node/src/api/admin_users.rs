@@ -1,6 +1,7 @@
 //! Endpoints with which the application's backend and operators manage users (decision 0060).
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use api_types::accounts::SessionTokens;
@@ -17,6 +18,7 @@ use chat::{
 };
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use super::ApiState;
@@ -26,15 +28,20 @@ use super::display_name;
 use super::extract::{ApiJson, ApiQuery, PathParam, invalid_field, parse_user_id};
 use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
+use super::users::ReadAccounts;
 use crate::auth::tokens::{Identity, RefreshToken};
 use crate::shard::history::Replica;
+use crate::shard::history::batch::read_keys;
+use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
 
 /// Users per page if the request does not say.
 const LIMIT_DEFAULT: u32 = 100;
 /// Most users per page: about 9 MiB if all have the largest custom data.
 const LIMIT_MAX: u32 = 1000;
-/// Slots that a listing searches before it yields to other tasks.
-const SLOTS_PER_STEP: u16 = 128;
+/// Slots of this node's replicas that a listing searches before it yields to other tasks.
+const SLOTS_PER_LOCAL_STEP: u16 = 128;
+/// Most slots that a listing searches with one query to another node.
+const SLOTS_PER_REMOTE_STEP: u16 = 512;
 
 /// Create or update a user.
 ///
@@ -144,40 +151,48 @@ pub(super) async fn list(
     _: Backend,
     ApiQuery(query): ApiQuery<UserListQuery>,
 ) -> Result<Json<UserPage>, ApiError> {
-    let store_error = |error| problems::from_store(&error);
     let mut search = UserSearch::new(query)?;
-    let mut start = 0;
-    while start < SLOTS {
-        state.router.linearize(start).await.map_err(|error| problems::from_route(&error))?;
-        let shard_end = state.router.shard_end(start);
-        while start < shard_end {
-            let end = shard_end.min(start + SLOTS_PER_STEP);
-            for slot in state.replica.occupied_slots(start..end) {
-                search.visit(&*state.replica, slot).map_err(store_error)?;
-            }
-            start = end;
-            tokio::task::yield_now().await;
-        }
-    }
+    search.visit_all_shards(&state.shards).await?;
     let UserSearch { found, limit, .. } = search;
-    let mut users = Vec::new();
-    for id in found.iter().take(limit) {
-        let account = state.replica.user(id).map_err(store_error)?;
-        users.extend(account.map(|account| User::new(id, account)));
-    }
-    let next = found.iter().nth(limit - 1).filter(|_| found.len() > limit).map(Into::into);
-    Ok(Json(UserPage { users, next }))
+    let ids: Vec<UserId> = found.iter().take(limit).cloned().collect();
+    let accounts = read_keys(&state.shards, Recency::Monotonic, &ReadAccounts, &ids).await?;
+    let users = ids.iter().zip(accounts).filter_map(|(id, account)| Some(User::new(id, account?)));
+    let next = ids.last().filter(|_| found.len() > limit).map(Into::into);
+    Ok(Json(UserPage { users: users.collect(), next }))
 }
 
 /// Finds the least user ids that match a query. Ids are sorted only within a slot, so every slot
-/// must be visited.
-struct UserSearch {
+/// must be visited. As a query, it runs one step of the search.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct UserSearch {
     prefix: String,
     /// The least text that a matching id can be.
     from: String,
     limit: usize,
     /// At most `limit + 1` ids; the extra one shows that there is another page.
     found: BTreeSet<UserId>,
+    /// The slots of the next step.
+    slots: Range<u16>,
+}
+
+impl Query for UserSearch {
+    const NAME: &'static str = "user_search";
+    const IS_BACKGROUND: bool = true;
+    /// The ids found so far, and the first slot that was not visited.
+    type Output = (BTreeSet<UserId>, u16);
+
+    fn slot(&self) -> u16 {
+        self.slots.start
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let end = self.slots.end.min(shard.slots().end);
+        let mut search = self.clone();
+        for slot in shard.occupied_slots(self.slots.start..end) {
+            search.visit(&**shard, slot)?;
+        }
+        Ok((search.found, end))
+    }
 }
 
 impl UserSearch {
@@ -195,7 +210,30 @@ impl UserSearch {
         }
         let after = query.after.map(|after| parse_user_id("after", &after)).transpose()?;
         let from = after.as_ref().map(just_after).unwrap_or_default().max(prefix.clone());
-        Ok(Self { prefix, from, limit: limit as usize, found: BTreeSet::new() })
+        Ok(Self { prefix, from, limit: limit as usize, found: BTreeSet::new(), slots: 0..0 })
+    }
+
+    /// Visits the shards one after another, each after a read barrier. The ids found in one let the
+    /// search skip most of those in the next.
+    async fn visit_all_shards(&mut self, shards: &Shards) -> Result<(), Problem> {
+        let mut start = 0;
+        while start < SLOTS {
+            shards.router().linearize(start).await.map_err(|error| problems::from_route(&error))?;
+            let shard_end = shards.router().shard_end(start);
+            while start < shard_end {
+                let is_held = shards.held(start).is_some();
+                let step = if is_held { SLOTS_PER_LOCAL_STEP } else { SLOTS_PER_REMOTE_STEP };
+                self.slots = start..shard_end.min(start + step);
+                let (found, end) = shards.query(self.clone()).await?;
+                if end <= start {
+                    tracing::error!(slot = start, "a replica searched no slot for users");
+                    return Err(Problem::from_code(ProblemCode::Internal));
+                }
+                (self.found, start) = (found, end);
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
     }
 
     /// Reads the ids of a slot until one does not belong on the page.
@@ -360,7 +398,7 @@ impl ApiState {
     /// Reads an account linearizably.
     pub(super) async fn current_account(&self, user: &UserId) -> Result<Option<Account>, Problem> {
         self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
-        self.replica.user(user).map_err(|error| problems::from_store(&error))
+        self.shards.user(user).await
     }
 
     async fn current_user(&self, user: &UserId) -> Result<User, Problem> {
@@ -393,5 +431,41 @@ impl ApiState {
     ) -> Result<(), Problem> {
         self.audit(backend, format!("{act} {user}")).await?;
         require_accepted(&self.propose_to_user(user, command).await?.outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::RwLock;
+    use raft::GroupId;
+    use store::tables::MemoryTables;
+
+    use super::*;
+    use crate::api::fake::fake_node;
+    use crate::shard::query::TestPlacement;
+
+    #[tokio::test]
+    async fn user_search_covers_remote_shards_and_fails_if_one_is_unavailable() {
+        let (fake, state) = fake_node();
+        let create = |number: u64| fake.create_user(&format!("user-{number:02}"), number + 1).user;
+        let users: Vec<UserId> = (0..60).map(create).collect();
+        let shard = |group, slots| {
+            let (tables, replica) = (Arc::new(MemoryTables::new()), Arc::clone(&fake));
+            HeldShard::for_test_slots(GroupId(group), slots, tables, Some(replica))
+        };
+        // The router knows of neither boundary, as after a recent split.
+        let placement = Arc::new(RwLock::new(TestPlacement {
+            held: vec![shard(1, 0..5000)],
+            remote: vec![shard(2, 5000..11_000), shard(3, 11_000..SLOTS)],
+        }));
+        let shards = Shards::with_test_placement(Arc::clone(&placement), state.router.clone());
+        let query = UserListQuery { limit: Some(40), ..UserListQuery::default() };
+        let mut search = UserSearch::new(query).expect("a valid query");
+        search.visit_all_shards(&shards).await.expect("all shards answer");
+        assert_eq!(Vec::from_iter(search.found.clone()), &users[..41]);
+
+        placement.write().remote.remove(0);
+        let problem = search.visit_all_shards(&shards).await.expect_err("a shard is missing");
+        assert_eq!(problem.code, ProblemCode::Unavailable);
     }
 }

@@ -10,13 +10,17 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::{Command, ConversationId, UserId};
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 
 use super::ApiState;
 use super::caller::Caller;
 use super::extract::{self, ApiQuery, PathParam, PathParams};
+use super::invitations::require_group_admin;
 use super::messages::parse_limit;
-use super::problems::{self, ApiError};
+use super::problems::ApiError;
+use super::proposals::require_applied;
 use crate::shard::history::{self, Consistency};
+use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 
 /// Ban a user from a group.
 ///
@@ -105,10 +109,8 @@ pub(super) async fn list(
     let id = ConversationId::group(&extract::parse_group_id("group", &group)?);
     let limit = parse_limit(&limit)? as usize;
     let after = cursor.after.map(|after| extract::parse_user_id("after", &after)).transpose()?;
-    state.history.catch_up(id, Consistency::Linearizable).await?;
-    state.require_group_admin(&caller.user, id)?;
-    let banned = state.replica.bans(id, after.as_ref(), limit + 1);
-    let banned = banned.map_err(|error| problems::from_store(&error))?;
+    let query = ReadBans { user: caller.user, id, after, limit: limit + 1 };
+    let banned = state.shards.query_with(Recency::Linearizable, query).await?;
     let next = (banned.len() > limit).then(|| banned[limit - 1].to_string());
     Ok(Json(BanPage { bans: banned.iter().take(limit).map(Into::into).collect(), next }))
 }
@@ -122,13 +124,48 @@ impl ApiState {
     ) -> Result<StatusCode, ApiError> {
         let id = ConversationId::group(&extract::parse_group_id("group", group)?);
         let user = extract::parse_user_id("user", user)?;
-        if history::find_account(&*self.replica, &self.router, &user).await?.is_none() {
+        if history::find_account(&self.shards, &user).await?.is_none() {
             return Err(Problem::from_code(ProblemCode::NoSuchUser).into());
         }
         let command = Command::SetBan { by, user: user.clone(), banned };
         let proposed = self.propose_to_conversation(id, &command).await?;
-        let stored = || self.replica.departure(id, &user);
-        self.check_applied(id, &proposed, |_| stored().is_ok_and(|it| it.banned == banned)).await?;
+        require_applied(&proposed, self.has_ban_state(id, &user, banned)).await?;
         Ok(StatusCode::NO_CONTENT)
+    }
+
+    /// Returns whether the group exists and its ban of `user` equals `banned`, in a linearizable
+    /// read.
+    async fn has_ban_state(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+        banned: bool,
+    ) -> Result<bool, Problem> {
+        self.history.catch_up(id, Consistency::Linearizable).await?;
+        let exists = self.shards.head(id).await?.is_some();
+        Ok(exists && self.shards.departure(id, user).await?.banned == banned)
+    }
+}
+
+/// Reads a page of a group's banned users for an owner or admin.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadBans {
+    user: UserId,
+    id: ConversationId,
+    after: Option<UserId>,
+    limit: usize,
+}
+
+impl Query for ReadBans {
+    const NAME: &'static str = "group_bans";
+    type Output = Vec<UserId>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        require_group_admin(shard, &self.user, self.id)?;
+        Ok(shard.bans(self.id, self.after.as_ref(), self.limit)?)
     }
 }

@@ -10,15 +10,18 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::limits::BLOCKS_MAX;
 use chat::{BlockListEntry, Command, ConversationId, Refusal, UserCommand, UserId};
-use futures::future::try_join_all;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
 
 use super::ApiState;
 use super::caller::Caller;
 use super::extract::{self, PathParam, invalid_field};
 use super::problems::{self, ApiError};
-use crate::shard::history::{self, Consistency};
+use crate::shard::history::batch::{KeyRead, read_keys};
+use crate::shard::history::{self, Consistency, Replica};
 use crate::shard::proposals::commit_info;
+use crate::shard::query::Recency;
 use crate::shard::router::RouteError;
 
 /// Block a user.
@@ -78,7 +81,7 @@ pub(super) async fn list(
 impl ApiState {
     async fn blocked_users(&self, user: &UserId) -> Result<Vec<UserId>, Problem> {
         self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
-        self.replica.blocked_users(user).map_err(|error| problems::from_store(&error))
+        self.shards.blocked_users(user).await
     }
 
     async fn set_block(
@@ -91,7 +94,7 @@ impl ApiState {
         if user == by {
             return Err(invalid_field("userId", "must be another user").into());
         }
-        if history::find_account(&*self.replica, &self.router, &user).await?.is_none() {
+        if history::find_account(&self.shards, &user).await?.is_none() {
             return Err(Problem::from_code(ProblemCode::NoSuchUser).into());
         }
         let listed = self.blocked_users(&by).await?;
@@ -119,28 +122,39 @@ impl ApiState {
         by: &UserId,
         group: ConversationId,
     ) -> Result<(), Problem> {
-        let others = members.iter().filter(|member| *member != by);
-        let checks: Vec<_> = others.map(|member| self.check_block(member, by, group)).collect();
-        try_join_all(checks).await.map(drop)
-    }
-
-    async fn check_block(
-        &self,
-        member: &UserId,
-        by: &UserId,
-        group: ConversationId,
-    ) -> Result<(), Problem> {
-        self.history
-            .catch_up(ConversationId::direct(member, by), Consistency::Linearizable)
-            .await?;
-        if !self.replica.has_blocked(member, by).map_err(|error| problems::from_store(&error))? {
+        let others: Vec<UserId> = members.iter().filter(|member| *member != by).cloned().collect();
+        let read = ReadHasBlocked(by.clone());
+        let have_blocked = read_keys(&self.shards, Recency::Linearizable, &read, &others).await?;
+        if !have_blocked.contains(&true) {
             return Ok(());
         }
         self.history.catch_up(group, Consistency::Linearizable).await?;
-        if self.history.is_member(member, group)? {
-            return Ok(());
-        }
+        let joined = self.shards.members(group).await?;
+        let mut blocks = others.iter().zip(have_blocked);
+        let blocker =
+            blocks.find(|(member, has_blocked)| *has_blocked && !joined.contains_key(*member));
+        let Some((member, _)) = blocker else { return Ok(()) };
         let detail = format!("{member} has blocked you; leave them out of members");
         Err(Problem::new(ProblemCode::Blocked, detail).with_field("members"))
+    }
+}
+
+/// Reads whether a user has blocked this one.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadHasBlocked(UserId);
+
+impl KeyRead for ReadHasBlocked {
+    const NAME: &'static str = "have_blocked";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 1024;
+    type Key = UserId;
+    type Value = bool;
+
+    fn slot(&self, blocker: &UserId) -> u16 {
+        ConversationId::direct(blocker, &self.0).slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, blocker: &UserId) -> Result<bool, StoreError> {
+        replica.has_blocked(blocker, &self.0)
     }
 }

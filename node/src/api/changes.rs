@@ -17,7 +17,6 @@ use chat::{
     Outcome,
 };
 use proto::spec_json;
-use proto::{Problem, ProblemCode};
 
 use super::ApiState;
 use super::caller::Caller;
@@ -219,13 +218,8 @@ pub(super) async fn list(
     let limit = parse_limit(&limit)? as usize;
     let after = ChangeNumber(cursor.after.unwrap_or(0));
     let consistency = parse_consistency(&consistency);
-    state.history.catch_up_for(&caller.user, id, consistency).await?;
-    let read = || {
-        let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
-        let readable = state.history.visible_history(&caller.user, id)?.ok_or_else(not_found)?;
-        state.history.changes(&readable, after, limit)
-    };
-    let (changes, next) = state.history.read_confirming_end(id, consistency, read).await?;
+    let (changes, next) =
+        state.history.changes(&caller.user, id, (after, limit), consistency).await?;
     let text = spec_json::changes_page(&changes, next);
     Ok(([(header::CONTENT_TYPE, "application/json")], text).into_response())
 }

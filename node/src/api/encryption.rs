@@ -16,16 +16,20 @@ use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chat::limits::KEY_PACKAGE_BYTES_MAX;
-use chat::{ConversationId, Refusal, UserCommand};
+use chat::{ConversationId, Refusal, UserCommand, UserId};
+use proto::row::GroupInfo;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 
 use super::ApiState;
 use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam, invalid_field};
 use super::messages::parse_consistency;
-use super::problems::{self, ApiError};
+use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::shard::config_watch::require_encryption_support;
+use crate::shard::history;
+use crate::shard::query::{HeldShard, Query, QueryError};
 
 /// Upload this device's MLS key package.
 ///
@@ -76,7 +80,7 @@ pub(super) async fn list_key_packages(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<KeyPackageList>, ApiError> {
     let (user, _) = state.find_account(&user, &consistency).await?;
-    let devices = state.replica.devices(&user).map_err(|error| problems::from_store(&error))?;
+    let devices = state.shards.devices(&user).await?;
     let packages = devices.iter().filter(|(_, device)| !device.key_package.is_empty());
     let packages = packages.map(|(id, device)| KeyPackage {
         device_id: (*id).into(),
@@ -118,14 +122,35 @@ pub(super) async fn group_info(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<EncryptionState>, ApiError> {
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
-    state.history.catch_up_for(&caller.user, id, parse_consistency(&consistency)).await?;
-    let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
-    state.history.visible_history(&caller.user, id)?.ok_or_else(not_found)?;
-    let group = state.replica.group_info(id).map_err(|error| problems::from_store(&error))?;
-    let group = group.ok_or_else(|| Problem::from_code(ProblemCode::NotEncrypted))?;
+    let query = ReadEncryptionState { user: caller.user.clone(), id };
+    let group =
+        state.history.read(&caller.user, id, parse_consistency(&consistency), query).await?;
     Ok(Json(EncryptionState {
         epoch: group.epoch.0,
         sequence: group.seq.0,
         group_info: scalars::Base64(STANDARD.encode(&group.info)),
     }))
+}
+
+/// Reads the MLS group info of a conversation for a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadEncryptionState {
+    user: UserId,
+    id: ConversationId,
+}
+
+impl Query for ReadEncryptionState {
+    const NAME: &'static str = "encryption_state";
+    type Output = GroupInfo;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
+        history::visible_history(&**shard, &self.user, self.id)?.ok_or_else(not_found)?;
+        let group = shard.group_info(self.id)?;
+        Ok(group.ok_or_else(|| Problem::from_code(ProblemCode::NotEncrypted))?)
+    }
 }

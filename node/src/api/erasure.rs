@@ -133,7 +133,7 @@ pub(super) async fn delete_message(
         .linearize(conversation.slot())
         .await
         .map_err(|error| problems::from_route(&error))?;
-    let head = state.replica.head(conversation).map_err(|error| problems::from_store(&error))?;
+    let head = state.shards.head(conversation).await?;
     if !head.is_some_and(|head| (1..=head.last_seq.0).contains(&seq.0)) {
         return Err(Problem::from_code(ProblemCode::NoSuchMessage).into());
     }

@@ -12,18 +12,25 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use chat::{Conversation, ConversationId, ConversationKind, UserId};
+use chat::{Asset, AssetId, ConversationId, ConversationKind, ConversationView, UserId};
 use futures::channel::mpsc;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
 use proto::spec_json::{self, MessageDetail, MessageView};
 use proto::{Destination, Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use store::StoreError;
 
 use super::ApiState;
 use super::caller::Backend;
 use super::extract::{PathParam, parse_user_id};
-use super::problems::{self, ApiError};
-use crate::shard::history::{self, DeliveryStatuses, SentMessages};
+use super::problems::ApiError;
+use crate::shard::history::batch::{KeyRead, read_keys};
+use crate::shard::history::{self, DeliveryStatuses, Participation, Replica, SentMessages};
+use crate::shard::query::Recency;
+
+/// Records of uploads that are read at once.
+const FILES_PER_PAGE: usize = 128;
 
 /// Export a user's data.
 ///
@@ -71,20 +78,22 @@ impl Export {
     async fn write_all(&mut self, profile: &str) -> Result<(), Problem> {
         self.write(line("profile", profile)).await?;
         let (state, user) = (Arc::clone(&self.state), self.user.clone());
-        let mut ids = pin!(history::conversations_ever_joined(&*state.replica, &user));
+        let mut ids = pin!(history::conversations_ever_joined(&state.shards, &user));
         while let Some(id) = ids.try_next().await? {
-            let found = history::current_conversation(&*state.replica, &state.router, id).await?;
-            if let Some(conversation) = found {
-                self.write_conversation(id, conversation).await?;
+            if let Some(participation) = Participation::read(&state.shards, id, &user).await? {
+                self.write_conversation(id, participation).await?;
             }
         }
-        for id in state.assets.uploads_of(&user).await? {
-            state
-                .router
-                .linearize(id.slot())
-                .await
-                .map_err(|error| problems::from_route(&error))?;
-            let asset = state.replica.asset(id).map_err(|error| problems::from_store(&error))?;
+        let uploads = state.assets.uploads_of(&user).await?;
+        for ids in uploads.chunks(FILES_PER_PAGE) {
+            self.write_files(ids).await?;
+        }
+        self.write("{\"type\":\"end\"}\n".to_owned()).await
+    }
+
+    async fn write_files(&mut self, ids: &[AssetId]) -> Result<(), Problem> {
+        let assets = read_keys(&self.state.shards, Recency::Linearizable, &ReadAssets, ids).await?;
+        for (id, asset) in ids.iter().zip(assets) {
             let Some(asset) = asset else { continue };
             let file = json!({
                 "assetId": id.to_string(),
@@ -97,28 +106,26 @@ impl Export {
             });
             self.write(line("file", &file.to_string())).await?;
         }
-        self.write("{\"type\":\"end\"}\n".to_owned()).await
+        Ok(())
     }
 
     async fn write_conversation(
         &mut self,
         id: ConversationId,
-        conversation: Conversation,
+        participation: Participation,
     ) -> Result<(), Problem> {
-        let membership = membership(id, &conversation, &self.user).to_string();
+        let membership = membership(id, &participation.view, &self.user).to_string();
         self.write(line("membership", &membership)).await?;
-        let mut messages = SentMessages::new(id, &conversation, &self.user);
-        let head = conversation.head.clone();
-        let statuses = DeliveryStatuses::new(Some(conversation.view([&self.user])));
-        while let Some(page) = messages.next_page(&*self.state.replica).await? {
-            let overlays = history::overlays(&*self.state.replica, id, &head, &page);
-            let overlays = overlays.map_err(|error| problems::from_store(&error))?;
+        let mut messages = SentMessages::new(id, &participation, &self.user);
+        let kind = participation.view.head.kind.clone();
+        let statuses = DeliveryStatuses::new(Some(participation.view));
+        while let Some(page) = messages.next_page(&self.state.shards).await? {
             let mut lines = String::new();
-            for message in &page {
+            for message in &page.messages {
                 let view = MessageView {
                     message,
-                    overlay: overlays.get(&message.seq),
-                    to: Destination::for_sender(&head.kind, &message.sender),
+                    overlay: page.overlays.get(&message.seq),
+                    to: Destination::for_sender(&kind, &message.sender),
                     status: statuses.status_of(message),
                 };
                 let detail = MessageDetail { view, trail: None, receipts: None };
@@ -135,20 +142,41 @@ impl Export {
     }
 }
 
-fn membership(id: ConversationId, conversation: &Conversation, user: &UserId) -> Value {
-    let mut membership = match &conversation.head.kind {
-        ConversationKind::Direct { .. } => {
-            json!({ "kind": "direct", "userId": conversation.peer_of(user).map(UserId::as_str) })
+/// Reads the record of an asset.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadAssets;
+
+impl KeyRead for ReadAssets {
+    const NAME: &'static str = "exported_assets";
+    const KEYS_PER_YIELD: usize = 16;
+    const KEYS_PER_QUERY: usize = FILES_PER_PAGE;
+    type Key = AssetId;
+    type Value = Option<Asset>;
+
+    fn slot(&self, id: &AssetId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, id: &AssetId) -> Result<Option<Asset>, StoreError> {
+        replica.asset(*id)
+    }
+}
+
+fn membership(id: ConversationId, view: &ConversationView, user: &UserId) -> Value {
+    let role = view.members.get(user).map(|(member, _)| Role::from(member.role));
+    let mut membership = match &view.head.kind {
+        ConversationKind::Direct { low, high } => {
+            let peer = if user == low { high } else { low };
+            json!({ "kind": "direct", "userId": peer.as_str() })
         }
         ConversationKind::Group { group, name, .. } => {
             // The name may have been changed since the user left.
-            let name = conversation.is_member(user).then_some(name);
+            let name = role.is_some().then_some(name);
             json!({ "kind": "group", "groupId": group.as_str(), "name": name })
         }
     };
     membership["conversationId"] = id.to_string().into();
-    membership["role"] =
-        json!(conversation.members.get(user).map(|member| Role::from(member.role)));
+    membership["role"] = json!(role);
     membership
 }
 

@@ -289,7 +289,6 @@ pub(crate) fn api_state(
         background: context.background,
         router: context.router,
         shards: context.shards,
-        replica: context.replica,
         history: context.history,
         assets: context.assets,
         pipeline: context.pipeline,

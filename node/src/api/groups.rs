@@ -13,18 +13,23 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::limits::MEMBERS_MAX;
 use chat::{
-    Command, Conversation, ConversationId, ConversationKind, GroupId, HistoryVisibility, Role,
-    UserId,
+    Command, ConversationId, ConversationKind, CustomData, Departure, GroupId, HistoryVisibility,
+    Role, UserId,
 };
-use futures::future::try_join_all;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
 
 use super::ApiState;
 use super::caller::Caller;
 use super::display_name;
 use super::extract::{self, ApiJson, PathParam, PathParams, invalid_field};
-use super::problems::{self, ApiError};
-use crate::shard::history::{self, Consistency};
+use super::problems::ApiError;
+use super::proposals::Roster;
+use super::users::ReadAccounts;
+use crate::shard::history::Replica;
+use crate::shard::history::batch::{KeyRead, read_keys};
+use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 
 /// Create a group.
 #[utoipa::path(
@@ -86,7 +91,7 @@ pub(super) async fn create(
     };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let by = &caller.user;
-    let is_created = |conversation: &Conversation| {
+    let is_created = |conversation: &Roster| {
         has_name(conversation, &name) && has_role(conversation, by, Role::Owner)
     };
     state.check_applied(id, &proposed, is_created).await?;
@@ -111,19 +116,12 @@ pub(super) async fn show(
 ) -> Result<Json<Group>, ApiError> {
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
-    state.history.catch_up(id, Consistency::Linearizable).await?;
-    let store_error = |error| problems::from_store(&error);
-    let head = state.replica.head(id).map_err(store_error)?.filter(|head| !head.deleted);
-    let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+    let query = ReadGroup { user: caller.user, id };
+    let (Roster { head, members }, custom) =
+        state.shards.query_with(Recency::Linearizable, query).await?;
     let ConversationKind::Group { name, history, .. } = &head.kind else {
         return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
     };
-    let custom = state.replica.group_custom(id).map_err(store_error)?;
-    // Check membership last, so that a removed caller sees nothing written after the removal.
-    let members = state.replica.members(id).map_err(store_error)?;
-    if !members.contains_key(&caller.user) {
-        return Err(Problem::from(chat::Refusal::NotAMember).into());
-    }
     let members = members
         .iter()
         .map(|(user, member)| Member { user_id: user.into(), role: member.role.into() });
@@ -180,7 +178,7 @@ pub(super) async fn add(
     let command = Command::AddMembers { by: caller.user, members: members.clone(), passive };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let are_members =
-        |conversation: &Conversation| members.iter().all(|member| conversation.is_member(member));
+        |conversation: &Roster| members.iter().all(|member| conversation.is_member(member));
     if let Err(problem) = state.check_applied(id, &proposed, are_members).await {
         return Err(state.name_refused_member(problem, id, &members).await.into());
     }
@@ -222,9 +220,8 @@ pub(super) async fn update(
     let data = parse_custom(custom.as_ref())?;
     let command = Command::UpdateGroup { by: caller.user, name: name.clone(), custom: data };
     let proposed = state.propose_to_conversation(id, &command).await?;
-    let is_renamed = |conversation: &Conversation| {
-        name.as_ref().is_some_and(|name| has_name(conversation, name))
-    };
+    let is_renamed =
+        |conversation: &Roster| name.as_ref().is_some_and(|name| has_name(conversation, name));
     state.check_applied(id, &proposed, is_renamed).await?;
     Ok(Json(UpdatedGroup { group_id: (&group).into(), conversation_id: id.into(), name, custom }))
 }
@@ -338,15 +335,15 @@ pub(super) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn parse_custom(custom: Option<&scalars::Custom>) -> Result<Option<chat::CustomData>, Problem> {
-    Ok(custom.map(|custom| chat::CustomData::parse(&custom.0)).transpose()?)
+fn parse_custom(custom: Option<&scalars::Custom>) -> Result<Option<CustomData>, Problem> {
+    Ok(custom.map(|custom| CustomData::parse(&custom.0)).transpose()?)
 }
 
-fn has_name(conversation: &Conversation, name: &str) -> bool {
+fn has_name(conversation: &Roster, name: &str) -> bool {
     matches!(&conversation.head.kind, ConversationKind::Group { name: actual, .. } if actual == name)
 }
 
-fn has_role(conversation: &Conversation, user: &UserId, role: Role) -> bool {
+fn has_role(conversation: &Roster, user: &UserId, role: Role) -> bool {
     conversation.members.get(user).is_some_and(|member| member.role == role)
 }
 
@@ -369,10 +366,13 @@ impl ApiState {
             _ => return problem,
         };
         // If a read fails, only the detail is less precise.
-        let _ = self.history.catch_up(id, Consistency::Linearizable).await;
-        let member = members.iter().find(|member| {
-            let departure = self.replica.departure(id, member).unwrap_or_default();
-            if is_ban { departure.banned } else { departure.left }
+        let users: Vec<UserId> = members.iter().cloned().collect();
+        let read = ReadDepartures(id);
+        let departures =
+            read_keys(&self.shards, Recency::Linearizable, &read, &users).await.unwrap_or_default();
+        let member = users.iter().zip(departures).find_map(|(member, departure)| {
+            let is_refused = if is_ban { departure.banned } else { departure.left };
+            is_refused.then_some(member)
         });
         let detail = format!("{} {reason}", member.map_or("one of the users", UserId::as_str));
         Problem::new(problem.code, detail).with_field("members")
@@ -396,18 +396,84 @@ impl ApiState {
             .iter()
             .map(|name| extract::parse_user_id("members", name))
             .collect::<Result<_, _>>()?;
-        try_join_all(members.iter().map(|member| self.require_user(member))).await?;
-        Ok(members)
+        let mut missing: Vec<UserId> = members.iter().cloned().collect();
+        // Users are never removed, so only their absence needs a linearizable read.
+        for recency in [Recency::Monotonic, Recency::Linearizable] {
+            missing = self.missing_users(recency, missing).await?;
+        }
+        let Some(user) = missing.first() else { return Ok(members) };
+        let detail = format!("user {user} does not exist");
+        Err(Problem::new(ProblemCode::NoSuchUser, detail).with_field("members"))
     }
 
-    async fn require_user(&self, user: &UserId) -> Result<(), Problem> {
-        let account = history::find_account(&*self.replica, &self.router, user).await?;
-        let detail = || format!("user {user} does not exist");
-        let missing = || Problem::new(ProblemCode::NoSuchUser, detail()).with_field("members");
-        if account.ok_or_else(missing)?.state == chat::AccountState::Deleted {
-            let detail = format!("user {user} was deleted");
-            return Err(Problem::new(ProblemCode::UserDeleted, detail).with_field("members"));
+    /// Returns those of `users` who have no account. Fails with `user_deleted` if one was deleted.
+    async fn missing_users(
+        &self,
+        recency: Recency,
+        users: Vec<UserId>,
+    ) -> Result<Vec<UserId>, Problem> {
+        let accounts = read_keys(&self.shards, recency, &ReadAccounts, &users).await?;
+        let mut missing = Vec::new();
+        for (user, account) in users.into_iter().zip(accounts) {
+            match account {
+                None => missing.push(user),
+                Some(account) if account.state == chat::AccountState::Deleted => {
+                    let detail = format!("user {user} was deleted");
+                    return Err(
+                        Problem::new(ProblemCode::UserDeleted, detail).with_field("members")
+                    );
+                }
+                Some(_) => {}
+            }
         }
-        Ok(())
+        Ok(missing)
+    }
+}
+
+/// Reads a group and its custom data for a member.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadGroup {
+    user: UserId,
+    id: ConversationId,
+}
+
+impl Query for ReadGroup {
+    const NAME: &'static str = "group_detail";
+    type Output = (Roster, Option<CustomData>);
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let head = shard.head(self.id)?.filter(|head| !head.deleted);
+        let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+        let custom = shard.group_custom(self.id)?;
+        // Check membership last, so that a removed caller sees nothing written after the removal.
+        let roster = Roster { head, members: shard.members(self.id)? };
+        if !roster.is_member(&self.user) {
+            return Err(Problem::from(chat::Refusal::NotAMember).into());
+        }
+        Ok((roster, custom))
+    }
+}
+
+/// Reads why a user is not a member of this group.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadDepartures(ConversationId);
+
+impl KeyRead for ReadDepartures {
+    const NAME: &'static str = "departures";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 1024;
+    type Key = UserId;
+    type Value = Departure;
+
+    fn slot(&self, _user: &UserId) -> u16 {
+        self.0.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<Departure, StoreError> {
+        replica.departure(self.0, user)
     }
 }

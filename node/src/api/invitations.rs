@@ -15,20 +15,22 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use chat::{
-    Command, Conversation, ConversationHead, ConversationId, ConversationKind, PrefetchedRows,
-    Role, Timestamp, UserId,
+    ChangeNumber, Command, ConversationHead, ConversationId, ConversationKind, InvitationId,
+    PrefetchedRows, Role, Timestamp, UserId,
 };
 use proto::spec_json::DAY_SECONDS;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 
 use super::ApiState;
 use super::caller::Caller;
 use super::extract::{self, ApiJson, PathParam, invalid_field};
 use super::groups::group_ids;
 use super::problems::{self, ApiError};
-use super::proposals::require_accepted;
+use super::proposals::{Roster, require_accepted};
 use crate::auth::tokens::{INVITATION_TTL_SECONDS_MAX as TTL_SECONDS_MAX, Invitation, TokenError};
 use crate::shard::history::Consistency;
+use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 
 /// Default lifetime of an invitation: long enough for a recipient who reads mail once a week.
 pub(crate) const TTL_SECONDS_DEFAULT: u64 = 7 * DAY_SECONDS;
@@ -65,8 +67,8 @@ pub(super) async fn create(
         );
     }
     let id = ConversationId::group(&group);
-    state.history.catch_up(id, Consistency::Linearizable).await?;
-    let change = state.require_group_admin(&caller.user, id)?.last_change;
+    let query = AuthorizeInvitation { user: caller.user.clone(), id };
+    let change = state.shards.query_with(Recency::Linearizable, query).await?;
     let now = state.clock.now();
     let expires_at = Timestamp(now.0 + ttl * 1000);
     let invitation = Invitation { group, by: caller.user, expires_at, change };
@@ -105,23 +107,14 @@ pub(super) async fn show(
     let invitation = state.verify_invitation(&token)?;
     let id = ConversationId::group(&invitation.group);
     state.require_active_inviter(&invitation).await?;
-    state.history.catch_up(id, Consistency::Linearizable).await?;
-    let store_error = |error| problems::from_store(&error);
-    let group = state.replica.conversation(id).map_err(store_error)?;
-    let group = group.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
-    let departure = state.replica.departure(id, &caller.user).map_err(store_error)?;
-    let revoked = state.replica.revoked_invitations(id, &invitation.by).map_err(store_error)?;
-    let rows = PrefetchedRows {
-        departures: [(caller.user.clone(), departure)].into(),
-        revoked_invitations: revoked,
-        ..PrefetchedRows::default()
+    let query = PreviewInvitation {
+        user: caller.user,
+        id,
+        inviter: invitation.by.clone(),
+        invitation: invitation.id(),
+        now: state.clock.now(),
     };
-    group
-        .check_invitation(state.clock.now(), &caller.user, (&invitation.by, invitation.id()), &rows)
-        .map_err(Problem::from)?;
-    let ConversationKind::Group { name, .. } = group.head.kind else {
-        return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
-    };
+    let name = state.shards.query_with(Recency::Linearizable, query).await?;
     Ok(Json(InvitationPreview { name, by: (&invitation.by).into() }))
 }
 
@@ -157,14 +150,14 @@ pub(super) async fn accept(
     if let Err(problem) = state.require_active_inviter(&invitation).await {
         // A retry by a user who has already joined must still succeed.
         state.history.catch_up(id, Consistency::Linearizable).await?;
-        if !state.history.is_member(&caller.user, id)? {
+        if !state.history.is_member(&caller.user, id).await? {
             return Err(problem.into());
         }
     }
     let (user, inviter) = (caller.user.clone(), invitation.by.clone());
     let command = Command::AcceptInvitation { user, inviter, invitation: invitation.id() };
     let proposed = state.propose_to_conversation(id, &command).await?;
-    let is_member = |conversation: &Conversation| conversation.is_member(&caller.user);
+    let is_member = |conversation: &Roster| conversation.is_member(&caller.user);
     state.check_applied(id, &proposed, is_member).await?;
     state.lists.add_group_to_lists(&invitation.group, &BTreeSet::from([caller.user])).await;
     Ok(Json(group_ids(&invitation.group, id)))
@@ -220,21 +213,74 @@ impl ApiState {
             _ => Err(Problem::from_code(ProblemCode::InviterNotAllowed)),
         }
     }
+}
 
-    /// Checks on the local replica that `user` is an owner or admin of the group, and returns the
-    /// group's head.
-    pub(super) fn require_group_admin(
-        &self,
-        user: &UserId,
-        id: ConversationId,
-    ) -> Result<ConversationHead, Problem> {
-        let store_error = |error| problems::from_store(&error);
-        let head = self.replica.head(id).map_err(store_error)?.filter(|head| !head.deleted);
-        let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
-        match self.replica.member(id, user).map_err(store_error)?.map(|member| member.role) {
-            Some(Role::Owner | Role::Admin) => Ok(head),
-            Some(Role::Member) => Err(Problem::from_code(ProblemCode::NotAllowed)),
-            None => Err(Problem::from_code(ProblemCode::NotAMember)),
+/// Checks that `user` is an owner or admin of the group, and returns the group's head.
+pub(super) fn require_group_admin(
+    shard: &HeldShard,
+    user: &UserId,
+    id: ConversationId,
+) -> Result<ConversationHead, QueryError> {
+    let head = shard.head(id)?.filter(|head| !head.deleted);
+    let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
+    match shard.member(id, user)?.map(|member| member.role) {
+        Some(Role::Owner | Role::Admin) => Ok(head),
+        Some(Role::Member) => Err(Problem::from_code(ProblemCode::NotAllowed).into()),
+        None => Err(Problem::from_code(ProblemCode::NotAMember).into()),
+    }
+}
+
+/// Checks that `user` may create an invitation, and reads the group's last change.
+#[derive(Serialize, Deserialize)]
+pub(super) struct AuthorizeInvitation {
+    user: UserId,
+    id: ConversationId,
+}
+
+impl Query for AuthorizeInvitation {
+    const NAME: &'static str = "authorize_invitation";
+    type Output = ChangeNumber;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        Ok(require_group_admin(shard, &self.user, self.id)?.last_change)
+    }
+}
+
+/// Checks that an invitation admits `user` at `now`, and reads the group's name.
+#[derive(Serialize, Deserialize)]
+pub(super) struct PreviewInvitation {
+    user: UserId,
+    id: ConversationId,
+    inviter: UserId,
+    invitation: InvitationId,
+    now: Timestamp,
+}
+
+impl Query for PreviewInvitation {
+    const NAME: &'static str = "preview_invitation";
+    type Output = String;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
+        let group = shard.conversation(self.id)?.ok_or_else(not_found)?;
+        let rows = PrefetchedRows {
+            departures: [(self.user.clone(), shard.departure(self.id, &self.user)?)].into(),
+            revoked_invitations: shard.revoked_invitations(self.id, &self.inviter)?,
+            ..PrefetchedRows::default()
+        };
+        let invitation = (&self.inviter, self.invitation);
+        group.check_invitation(self.now, &self.user, invitation, &rows).map_err(Problem::from)?;
+        match group.head.kind {
+            ConversationKind::Group { name, .. } => Ok(name),
+            ConversationKind::Direct { .. } => Err(not_found().into()),
         }
     }
 }

@@ -13,18 +13,21 @@ use chat::limits::{
     ATTACHMENT_BYTES_MAX, ATTACHMENTS_MAX, ID_BYTES_MAX, REACTION_BYTES_MAX, REACTIONS_MAX,
     TEXT_BYTES_MAX,
 };
-use chat::{CanonicalId, ChangeNumber, Message, Seq, UserId};
+use chat::{CanonicalId, Change, ChangeNumber, ConversationView, Message, Overlay, Seq, UserId};
 use proto::spec_json::{self, MessageDetail, MessageView, NextPage};
 use proto::{Destination, Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 
 use super::ApiState;
 use super::caller::Caller;
 use super::extract::{self, ApiQuery, PathParam, invalid_field};
-use super::problems::{self, ApiError};
+use super::problems::ApiError;
+use crate::shard::history::batch::part_len;
 use crate::shard::history::{
-    Consistency, DeliveryStatuses, HistoryQuery, HistoryScope, LIMIT_DEFAULT, LIMIT_MAX, LIMIT_MIN,
-    MessageRange, MessageRef, PagePosition,
+    self, Consistency, DeliveryStatuses, HistoryQuery, HistoryScope, LIMIT_DEFAULT, LIMIT_MAX,
+    LIMIT_MIN, MessageRange, MessageRef, PagePosition,
 };
+use crate::shard::query::{HeldShard, Query, QueryError};
 
 /// Most message bytes in one page. Only a page with many MLS handshakes reaches this limit.
 const PAGE_BYTES_MAX: usize = 48 << 20;
@@ -134,14 +137,12 @@ async fn history_response(
         consistency: parse_consistency(consistency),
         bytes_max: Some(PAGE_BYTES_MAX),
     };
-    let page = state.history.page(user, &query).await?;
+    let (page, statuses) = state.history.page_with_statuses(user, &query).await?;
     let paging = match query.position {
         PagePosition::After(_) => NextPage::After(page.next_after()),
         PagePosition::Before(_) => NextPage::Before(page.next_before()),
         PagePosition::Around(_) => NextPage::Around(page.next_before(), page.next_after()),
     };
-    let statuses = DeliveryStatuses::read(&*state.replica, &page.messages)
-        .map_err(|error| problems::from_store(&error))?;
     let items = page.kind.iter().flat_map(|kind| {
         page.messages.iter().map(|message| MessageView {
             message,
@@ -175,38 +176,94 @@ pub(super) async fn show(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Response, ApiError> {
     let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
-    let consistency = parse_consistency(&consistency);
-    state.history.catch_up_for(&caller.user, id.conversation, consistency).await?;
-    let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
-    let readable =
-        state.history.visible_history(&caller.user, id.conversation)?.ok_or_else(not_found)?;
-    readable.check_not_expired(id.seq)?;
-    if !readable.contains(id.seq) {
-        return Err(not_found().into());
-    }
-    let store_error = |error| problems::from_store(&error);
-    let span = MessageRange::single(id.seq);
-    let message = state.replica.messages(id.conversation, span).map_err(store_error)?.pop();
-    let message = message.ok_or_else(not_found)?;
-    let conversation = state.replica.view_of_all_members(id.conversation).map_err(store_error)?;
-    let conversation = conversation.ok_or_else(not_found)?;
-    let to = Destination::for_sender(&readable.kind, &message.sender);
+    let StoredMessage { message, overlay, conversation, trail, .. } =
+        state.read_message(&caller.user, id, parse_consistency(&consistency)).await?;
+    let to = Destination::for_sender(&conversation.head.kind, &message.sender);
     let receipts = matches!(to, Destination::Group(_)).then(|| {
         let delivered_to = without_sender(conversation.delivered_to(message.seq), &message);
         (delivered_to, without_sender(conversation.read_by(message.seq), &message))
     });
-    let statuses = DeliveryStatuses::new(Some(conversation.clone()));
-    let status = statuses.status_of(&message);
-    let overlays = state.history.overlays(&readable, std::slice::from_ref(&message))?;
-    let overlay = overlays.get(&message.seq);
-    let mut trail = Vec::new();
-    for number in overlay.into_iter().flat_map(chat::Overlay::change_numbers) {
-        let after = ChangeNumber(number.0 - 1);
-        trail.extend(state.replica.changes(id.conversation, after, 1).map_err(store_error)?);
-    }
-    let view = MessageView { message: &message, overlay, to, status };
+    let status = DeliveryStatuses::new(Some(conversation.clone())).status_of(&message);
+    let view = MessageView { message: &message, overlay: overlay.as_ref(), to, status };
     let detail = MessageDetail { view, trail: Some(&trail), receipts };
     Ok(json_response(spec_json::message_detail(&detail)))
+}
+
+impl ApiState {
+    /// Reads a message and its whole trail for `user`. Only many large edits need a second query.
+    pub(super) async fn read_message(
+        &self,
+        user: &UserId,
+        id: CanonicalId,
+        consistency: Consistency,
+    ) -> Result<StoredMessage, Problem> {
+        let query = |trail_after| ReadMessage { user: user.clone(), id, trail_after };
+        let mut stored =
+            self.history.read(user, id.conversation, consistency, query(ChangeNumber(0))).await?;
+        while stored.is_trail_truncated {
+            let mut earlier = stored.trail;
+            let last = earlier.last().map_or(ChangeNumber(0), |change| change.number);
+            stored = self.shards.query(query(last)).await?;
+            // A reaction may have been replaced, or the message deleted, between the queries.
+            let current = stored.overlay.as_ref().map(Overlay::change_numbers).unwrap_or_default();
+            earlier.retain(|change| current.contains(&change.number));
+            earlier.append(&mut stored.trail);
+            stored.trail = earlier;
+        }
+        Ok(stored)
+    }
+}
+
+/// A message with its receipts and changes.
+#[derive(Serialize, Deserialize)]
+pub(super) struct StoredMessage {
+    message: Message,
+    overlay: Option<Overlay>,
+    /// The conversation's view for all members.
+    conversation: ConversationView,
+    /// The changes to the message, in order.
+    pub(super) trail: Vec<Change>,
+    /// Whether later changes did not fit the response.
+    is_trail_truncated: bool,
+}
+
+/// Reads a message that `user` may read, and its changes after `trail_after`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadMessage {
+    user: UserId,
+    id: CanonicalId,
+    trail_after: ChangeNumber,
+}
+
+impl Query for ReadMessage {
+    const NAME: &'static str = "message_detail";
+    type Output = StoredMessage;
+
+    fn slot(&self) -> u16 {
+        self.id.conversation.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let CanonicalId { conversation: id, seq } = self.id;
+        let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
+        let readable = history::visible_history(&**shard, &self.user, id)?.ok_or_else(not_found)?;
+        readable.check_not_expired(seq)?;
+        if !readable.contains(seq) {
+            return Err(not_found().into());
+        }
+        let message = shard.messages(id, MessageRange::single(seq))?.pop().ok_or_else(not_found)?;
+        let conversation = shard.view_of_all_members(id)?.ok_or_else(not_found)?;
+        let overlay = readable.overlays(&**shard, std::slice::from_ref(&message))?.remove(&seq);
+        let numbers = overlay.iter().flat_map(Overlay::change_numbers);
+        let mut trail = Vec::new();
+        for number in numbers.filter(|number| *number > self.trail_after) {
+            trail.extend(shard.changes(id, ChangeNumber(number.0 - 1), 1)?);
+        }
+        let kept = part_len(trail.iter());
+        let is_trail_truncated = kept < trail.len();
+        trail.truncate(kept);
+        Ok(StoredMessage { message, overlay, conversation, trail, is_trail_truncated })
+    }
 }
 
 /// Converts a message for use inside a typed response. It goes through `spec_json` so that a

@@ -64,8 +64,7 @@ impl ApiState {
     ) -> Result<StatusCode, ApiError> {
         let id: ConversationId =
             id.parse().map_err(|error| invalid_field("conversationId", error))?;
-        self.history.catch_up(id, Consistency::Linearizable).await?;
-        let visible = self.history.visible_history(user, id)?;
+        let visible = self.history.visible_history(user, id, Consistency::Linearizable).await?;
         let visible = visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         let command = UserCommand::SetMuted { conversation: id, muted, last_seq: visible.last_seq };
         let mut outcome = self.propose_to_user(user, &command).await?.outcome;

@@ -1,12 +1,15 @@
 //! Shorthands with which the handlers propose commands and interpret their outcomes.
 
-use chat::{Command, Conversation, ConversationId, UserCommand, UserId};
+use std::collections::BTreeMap;
+
+use chat::{Command, ConversationHead, ConversationId, Member, UserCommand, UserId};
 use proto::Problem;
+use serde::{Deserialize, Serialize};
 
 use super::{ApiState, problems};
-use crate::shard::history::Consistency;
 pub(crate) use crate::shard::proposals::require_accepted;
 use crate::shard::proposals::{ProposalResult, propose};
+use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 use crate::shard::router::RouteError;
 
 impl ApiState {
@@ -28,30 +31,71 @@ impl ApiState {
         propose(&self.router, id.slot(), proto::encode_conversation_command(id, command)).await
     }
 
-    /// Converts the outcome of a proposal into a result.
-    ///
-    /// After a retry, a refusal may be caused by the first attempt's own effect; for example, an
-    /// owner can give up that role only once. In that case the proposal counts as successful if the
-    /// conversation satisfies `is_applied`.
-    pub(crate) async fn check_applied(
+    /// Runs [`require_applied`] for a proposal whose effect `is_applied` finds in the
+    /// conversation's head or members.
+    pub(super) async fn check_applied(
         &self,
         id: ConversationId,
         proposed: &ProposalResult,
-        is_applied: impl Fn(&Conversation) -> bool,
+        is_applied: impl Fn(&Roster) -> bool,
     ) -> Result<(), Problem> {
-        let Err(refusal) = require_accepted(&proposed.outcome) else { return Ok(()) };
-        if !proposed.retried {
-            return Err(refusal);
-        }
-        // If the read fails, the outcome remains unknown.
-        let unknown = |_| problems::from_route(&RouteError::Unknown);
-        self.history.catch_up(id, Consistency::Linearizable).await.map_err(unknown)?;
-        let conversation =
-            self.replica.conversation(id).map_err(|error| problems::from_store(&error))?;
-        if conversation.is_some_and(|conversation| is_applied(&conversation)) {
-            Ok(())
-        } else {
-            Err(refusal)
-        }
+        let check = async move {
+            let roster = self.shards.query_with(Recency::Linearizable, ReadRoster { id }).await?;
+            Ok::<_, Problem>(roster.is_some_and(|roster| is_applied(&roster)))
+        };
+        require_applied(proposed, check).await
+    }
+}
+
+/// Converts the outcome of a proposal into a result.
+///
+/// After a retry, a refusal may be caused by the first attempt's own effect; for example, an owner
+/// can give up that role only once. Only in that case `is_applied`, a linearizable read, is
+/// awaited, and decides whether the proposal counts as successful.
+pub(super) async fn require_applied(
+    proposed: &ProposalResult,
+    is_applied: impl Future<Output = Result<bool, Problem>>,
+) -> Result<(), Problem> {
+    let Err(refusal) = require_accepted(&proposed.outcome) else { return Ok(()) };
+    if !proposed.retried {
+        return Err(refusal);
+    }
+    match is_applied.await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(refusal),
+        Err(_) => Err(problems::from_route(&RouteError::Unknown)),
+    }
+}
+
+/// A conversation's head and members.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Roster {
+    pub(super) head: ConversationHead,
+    pub(super) members: BTreeMap<UserId, Member>,
+}
+
+impl Roster {
+    pub(super) fn is_member(&self, user: &UserId) -> bool {
+        self.members.contains_key(user)
+    }
+}
+
+/// Reads a conversation's [`Roster`], without checking access.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadRoster {
+    id: ConversationId,
+}
+
+impl Query for ReadRoster {
+    const NAME: &'static str = "roster";
+    type Output = Option<Roster>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let conversation = shard.conversation(self.id)?;
+        Ok(conversation.map(|stored| Roster { head: stored.head, members: stored.members }))
     }
 }

@@ -9,17 +9,24 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::limits::{REPORT_REASON_BYTES_MAX, TEXT_BYTES_MAX};
 use chat::{
-    AssetId, Body, CanonicalId, Outcome, REPORTS_SLOT, Refusal, Report, ReportCommand, UserId,
+    AssetId, Body, CanonicalId, Message, Outcome, REPORTS_SLOT, Refusal, Report, ReportCommand,
+    Timestamp, UserId,
 };
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 
 use super::ApiState;
 use super::caller::{Backend, Caller};
 use super::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
 use super::messages::parse_limit;
-use super::problems::{self, ApiError};
-use crate::shard::history::{Consistency, MessageRange};
+use super::problems::ApiError;
+use crate::shard::history::batch::part_len;
+use crate::shard::history::{self, MessageRange};
 use crate::shard::proposals::{ProposalResult, commit_info, propose};
+use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+
+/// A report with its number and time.
+type StoredReport = (u64, Report, Timestamp);
 
 /// Report a message.
 ///
@@ -58,10 +65,9 @@ pub(super) async fn create(
         Ok((status, Json(ReportId { id: number.to_string() })))
     };
     // A retry must succeed even if the message has since been deleted.
-    state.catch_up_on_reports().await?;
-    let open = state.replica.open_reports(&caller.user);
-    if let Some(number) = open.map_err(|error| problems::from_store(&error))?.get(&message) {
-        return respond(false, *number);
+    let open = FindOpenReport { reporter: caller.user.clone(), message };
+    if let Some(number) = state.shards.query_with(Recency::Linearizable, open).await? {
+        return respond(false, number);
     }
     let report = state.build_report(caller.user, message, (request.reason, claimed)).await?;
     let proposed = state.propose_to_reports(ReportCommand::Create(report)).await?;
@@ -88,9 +94,7 @@ pub(super) async fn list(
     let limit = parse_limit(&limit)? as usize;
     let after = cursor.after.map_or(Ok(0), |after| after.parse());
     let after = after.map_err(|_| invalid_field("after", "must be the next of a previous page"))?;
-    state.catch_up_on_reports().await?;
-    let stored = state.replica.reports(after, limit + 1);
-    let stored = stored.map_err(|error| problems::from_store(&error))?;
+    let stored = state.read_reports(after, limit + 1).await?;
     let next = (stored.len() > limit).then(|| stored[limit - 1].0.to_string());
     let reports = stored.into_iter().take(limit);
     let reports = reports.map(|(number, report, at)| api::Report::new(number, report, at));
@@ -137,8 +141,23 @@ fn attachment_names(body: &Body) -> Vec<String> {
 }
 
 impl ApiState {
-    async fn catch_up_on_reports(&self) -> Result<(), Problem> {
-        self.router.linearize(REPORTS_SLOT).await.map_err(|error| problems::from_route(&error))
+    /// Returns up to `limit` reports with a number above `after`, as of a linearizable read.
+    pub(super) async fn read_reports(
+        &self,
+        mut after: u64,
+        limit: usize,
+    ) -> Result<Vec<StoredReport>, Problem> {
+        let (mut reports, mut recency) = (Vec::new(), Recency::Linearizable);
+        loop {
+            let query = ReadReports { after, limit: limit - reports.len() };
+            let (part, is_truncated) = self.shards.query_with(recency, query).await?;
+            let last = part.last().map(|(number, ..)| *number);
+            reports.extend(part);
+            let Some(last) = last.filter(|_| is_truncated && reports.len() < limit) else {
+                return Ok(reports);
+            };
+            (after, recency) = (last, Recency::Monotonic);
+        }
     }
 
     async fn propose_to_reports(&self, command: ReportCommand) -> Result<ProposalResult, Problem> {
@@ -153,22 +172,8 @@ impl ApiState {
         id: CanonicalId,
         (reason, claimed): (String, String),
     ) -> Result<Report, Problem> {
-        let not_found = || Problem::from(Refusal::NoSuchMessage).with_field("canonicalId");
-        self.history.catch_up(id.conversation, Consistency::Linearizable).await?;
-        let visible = self.history.visible_history(&reporter, id.conversation)?;
-        let visible = visible.ok_or_else(not_found)?;
-        visible.check_not_expired(id.seq)?;
-        if !visible.contains(id.seq) {
-            return Err(not_found());
-        }
-        let found = self.replica.messages(id.conversation, MessageRange::single(id.seq));
-        let found = found.map_err(|error| problems::from_store(&error))?.pop();
-        let message = found.ok_or_else(not_found)?;
-        if message.erased.is_some() {
-            return Err(Problem::from_code(ProblemCode::MessageDeleted));
-        }
-        let mut overlays = self.history.overlays(&visible, std::slice::from_ref(&message))?;
-        let edited = overlays.remove(&id.seq).and_then(|overlay| overlay.text);
+        let query = ReadReportedMessage { reporter: reporter.clone(), id };
+        let (message, edited) = self.shards.query_with(Recency::Linearizable, query).await?;
         let unverified = message.body.encrypted.is_some();
         Ok(Report {
             reporter,
@@ -179,5 +184,86 @@ impl ApiState {
             text: if unverified { claimed } else { edited.unwrap_or(message.body.text) },
             unverified,
         })
+    }
+}
+
+/// Reads the number of a user's open report of a message.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FindOpenReport {
+    reporter: UserId,
+    message: CanonicalId,
+}
+
+impl Query for FindOpenReport {
+    const NAME: &'static str = "open_report";
+    type Output = Option<u64>;
+
+    fn slot(&self) -> u16 {
+        REPORTS_SLOT
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        Ok(shard.open_reports(&self.reporter)?.get(&self.message).copied())
+    }
+}
+
+/// Reads the first reports with a number above `after`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadReports {
+    after: u64,
+    limit: usize,
+}
+
+impl Query for ReadReports {
+    const NAME: &'static str = "reports";
+    const IS_BACKGROUND: bool = true;
+    /// The reports, and whether some did not fit the response.
+    type Output = (Vec<StoredReport>, bool);
+
+    fn slot(&self) -> u16 {
+        REPORTS_SLOT
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let mut reports = shard.reports(self.after, self.limit)?;
+        let kept = part_len(reports.iter());
+        let is_truncated = kept < reports.len();
+        reports.truncate(kept);
+        Ok((reports, is_truncated))
+    }
+}
+
+/// Reads a message that `reporter` may read and that was not deleted.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadReportedMessage {
+    reporter: UserId,
+    id: CanonicalId,
+}
+
+impl Query for ReadReportedMessage {
+    const NAME: &'static str = "reported_message";
+    /// The message, and its text if it was edited.
+    type Output = (Message, Option<String>);
+
+    fn slot(&self) -> u16 {
+        self.id.conversation.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let CanonicalId { conversation, seq } = self.id;
+        let not_found = || Problem::from(Refusal::NoSuchMessage).with_field("canonicalId");
+        let visible = history::visible_history(&**shard, &self.reporter, conversation)?;
+        let visible = visible.ok_or_else(not_found)?;
+        visible.check_not_expired(seq)?;
+        if !visible.contains(seq) {
+            return Err(not_found().into());
+        }
+        let message = shard.messages(conversation, MessageRange::single(seq))?.pop();
+        let message = message.ok_or_else(not_found)?;
+        if message.erased.is_some() {
+            return Err(Problem::from_code(ProblemCode::MessageDeleted).into());
+        }
+        let mut overlays = visible.overlays(&**shard, std::slice::from_ref(&message))?;
+        Ok((message, overlays.remove(&seq).and_then(|overlay| overlay.text)))
     }
 }

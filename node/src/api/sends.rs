@@ -20,7 +20,7 @@ use super::ApiState;
 use super::caller::{Caller, bearer_token};
 use super::extract::{self, ApiJson, JsonObject, PathParam, invalid_field};
 use super::messages::json_response;
-use super::problems::{self, ApiError};
+use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::auth::rate_limits::{SendPermits, Sender};
 use crate::auth::tokens::Identity;
@@ -96,7 +96,7 @@ pub(super) async fn send(
         counts: matches!(to, Recipient::Group(_)).then_some((0, 0)),
     };
     let (code, status) = if is_duplicate {
-        (StatusCode::OK, acknowledged_status(&*state.replica, id, known))
+        (StatusCode::OK, acknowledged_status(&state.shards, id, known).await?)
     } else {
         record_stored(&state.trace, id, received_at.elapsed(), state.clock.now_us());
         (StatusCode::CREATED, known)
@@ -151,8 +151,7 @@ pub(super) async fn send_partial(
     }
     if let ConversationKind::Direct { low, high } = &head.kind {
         let peer = if *low == caller.user { high } else { low };
-        let blocks = state.replica.blocks(conversation);
-        if blocks.map_err(|error| problems::from_store(&error))?.has_blocked(peer, &caller.user) {
+        if state.shards.blocks(conversation).await?.has_blocked(peer, &caller.user) {
             return Err(Problem::from_code(ProblemCode::Blocked).into());
         }
     }

@@ -11,15 +11,17 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::{Device, DeviceId, Outcome, Refusal, Timestamp, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::ApiState;
 use super::accounts::{parse_new_password, parse_password};
 use super::caller::{Caller, ClientIp};
 use super::extract::{ApiJson, PathParam, invalid_field};
-use super::problems::{self, ApiError};
+use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::auth::rate_limits::AttemptOrigin;
+use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 
 /// List your sessions.
 #[utoipa::path(
@@ -35,24 +37,54 @@ pub(super) async fn list(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
 ) -> Result<Json<SessionList>, ApiError> {
-    let store_error = |error| problems::from_store(&error);
-    state
-        .router
-        .linearize(caller.user.slot())
-        .await
-        .map_err(|error| problems::from_route(&error))?;
-    let account = state.replica.user(&caller.user).map_err(store_error)?;
-    let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
-    let mut devices = state.replica.devices(&caller.user).map_err(store_error)?;
-    devices.sort_by_key(|(id, device)| (device.created_at, *id));
-    let sessions = devices.into_iter().map(|(id, device)| Session {
-        device_id: id.into(),
-        created_at: device.created_at.into(),
-        last_seen: last_seen(&seen, id, &device).into(),
-        current: id == caller.device,
-        device_name: device.name,
+    let stored =
+        state.shards.query_with(Recency::Linearizable, ReadSessions { user: caller.user }).await?;
+    let sessions = stored.into_iter().map(|session| Session {
+        device_id: session.device.into(),
+        created_at: session.created_at.into(),
+        last_seen: session.last_seen.into(),
+        current: session.device == caller.device,
+        device_name: session.name,
     });
     Ok(Json(SessionList { sessions: sessions.collect() }))
+}
+
+/// What the list of sessions shows of one device.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SessionSummary {
+    device: DeviceId,
+    name: String,
+    created_at: Timestamp,
+    last_seen: Timestamp,
+}
+
+/// Reads a user's sessions, oldest first.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadSessions {
+    user: UserId,
+}
+
+impl Query for ReadSessions {
+    const NAME: &'static str = "session_list";
+    type Output = Vec<SessionSummary>;
+
+    fn slot(&self) -> u16 {
+        self.user.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+        let account = shard.user(&self.user)?;
+        let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
+        let mut devices = shard.devices(&self.user)?;
+        devices.sort_by_key(|(id, device)| (device.created_at, *id));
+        let sessions = devices.into_iter().map(|(id, device)| SessionSummary {
+            device: id,
+            created_at: device.created_at,
+            last_seen: last_seen(&seen, id, &device),
+            name: device.name,
+        });
+        Ok(sessions.collect())
+    }
 }
 
 /// Returns the last recorded activity of a device, which is at least its sign-in time.
@@ -137,12 +169,7 @@ pub(super) async fn change_password(
     let old = parse_password("oldPassword", &request.old_password)?;
     let new = parse_new_password("newPassword", &request.new_password)?;
     let wrong_credentials = || Problem::from_code(ProblemCode::WrongCredentials);
-    state
-        .router
-        .linearize(caller.user.slot())
-        .await
-        .map_err(|error| problems::from_route(&error))?;
-    let account = state.replica.user(&caller.user).map_err(|error| problems::from_store(&error))?;
+    let account = state.current_account(&caller.user).await?;
     let stored_hash = account.map(|account| account.password_hash).unwrap_or_default();
     state.verify_own_password(&caller, address, old, &stored_hash).await?;
     let new = state.hash_password(address, new).await?;

@@ -27,8 +27,7 @@ pub(super) async fn show(
 ) -> Result<Json<UserSettings>, ApiError> {
     let slot = caller.user.slot();
     state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
-    let settings =
-        state.replica.settings(&caller.user).map_err(|error| problems::from_store(&error))?;
+    let settings = state.shards.settings(&caller.user).await?;
     Ok(Json(UserSettings { hide_read: settings.hide_read, hide_presence: settings.hide_presence }))
 }
 
@@ -72,8 +71,7 @@ pub(super) async fn storage(
 ) -> Result<Json<StorageUsage>, ApiError> {
     let slot = caller.user.slot();
     state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
-    let usage =
-        state.replica.storage(&caller.user).map_err(|error| problems::from_store(&error))?;
+    let usage = state.shards.storage(&caller.user).await?;
     Ok(Json(StorageUsage {
         used_bytes: usage.total(),
         file_bytes: usage.bytes,

@@ -13,9 +13,11 @@ use tower::ServiceExt as _;
 use super::fake::{FakeCluster, InjectedFault, fake_node, user};
 use super::*;
 use crate::auth::tokens::Identity;
+use crate::shard::history::Replica as _;
 
 mod cluster_settings;
 mod conversation_lists;
+mod large_responses;
 mod names;
 mod overload;
 mod policies;
@@ -273,7 +275,7 @@ async fn new_device_starts_at_the_end_unless_it_is_the_only_one() {
     let bob = fake.create_user("bob", 2);
     let id = ConversationId::direct(&user("alice"), &user("bob"));
     let start = |identity: &Identity| {
-        let device = state.replica.device(&identity.user, identity.device).expect("memory");
+        let device = fake.device(&identity.user, identity.device).expect("memory");
         device.expect("the device exists").start_seqs[&id].0
     };
     let confirm_delivery = |identity: &Identity, seq: u64| {
@@ -323,7 +325,7 @@ async fn eleventh_session_evicts_the_least_recently_seen() {
     let mut assert_evicts = async |index: usize| {
         sessions.push(sign_in(&state).await);
         let ended = sessions.remove(index).device;
-        let remaining = state.replica.devices(&user("alice")).expect("memory");
+        let remaining = fake.devices(&user("alice")).expect("memory");
         assert_eq!(remaining.len(), sessions.len());
         assert!(
             remaining.iter().all(|(device, _)| *device != ended),
@@ -435,7 +437,7 @@ async fn group_is_created_and_members_are_added_and_removed() {
     let path = "/v1/groups/team%2Fone/members/bob";
     let removed = send_json(&state, "DELETE", path, token, Value::Null).await;
     assert_eq!(removed.status, StatusCode::NO_CONTENT);
-    assert_eq!(state.replica.member(id, &user("bob")).expect("memory"), None);
+    assert_eq!(fake.member(id, &user("bob")).expect("memory"), None);
     fake.send_in(id, &alice, None, "hello");
     let bob = self::token(&state, &Identity { user: user("bob"), device: chat::DeviceId(2) });
     let rejected = send_json(&state, "GET", "/messages/team%2Fone", Some(&bob), Value::Null).await;
@@ -467,7 +469,7 @@ async fn applied_group_change_succeeds_even_if_its_retry_is_refused() {
     };
     let added = add("carol", Some(InjectedFault::CommandBeforeRetry(id, Box::new(demote)))).await;
     assert_eq!(added.status, StatusCode::OK, "{}", added.body);
-    assert!(state.replica.member(id, &user("carol")).expect("memory").is_some());
+    assert!(fake.member(id, &user("carol")).expect("memory").is_some());
     fake.create_user("dave", 4);
     assert_problem(&add("dave", None).await, 403, "not_allowed");
 
@@ -530,7 +532,7 @@ async fn removal_between_two_attempts_of_an_acceptance_holds() {
     fake.faults.lock().push_back(InjectedFault::CommandBeforeRetry(id, Box::new(remove)));
     let response = send_json(&state, "POST", "/v1/invitations", Some(&bob), invitation).await;
     assert_problem(&response, 403, "not_allowed");
-    assert!(state.replica.member(id, &user("bob")).expect("memory").is_none());
+    assert!(fake.member(id, &user("bob")).expect("memory").is_none());
 }
 
 #[tokio::test]
@@ -735,7 +737,7 @@ async fn last_seen_is_renewed_periodically_while_connected() {
     let stop = tokio_util::sync::CancellationToken::new();
     let renew_task = tokio::spawn(state.presence.clone().run_refresh(stop.clone()));
     let last_seen = || {
-        let account = state.replica.user(&alice.user).expect("memory").expect("alice exists");
+        let account = fake.user(&alice.user).expect("memory").expect("alice exists");
         account.last_seen.0 - super::fake::start_time().0
     };
     let connection = state.session_registry.register(&alice);

@@ -11,15 +11,18 @@ use axum::http::StatusCode;
 use chat::{UserCommand, UserId};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
 
 use super::ApiState;
 use super::caller::Caller;
 use super::display_name;
 use super::extract::{self, ApiJson, ApiQuery, PathParam};
 use super::messages::parse_consistency;
-use super::problems::{self, ApiError};
+use super::problems::ApiError;
 use super::proposals::require_accepted;
-use crate::shard::history::{self, Consistency, contacts};
+use crate::shard::history::batch::KeyRead;
+use crate::shard::history::{self, Consistency, Replica, contacts};
 
 impl ApiState {
     /// Looks up the account of user `name`, with the requested consistency.
@@ -29,14 +32,33 @@ impl ApiState {
         consistency: &ConsistencyQuery,
     ) -> Result<(UserId, Account), ApiError> {
         let user = extract::parse_user_id("userId", name)?;
-        if parse_consistency(consistency) != Consistency::Local {
-            self.router
-                .linearize(user.slot())
-                .await
-                .map_err(|error| problems::from_route(&error))?;
-        }
-        let account = history::find_account(&*self.replica, &self.router, &user).await?;
+        let account = match parse_consistency(consistency) {
+            Consistency::Local => history::find_account(&self.shards, &user).await?,
+            Consistency::Linearizable | Consistency::AtLeast(_) => {
+                self.current_account(&user).await?
+            }
+        };
         Ok((user, account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?))
+    }
+}
+
+/// Reads a user's account.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadAccounts;
+
+impl KeyRead for ReadAccounts {
+    const NAME: &'static str = "accounts";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 1024;
+    type Key = UserId;
+    type Value = Option<Account>;
+
+    fn slot(&self, user: &UserId) -> u16 {
+        user.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<Option<Account>, StoreError> {
+        replica.user(user)
     }
 }
 
@@ -110,23 +132,14 @@ pub(super) async fn presence(
     PathParam(user): PathParam,
 ) -> Result<Json<Presence>, ApiError> {
     let user = extract::parse_user_id("userId", &user)?;
-    if history::find_account(&*state.replica, &state.router, &user).await?.is_none() {
+    if history::find_account(&state.shards, &user).await?.is_none() {
         return Err(Problem::from_code(ProblemCode::NoSuchUser).into());
     }
-    if !contacts::is_contact(
-        &*state.replica,
-        &state.router,
-        &state.lists.scan_locks,
-        &caller.user,
-        &user,
-    )
-    .await?
-    {
+    if !contacts::is_contact(&state.shards, &state.lists.scan_locks, &caller.user, &user).await? {
         let detail = "this user hides their presence or has not acted in a conversation with you";
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
-    let status =
-        state.presence.status(&user).await.map_err(|error| problems::from_store(&error))?;
+    let status = state.presence.status(&user).await?;
     Ok(Json(Presence {
         user_id: (&user).into(),
         online: status.online,

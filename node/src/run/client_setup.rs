@@ -352,7 +352,6 @@ impl RunningNode {
             background: context.background.clone(),
             router: context.router.clone(),
             shards: context.shards.clone(),
-            replica: Arc::clone(&context.replica),
             history: context.history.clone(),
             lists: Arc::clone(&context.lists),
             assets: context.assets.clone(),

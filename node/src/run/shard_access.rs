@@ -57,4 +57,5 @@ fn register_queries(server: &QueryServer) {
     crate::assets::register_queries(server);
     crate::cleanup::register_queries(server);
     crate::search::register_queries(server);
+    crate::api::register_queries(server);
 }

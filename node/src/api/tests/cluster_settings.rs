@@ -59,7 +59,7 @@ async fn closed_registration_admits_only_users_of_external_issuers() {
         .ensure_session(&VerifiedToken::External(external))
         .await
         .expect("an external token creates the account");
-    assert!(state.replica.user(&user("iris")).expect("memory").is_some());
+    assert!(state.shards.user(&user("iris")).await.expect("memory").is_some());
     change_setting(&fake, Setting::OpenRegistration(true));
     assert_eq!(register("eve").await.status, StatusCode::CREATED);
 }
@@ -133,7 +133,7 @@ async fn inactive_session_expires_and_active_session_does_not() {
     );
 
     let device = text(&abandoned, "deviceId").parse().expect("a device");
-    let is_signed_in = || state.replica.device(&user("alice"), device).expect("memory").is_some();
+    let is_signed_in = || fake.device(&user("alice"), device).expect("memory").is_some();
     let token = text(&abandoned, "refreshToken");
     let forged = json!({ "refreshToken": token.rsplit_once('.').expect("the token has a MAC").0 });
     assert_problem(&post(&state, "/v1/sessions/refresh", forged).await, 401, "stale_refresh");

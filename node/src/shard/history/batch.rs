@@ -19,7 +19,7 @@ use crate::shard::router::UNAVAILABLE;
 const PART_BYTES: usize = 2 << 20;
 
 /// Returns how many of the first `items` fit one response: at least one, if there is any.
-pub(super) fn part_len<T: Serialize>(items: impl Iterator<Item = T>) -> usize {
+pub(crate) fn part_len<T: Serialize>(items: impl Iterator<Item = T>) -> usize {
     let mut bytes = 0;
     let fits = |item: &T| {
         let has_room = bytes < PART_BYTES;

@@ -7,17 +7,16 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::api::ApiState;
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
+use crate::shard::history::Replica as _;
 
 /// Number of messages that the first member has sent.
 const MESSAGE_COUNT: u64 = 3;
 
 struct TestGroup {
     fake: Arc<FakeCluster>,
-    state: Arc<ApiState>,
     id: ConversationId,
     /// Each member with the mailbox of its only connection.
     members: Vec<(Identity, Mailbox)>,
@@ -53,7 +52,7 @@ impl TestGroup {
             .iter()
             .filter(|_| !wants_counts)
             .for_each(|(_, mailbox)| mailbox.skip_receipt_counts());
-        Self { fake, state, id, members }
+        Self { fake, id, members }
     }
 
     /// Applies `command` and returns the indexes of the members that received a cursor update.
@@ -75,8 +74,7 @@ impl TestGroup {
     /// For each member, the delivered and read positions that all other members have reached;
     /// `None` for a removed member.
     fn floors(&self) -> Vec<Option<(Seq, Seq)>> {
-        let conversation =
-            self.state.replica.conversation(self.id).expect("read").expect("it exists");
+        let conversation = self.fake.conversation(self.id).expect("read").expect("it exists");
         let floors = conversation.floors();
         let floors_of = |user| (floors.delivered(user), floors.read(user));
         let users = self.members.iter().map(|(identity, _)| &identity.user);

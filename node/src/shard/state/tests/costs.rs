@@ -7,8 +7,7 @@ use store::StoreError;
 use store::tables::{Batch, RowView};
 
 use super::*;
-use crate::api::ApiState;
-use crate::api::fake::fake_node;
+use crate::shard::conversation_lists::ConversationSummary;
 use crate::shard::history::{self, SendCounters};
 
 /// Tables that count reads and record written keys.
@@ -362,13 +361,12 @@ fn confirmed_group(others: u64) -> (TestShard, Arc<CountingTables>) {
 fn list_entry_reads_do_not_depend_on_group_size() {
     let rows_read = [20, 1000].map(|others| {
         let (shard, tables) = confirmed_group(others);
-        let mut state: Arc<ApiState> = fake_node().1;
-        Arc::get_mut(&mut state).expect("not shared").replica = Arc::new(shard.reader());
-        let entry = state.conversation_summary(&user("m0"), team(), false).expect("no error");
-        let entry = entry.expect("m0 is a member");
-        assert_eq!((entry.member_count, entry.unread), (Some(others as usize + 1), 1));
+        let devices = [chat::DeviceId(2)].into();
+        let entry = ConversationSummary::read(&shard.reader(), team(), &user("m0"), &devices);
+        let entry = entry.expect("no error").expect("m0 is a member");
+        assert_eq!((entry.view.member_count(), entry.unread), (others as usize + 1, 1));
         let last = entry.last_message.expect("the group has a message");
-        assert_eq!((last.delivered_count, last.read_count), (Some(others), Some(0)));
+        assert_eq!(last.status.counts, Some((others, 0)));
         tables.take_rows_read()
     });
     // Two views of five rows, the newest message, the unread one, and the custom data.
