@@ -1,6 +1,7 @@
 //! Delivery of committed messages and signals to users: fan-out to sessions, presence, typing,
 //! session resumption, push notifications and retention. Also the event feed for backends.
 
+pub(crate) mod changefeed;
 pub(crate) mod fanout;
 pub(crate) mod feed;
 pub(crate) mod partial;

@@ -35,7 +35,6 @@ use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::delivery::fanout::{MailboxConfig, SessionRegistry};
 use crate::delivery::push::PushHttpClient;
-use crate::delivery::typing::TypingNotifier;
 use crate::node_handle::NodeHandle;
 use crate::peer_server::PeerServer;
 use crate::run::{Error, RunningNode};
@@ -162,11 +161,7 @@ impl EmbeddedNode {
         Arc::new(PeerServer {
             raft: self.raft.clone(),
             wake_batcher: self.running.node.wake_batcher.clone(),
-            presence: Arc::new(self.running.node.session_registry.clone()),
-            typing: TypingNotifier::with_weak_tables(
-                self.running.node.session_registry.clone(),
-                &self.view.tables,
-            ),
+            sessions: self.running.node.session_registry.clone(),
             assets: self.running.assets.clone(),
             uploads: Arc::clone(&self.running.uploads),
             digests: self.view.digests.clone(),

@@ -4,23 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::Timestamp;
-use store::MemoryTables;
 use transport::Encoding;
 
 use crate::auth::tokens::{KeySet, RefreshToken, SigningSeed, TokenService};
 use crate::runtime::clock::ManualClock;
 use crate::session;
-use crate::shard::state::ShardReader;
 
 /// Decodes `frame` as a session does on an established connection, as a text frame if `is_text` and
 /// as a binary frame otherwise.
 pub fn decode_frame(frame: &[u8], is_text: bool) {
     let encoding = if is_text { Encoding::Text } else { Encoding::Binary };
-    let replica = Arc::new(ShardReader::new(Arc::new(MemoryTables::new())));
     session::fuzz_decode_frame(
         encoding,
         Arc::new(ManualClock::at(7)),
-        replica,
         Bytes::copy_from_slice(frame),
     );
 }

@@ -21,6 +21,7 @@ use crate::cleanup::CleanupHints;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::control::membership;
+use crate::delivery::changefeed::Changefeed;
 use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
 use crate::delivery::presence::{RemotePresence, WatchRegistry};
 use crate::delivery::push::PushHints;
@@ -69,6 +70,8 @@ pub(crate) struct NodeHandle {
     pub(crate) serving_state: Arc<watch::Sender<ServingState>>,
     /// Users that may need a push notification.
     pub(crate) push_hints: PushHints,
+    /// How far the events of each shard have reached this node's sessions.
+    pub(crate) changefeed: Changefeed,
     /// Recently changed conversations, for resuming connections.
     pub(crate) recent_changes: RecentChanges,
     /// Signals that a shard has applied entries, for readers of the event feed.
@@ -122,6 +125,7 @@ impl NodeHandle {
             retention_hints: RetentionHints::default(),
             applied: watch::Sender::new(()),
             watches: WatchRegistry::default(),
+            changefeed: Changefeed::default(),
             recent_changes: RecentChanges::default(),
             backups: Arc::new(OnceLock::new()),
             reloader: None,
@@ -350,16 +354,25 @@ impl NodeHandle {
 }
 
 impl RemotePresence for NodeHandle {
-    fn broadcast_typing(&self, typing: &TypingEvent) -> BoxFuture<'static, ()> {
-        let (peers, others, typing) = (self.peers.clone(), self.peer_ids(), encode_typing(typing));
+    fn broadcast_typing(
+        &self,
+        typing: &TypingEvent,
+        recipients: &[UserId],
+    ) -> BoxFuture<'static, ()> {
+        let (peers, others, typing) =
+            (self.peers.clone(), self.peer_ids(), encode_typing(typing, recipients));
         Box::pin(async move {
             join_all(others.into_iter().map(|node| peers.send_typing(node, typing.clone()))).await;
         })
     }
 
-    fn broadcast_partial(&self, partial: &PartialMessage) -> BoxFuture<'static, ()> {
+    fn broadcast_partial(
+        &self,
+        partial: &PartialMessage,
+        recipients: &[UserId],
+    ) -> BoxFuture<'static, ()> {
         let (peers, others, partial) =
-            (self.peers.clone(), self.peer_ids(), encode_partial(partial));
+            (self.peers.clone(), self.peer_ids(), encode_partial(partial, recipients));
         Box::pin(async move {
             let alive = others.into_iter().filter(|node| peers.is_alive(*node));
             let sends: Vec<_> =

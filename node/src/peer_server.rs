@@ -16,9 +16,7 @@ use transport::peer::{Lane, PeerError, PeerHandler};
 
 use crate::assets::{LocalBlobs, WeakAssetService};
 use crate::control::digest::DigestService;
-use crate::delivery::fanout::{PartialMessage, TypingEvent};
-use crate::delivery::presence::LocalPresence;
-use crate::delivery::typing::TypingNotifier;
+use crate::delivery::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
 use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::peers::{
     NOT_READY, bootstrap_status, encode_failure, encode_response, network_error,
@@ -31,10 +29,8 @@ pub(crate) struct PeerServer {
     pub(crate) raft: Raft,
     /// Batches wakeups from the Raft threads to the request futures.
     pub(crate) wake_batcher: WakeBatcher,
-    /// The users connected to this node.
-    pub(crate) presence: Arc<dyn LocalPresence>,
-    /// Delivers typing indicators to local sessions.
-    pub(crate) typing: TypingNotifier,
+    /// The client sessions on this node.
+    pub(crate) sessions: SessionRegistry,
     /// The assets stored on this node.
     pub(crate) assets: LocalBlobs,
     /// Handles upload steps. Set once this node serves clients.
@@ -87,9 +83,15 @@ impl PeerServer {
     /// offline.
     fn handle_presence_batch(&self, queries: &PresenceBatchRequest) -> PresenceBatchResponse {
         let online = |name: &String| {
-            chat::UserId::parse(name).is_ok_and(|user| self.presence.is_online(&user))
+            chat::UserId::parse(name).is_ok_and(|user| self.sessions.is_online(&user))
         };
         PresenceBatchResponse { online: queries.users.iter().map(online).collect() }
+    }
+
+    /// Posts `hint` to the sessions of `recipients`. An invalid user id has none.
+    fn post(&self, recipients: &[String], hint: &Hint) {
+        let users = recipients.iter().filter_map(|name| chat::UserId::parse(name).ok());
+        self.sessions.post_each(&Vec::from_iter(users), hint);
     }
 
     /// Proposes a forwarded command. It is enqueued before this returns, which preserves the order
@@ -137,7 +139,7 @@ impl PeerServer {
             }
             forward_request::Request::Presence(query) => {
                 let online = chat::UserId::parse(&query.user)
-                    .is_ok_and(|user| self.presence.is_online(&user));
+                    .is_ok_and(|user| self.sessions.is_online(&user));
                 let response = PresenceResponse { online, last_seen_ms: 0 };
                 Box::pin(async move {
                     Ok(encode_response(forward_response::Response::Presence(response)))
@@ -150,14 +152,14 @@ impl PeerServer {
                 })
             }
             forward_request::Request::Typing(typing) => {
-                if let Some(typing) = decode_typing(&typing) {
-                    self.typing.notify(&typing);
+                if let Some(event) = decode_typing(&typing) {
+                    self.post(&typing.recipients, &Hint::Typing(Arc::new(event)));
                 }
                 empty_response()
             }
             forward_request::Request::Partial(partial) => {
-                if let Some(partial) = decode_partial(partial) {
-                    self.typing.notify_partial(partial);
+                if let Some(message) = decode_partial(&partial) {
+                    self.post(&partial.recipients, &Hint::Partial(Arc::new(message)));
                 }
                 empty_response()
             }
@@ -203,11 +205,15 @@ impl PeerServer {
 }
 
 /// Converts a typing indicator to its wire form.
-pub(crate) fn encode_typing(typing: &TypingEvent) -> proto::peer::Typing {
+pub(crate) fn encode_typing(
+    typing: &TypingEvent,
+    recipients: &[chat::UserId],
+) -> proto::peer::Typing {
     proto::peer::Typing {
         conversation: Bytes::copy_from_slice(typing.conversation.as_bytes()),
         user: typing.user.as_str().to_owned(),
         on: typing.is_typing,
+        recipients: recipients.iter().map(|user| user.as_str().to_owned()).collect(),
     }
 }
 
@@ -220,21 +226,25 @@ fn decode_typing(typing: &proto::peer::Typing) -> Option<TypingEvent> {
 }
 
 /// Converts a partial message to its wire form.
-pub(crate) fn encode_partial(partial: &PartialMessage) -> proto::peer::Partial {
+pub(crate) fn encode_partial(
+    partial: &PartialMessage,
+    recipients: &[chat::UserId],
+) -> proto::peer::Partial {
     proto::peer::Partial {
         conversation: Bytes::copy_from_slice(partial.conversation.as_bytes()),
         user: partial.user.as_str().to_owned(),
         message_id: partial.message_id.as_str().to_owned(),
         text: partial.text.clone(),
+        recipients: recipients.iter().map(|user| user.as_str().to_owned()).collect(),
     }
 }
 
-fn decode_partial(partial: proto::peer::Partial) -> Option<PartialMessage> {
+fn decode_partial(partial: &proto::peer::Partial) -> Option<PartialMessage> {
     Some(PartialMessage {
         conversation: chat::ConversationId::from_bytes(&partial.conversation).ok()?,
         user: chat::UserId::parse(&partial.user).ok()?,
         message_id: chat::MessageId::parse(&partial.message_id).ok()?,
-        text: partial.text,
+        text: partial.text.clone(),
     })
 }
 

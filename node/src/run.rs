@@ -6,6 +6,7 @@
 //! the process exits with the reason.
 
 mod client_setup;
+mod delivery_setup;
 mod error;
 mod peer_setup;
 mod shard_access;
@@ -38,7 +39,6 @@ use crate::control::digest;
 use crate::control::identity::{self, KnownPeer};
 use crate::control::membership::{AssetInventory, MembershipController};
 use crate::control::shard_supervisor::ShardSupervisor;
-use crate::delivery::fanout::Fanout;
 use crate::delivery::feed::FeedListener;
 use crate::delivery::push::{ApnsClient, FcmClient, PushHttpClient, PushServices};
 use crate::node_handle::NodeHandle;
@@ -431,6 +431,7 @@ impl RunningNode {
         // From here on, readiness expects the groups that the cluster config assigns here.
         assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
         let access = self.build_shard_access(&cluster);
+        let delivery = self.start_delivery(&access, meta.watch_config());
         let owners = access.owners.clone();
         let NodeHandle { id: node, raft, peers, .. } = self.node.clone();
         let membership = MembershipController {
@@ -448,7 +449,7 @@ impl RunningNode {
                 .config
                 .storage
                 .state_cache_size(crate::runtime::memory::limit_bytes()),
-            publish: self.build_event_listeners(&access),
+            publish: self.build_event_listeners(&access, delivery),
             router: access.shards.router().clone(),
             owners,
             local: access.remote.local().clone(),
@@ -495,14 +496,17 @@ impl RunningNode {
     }
 
     /// Builds the listeners that receive the events of all shards.
-    fn build_event_listeners(&self, access: &ShardAccess) -> Arc<dyn ShardListener> {
+    fn build_event_listeners(
+        &self,
+        access: &ShardAccess,
+        delivery: Box<dyn ShardListener>,
+    ) -> Arc<dyn ShardListener> {
         let node = &self.node;
         let mut listeners: Vec<Box<dyn ShardListener>> = vec![
-            Box::new(access.remote.local().clone()),
-            // These two precede the fan-out, so that a session that it wakes finds them up to date.
+            // First, so that it knows every change up to the index at which a query is admitted.
             Box::new(node.recent_changes.clone()),
-            Box::new(node.watches.clone()),
-            Box::new(Fanout::new(node.session_registry.clone())),
+            Box::new(access.remote.local().clone()),
+            delivery,
             Box::new(node.push_hints.clone()),
             Box::new(node.retention_hints.clone()),
             Box::new(node.cleanup_hints.clone()),

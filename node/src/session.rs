@@ -9,8 +9,8 @@
 //!
 //! * A *seq* is a message's sequence number in its conversation.
 //! * A *slot* is a hash partition of the key space. Each belongs to one shard (a Raft group).
-//! * A *hint* is an in-memory notification that this node has applied a message, change or receipt.
-//!   Hints can be dropped or stale; the local replica is authoritative.
+//! * A *hint* is an in-memory notification that a shard has applied a message, change or receipt.
+//!   Hints can be dropped or stale; the shard's rows, which [`reads`] queries, are authoritative.
 //! * A conversation's *floors* are the seqs up to which all other members have received and read
 //!   it. They determine the delivery status of the user's own messages.
 
@@ -25,6 +25,7 @@ mod drain_timer;
 mod driver;
 mod freshness;
 pub(crate) mod protocol;
+mod reads;
 mod sends;
 mod setup;
 mod status_resend;
@@ -32,6 +33,7 @@ mod typing;
 
 pub(crate) use context::SessionContext;
 pub(crate) use drain_timer::DrainWindow;
+pub(crate) use reads::register_queries;
 
 use std::sync::Arc;
 
@@ -128,12 +130,10 @@ impl Drop for OpenConnection {
 pub(crate) fn fuzz_decode_frame(
     encoding: transport::Encoding,
     clock: Arc<dyn crate::runtime::clock::Clock>,
-    replica: Arc<dyn crate::shard::history::Replica>,
     frame: bytes::Bytes,
 ) {
     let (mut requests, address_provider) = (Vec::new(), Arc::new(Vec::<String>::new));
-    let _ = codec::Codec::new(encoding, 1, clock, replica, address_provider)
-        .decode(frame, &mut requests);
+    let _ = codec::Codec::new(encoding, 1, clock, address_provider).decode(frame, &mut requests);
 }
 
 #[cfg(test)]

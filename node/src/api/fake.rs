@@ -45,6 +45,7 @@ use crate::auth::issuers::Issuers;
 use crate::auth::passwords::PasswordService;
 use crate::auth::rate_limits::RateLimits;
 use crate::auth::tokens::{Identity, KeySet, SigningSeed, TokenService};
+use crate::delivery::changefeed::Changefeed;
 use crate::delivery::fanout::{Fanout, SessionRegistry, TypingEvent};
 use crate::delivery::partial::PartialBroadcaster;
 use crate::delivery::presence::{Presence, RemotePresence, WatchRegistry};
@@ -139,11 +140,16 @@ impl RemotePresence for NoOtherNodes {
     fn broadcast_partial(
         &self,
         _partial: &crate::delivery::fanout::PartialMessage,
+        _recipients: &[UserId],
     ) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 
-    fn broadcast_typing(&self, _typing: &TypingEvent) -> BoxFuture<'static, ()> {
+    fn broadcast_typing(
+        &self,
+        _typing: &TypingEvent,
+        _recipients: &[UserId],
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 }
@@ -212,7 +218,7 @@ pub(crate) fn session_context(
     let tokens = TokenService::new(Arc::new(Arc::new(KeySet::new(&[seed]))));
     let router = Router::new(route);
     let replica: Arc<dyn Replica> = fake.clone();
-    let shards = Shards::for_test(Arc::clone(&replica), router.clone());
+    let shards = Shards::for_test(replica, router.clone());
     let clock: Arc<dyn crate::runtime::clock::Clock> = fake.clock.clone();
     let other_nodes: Arc<dyn RemotePresence> = Arc::new(NoOtherNodes);
     let profile_cache = session_registry.profile_cache().clone();
@@ -226,8 +232,7 @@ pub(crate) fn session_context(
     let presence = Presence::new(
         session_registry.clone(),
         Arc::clone(&other_nodes),
-        Arc::clone(&replica),
-        router.clone(),
+        shards.clone(),
         Arc::clone(&clock),
     );
     let assets = assets(fake);
@@ -249,19 +254,19 @@ pub(crate) fn session_context(
     SessionContext {
         pipeline: Arc::new(pipeline),
         history: HistoryReader::new(shards.clone()),
-        typing: TypingNotifier::new(session_registry.clone(), Arc::clone(&replica)),
+        typing: TypingNotifier::new(session_registry.clone(), shards.clone()),
         node: 1,
         background: BackgroundRuntime::default(),
         assets,
         limits: Arc::new(RateLimits::default()),
         watches: WatchRegistry::default(),
+        changefeed: Changefeed::for_test(),
         recent_activity: fake.recent.clone(),
         trace: MessageTracer::default(),
         feature_level: Arc::new(|| FeatureLevel::MAX),
         entropy,
         shards,
         router,
-        replica,
         lists: Arc::clone(&authenticator.lists),
         tokens: authenticator.tokens.clone(),
         authenticator: Arc::new(authenticator),

@@ -49,7 +49,7 @@ const PKCS8_ED25519: [u8; 16] = [
 ];
 
 /// The signed-in user and the device that the session belongs to.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Identity {
     pub(crate) user: UserId,
     pub(crate) device: DeviceId,

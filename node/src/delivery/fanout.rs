@@ -1,10 +1,9 @@
-//! Fan-out: turns the events that a local replica applies into hints for the sessions connected to
-//! this node.
+//! Fan-out: turns shard events into hints for the sessions connected to this node.
 //!
-//! Every replica publishes what it applies, so delivery needs no transport besides Raft
-//! replication. This code runs on the Raft groups' threads after the state is persisted, and never
-//! blocks. If a session's mailbox is full, the hint is dropped and its conversation is marked as
-//! lagging. The session then catches up from history, because the log is the source of truth.
+//! The events come from the replicas that this node serves, on their Raft threads, and from the
+//! [changefeed](super::changefeed) for all other shards. This code never blocks. If a session's
+//! mailbox is full, the hint is dropped and its conversation is marked as lagging. The session then
+//! catches up from history, because the log is the source of truth.
 
 mod cursor_update;
 mod delivery;
@@ -25,7 +24,7 @@ pub(crate) use mailbox::MailboxLag;
 #[cfg(test)]
 pub(crate) use registry::HINTS_MAX;
 pub use registry::MailboxConfig;
-pub(crate) use registry::{Mailbox, SessionRegistry};
+pub(crate) use registry::{Mailbox, SessionRegistry, UserChanges};
 
 use crate::shard::state::{Audience, ShardEvent, ShardListener};
 
@@ -106,30 +105,10 @@ impl Fanout {
             ShardEvent::Change { change, audience } => {
                 self.registry.post_all(&audience.members, &Hint::Change(Arc::clone(change)));
             }
-            ShardEvent::Cursors {
-                conversation,
-                user,
-                delivered,
-                read,
-                read_on,
-                audience,
-                floors,
-            } => {
-                let members = audience.members.len();
-                let has_left = !audience.members.contains_key(user);
-                let delivered = audience.clamp_to_join(user, *delivered);
-                let read = audience.clamp_to_join(user, *read);
-                let update = CursorUpdate {
-                    conversation: *conversation,
-                    user: user.clone(),
-                    delivered,
-                    read,
-                    read_on: *read_on,
-                    members,
-                    has_left,
-                    floors: Arc::clone(floors),
-                };
-                self.publish_cursor_update(&Arc::new(update), audience);
+            ShardEvent::Cursors { audience, .. } => {
+                if let Some(update) = CursorUpdate::from_event(event) {
+                    self.publish_cursor_update(&Arc::new(update), audience);
+                }
             }
             ShardEvent::Members { conversation, added, removed } => {
                 for user in added {
@@ -191,10 +170,9 @@ impl Fanout {
 }
 
 impl ShardListener for Fanout {
-    fn on_state_replaced(&self, _slots: Range<u16>) {
-        // This is rare, and most sessions have conversations in most slots, so every session
-        // rechecks all of its conversations.
-        self.registry.mark_all_lagging();
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        self.registry.profile_cache().remove_slots(&slots);
+        self.registry.mark_slots_lagging(&slots);
     }
 
     fn on_events(&self, events: &[ShardEvent]) {

@@ -35,14 +35,15 @@ impl PartialBroadcaster {
     /// response has its texts delivered in order.
     ///
     /// # Errors
-    /// `overloaded` if too many are in flight.
+    /// `overloaded` if too many are in flight; another problem if the members cannot be read.
     pub(crate) async fn broadcast(&self, partial: PartialMessage) -> Result<(), Problem> {
         let _permit = self.in_flight.try_acquire().map_err(|_| {
             let detail = "too many partial messages are in flight; send this or a later text again";
             Problem::new(ProblemCode::Overloaded, detail).with_retry_after(RETRY_AFTER)
         })?;
-        let sent = self.other_nodes.broadcast_partial(&partial);
-        self.local.notify_partial(partial);
+        let recipients = self.local.recipients(partial.conversation, &partial.user).await?;
+        let sent = self.other_nodes.broadcast_partial(&partial, &recipients);
+        self.local.notify_partial(partial, &recipients);
         sent.await;
         Ok(())
     }

@@ -18,17 +18,18 @@ use chat::{Timestamp, UserCommand, UserId};
 use futures::future::{BoxFuture, join_all};
 use lru::LruCache;
 use parking_lot::Mutex;
-use store::StoreError;
+use proto::Problem;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
 use crate::runtime::clock::Clock;
-use crate::shard::history::Replica;
-use crate::shard::router::Router;
+use crate::shard::query::Shards;
 
-pub(crate) use watch::{PresencePoller, PresenceUpdate, WATCHED_MAX, WatchHandle, WatchRegistry};
+pub(crate) use watch::{
+    PresencePoller, PresenceUpdate, WATCHED_MAX, WatchHandle, WatchRegistry, register_queries,
+};
 
 /// Timeout for catching up with the leader before the last-seen time is read.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
@@ -53,18 +54,6 @@ const _: () = assert!(
     "a connected device's last-seen time must be at most ten minutes old"
 );
 
-/// Answers presence queries from other nodes.
-pub(crate) trait LocalPresence: Send + Sync + 'static {
-    /// Returns whether the user has a live session on this node.
-    fn is_online(&self, user: &UserId) -> bool;
-}
-
-impl LocalPresence for SessionRegistry {
-    fn is_online(&self, user: &UserId) -> bool {
-        Self::is_online(self, user)
-    }
-}
-
 /// Presence queries and typing indicators, sent to all other nodes.
 pub(crate) trait RemotePresence: Send + Sync + 'static {
     /// Returns whether any other node has a live session of `user`. A node that does not respond in
@@ -77,9 +66,17 @@ pub(crate) trait RemotePresence: Send + Sync + 'static {
         users: Arc<[UserId]>,
     ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>>;
     /// Sends a typing indicator to all other nodes, without retries.
-    fn broadcast_typing(&self, typing: &TypingEvent) -> BoxFuture<'static, ()>;
+    fn broadcast_typing(
+        &self,
+        typing: &TypingEvent,
+        recipients: &[UserId],
+    ) -> BoxFuture<'static, ()>;
     /// Sends a partial message to all other nodes that are reachable, without retries.
-    fn broadcast_partial(&self, partial: &PartialMessage) -> BoxFuture<'static, ()>;
+    fn broadcast_partial(
+        &self,
+        partial: &PartialMessage,
+        recipients: &[UserId],
+    ) -> BoxFuture<'static, ()>;
 }
 
 /// A user's presence.
@@ -96,8 +93,7 @@ pub(crate) struct PresenceStatus {
 pub(crate) struct Presence {
     session_registry: SessionRegistry,
     remote: Arc<dyn RemotePresence>,
-    replica: Arc<dyn Replica>,
-    router: Router,
+    shards: Shards,
     clock: Arc<dyn Clock>,
     devices: Arc<Mutex<LruCache<Identity, UpdateState>>>,
 }
@@ -115,12 +111,11 @@ impl Presence {
     pub(crate) fn new(
         session_registry: SessionRegistry,
         remote: Arc<dyn RemotePresence>,
-        replica: Arc<dyn Replica>,
-        router: Router,
+        shards: Shards,
         clock: Arc<dyn Clock>,
     ) -> Self {
         let devices = Arc::new(Mutex::new(LruCache::unbounded()));
-        Self { session_registry, remote, replica, router, clock, devices }
+        Self { session_registry, remote, shards, clock, devices }
     }
 
     /// Returns whether any node has a live session of `user`. A node that has not responded for
@@ -132,16 +127,16 @@ impl Presence {
     /// Returns the presence of an existing user.
     ///
     /// # Errors
-    /// If the local replica cannot be read.
-    pub(crate) async fn status(&self, user: &UserId) -> Result<PresenceStatus, StoreError> {
+    /// If the user is offline and no replica of their shard can be read.
+    pub(crate) async fn status(&self, user: &UserId) -> Result<PresenceStatus, Problem> {
         let online = planted::bug(planted::Bug::AlwaysOnline) || self.is_online(user).await;
         if online {
             return Ok(PresenceStatus { online, last_seen: Some(self.clock.now()) });
         }
-        // Catch up first, to see a recent disconnect from another node. Without a quorum, use the
-        // local state.
-        let _ = timeout(CATCH_UP_TIMEOUT, self.router.linearize(user.slot())).await;
-        let account = self.replica.user(user)?;
+        // Catch up first, to see a recent disconnect from another node. Without a quorum, any
+        // replica will do.
+        let _ = timeout(CATCH_UP_TIMEOUT, self.shards.router().linearize(user.slot())).await;
+        let account = self.shards.user(user).await?;
         let last_seen = account.map(|account| account.last_seen).filter(|at| *at > Timestamp(0));
         Ok(PresenceStatus { online, last_seen })
     }
@@ -213,7 +208,7 @@ impl Presence {
         let user = &identity.user;
         let mark = UserCommand::MarkSeen { at, device: Some(identity.device) };
         let command = proto::encode_user_command(user, &mark);
-        if let Err(error) = self.router.submit(user.slot(), command).await {
+        if let Err(error) = self.shards.router().submit(user.slot(), command).await {
             tracing::debug!(%user, %error, "cannot update last-seen time");
         }
     }

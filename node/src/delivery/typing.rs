@@ -1,108 +1,93 @@
-//! Delivers typing indicators and partial messages, from local clients or from other nodes, to the
-//! members' sessions on this node. They are never stored or retried, and are dropped when a queue
-//! is full.
+//! Delivers typing indicators and partial messages to the members' sessions. They are never stored
+//! or retried, and are dropped when a queue is full.
+//!
+//! The sender's node reads the recipients and names them in its broadcast, so the other nodes read
+//! no rows.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use chat::{ConversationId, Member, UserId};
-use store::StoreError;
-use store::tables::Tables;
+use chat::{ConversationId, UserId};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
 
 use crate::delivery::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
-use crate::shard::history::Replica;
-use crate::shard::state::ShardReader;
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Shards};
 
-/// Looks up a conversation's members in the local replica.
-trait MemberLookup: Send + Sync {
-    fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError>;
+/// Answers this module's queries for other nodes.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<ReadRecipients>();
 }
 
-/// Returns the members without a blocked user, who neither sends nor receives indicators: those of
-/// the blocker would reveal their presence.
-fn unblocked_members(
-    replica: &dyn Replica,
-    id: ConversationId,
-) -> Result<BTreeMap<UserId, Member>, StoreError> {
-    let mut members = replica.members(id)?;
-    if members.len() == 2 {
-        let blocks = replica.blocks(id)?;
-        if blocks.by_low {
-            members.pop_last();
+/// Reads the members without a blocked user, who neither sends nor receives indicators: those of
+/// the blocker would reveal their presence. Returns nobody unless `from` is among them.
+#[derive(Serialize, Deserialize)]
+struct ReadRecipients {
+    conversation: ConversationId,
+    from: UserId,
+}
+
+impl Query for ReadRecipients {
+    const NAME: &'static str = "typing_recipients";
+    type Output = Vec<UserId>;
+
+    fn slot(&self) -> u16 {
+        self.conversation.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Vec<UserId>, QueryError> {
+        // A non-member must not cause a read of all members.
+        if shard.member(self.conversation, &self.from)?.is_none() {
+            return Ok(Vec::new());
         }
-        if blocks.by_high {
-            members.pop_first();
+        let mut members = shard.members(self.conversation)?;
+        if members.len() == 2 {
+            let blocks = shard.blocks(self.conversation)?;
+            if blocks.by_low {
+                members.pop_last();
+            }
+            if blocks.by_high {
+                members.pop_first();
+            }
         }
-    }
-    Ok(members)
-}
-
-struct ReplicaLookup(Arc<dyn Replica>);
-
-impl MemberLookup for ReplicaLookup {
-    fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
-        unblocked_members(&*self.0, id)
+        Ok(if members.contains_key(&self.from) {
+            members.into_keys().collect()
+        } else {
+            Vec::new()
+        })
     }
 }
 
-/// Holds the tables weakly, so that the peer RPC handler does not keep them open after the node has
-/// released them.
-struct WeakTablesLookup(Weak<dyn Tables>);
-
-impl MemberLookup for WeakTablesLookup {
-    fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
-        self.0.upgrade().map_or_else(
-            || Ok(BTreeMap::new()),
-            |tables| unblocked_members(&ShardReader::new(tables), id),
-        )
-    }
-}
-
-/// Posts typing indicators to this node's sessions. Cheap to clone.
+/// Finds the recipients of indicators, and posts them to this node's sessions. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct TypingNotifier {
     session_registry: SessionRegistry,
-    members: Arc<dyn MemberLookup>,
+    shards: Shards,
 }
 
 impl TypingNotifier {
-    /// Creates a notifier for the sessions in `directory` that looks up members in `replica`.
-    pub(crate) fn new(session_registry: SessionRegistry, replica: Arc<dyn Replica>) -> Self {
-        Self { session_registry, members: Arc::new(ReplicaLookup(replica)) }
+    pub(crate) fn new(session_registry: SessionRegistry, shards: Shards) -> Self {
+        Self { session_registry, shards }
     }
 
-    /// Creates a notifier that holds `tables` weakly and does nothing once they are dropped.
-    pub(crate) fn with_weak_tables(
-        session_registry: SessionRegistry,
-        tables: &Arc<dyn Tables>,
-    ) -> Self {
-        Self { session_registry, members: Arc::new(WeakTablesLookup(Arc::downgrade(tables))) }
+    /// Returns who gets the indicators of `from`: nobody if that user is blocked or not a member.
+    ///
+    /// # Errors
+    /// If the conversation's shard cannot be read.
+    pub(crate) async fn recipients(
+        &self,
+        conversation: ConversationId,
+        from: &UserId,
+    ) -> Result<Vec<UserId>, Problem> {
+        self.shards.query(ReadRecipients { conversation, from: from.clone() }).await
     }
 
-    /// Posts the indicator to all local sessions of the conversation's members, provided that the
-    /// typing user is a member.
-    pub(crate) fn notify(&self, typing: &TypingEvent) {
-        self.post(typing.conversation, &typing.user, &Hint::Typing(Arc::new(typing.clone())));
+    /// Posts the indicator to the local sessions of `recipients`.
+    pub(crate) fn notify(&self, typing: TypingEvent, recipients: &[UserId]) {
+        self.session_registry.post_each(recipients, &Hint::Typing(Arc::new(typing)));
     }
 
     /// Like [`Self::notify`], for the text of an unfinished message.
-    pub(crate) fn notify_partial(&self, partial: PartialMessage) {
-        let partial = Arc::new(partial);
-        self.post(partial.conversation, &partial.user, &Hint::Partial(Arc::clone(&partial)));
-    }
-
-    fn post(&self, conversation: ConversationId, from: &UserId, hint: &Hint) {
-        if self.session_registry.is_empty() {
-            return;
-        }
-        match self.members.members(conversation) {
-            Ok(members) if members.contains_key(from) => {
-                self.session_registry.post_all(&members, hint);
-            }
-            Ok(_) => {}
-            Err(error) => {
-                tracing::error!(%error, "dropping a typing indicator or partial message: cannot read the members from the local replica")
-            }
-        }
+    pub(crate) fn notify_partial(&self, partial: PartialMessage, recipients: &[UserId]) {
+        self.session_registry.post_each(recipients, &Hint::Partial(Arc::new(partial)));
     }
 }

@@ -42,10 +42,9 @@ use crate::search::{OtherReplicas, SearchCoordinator};
 use crate::send::{HookClient, Policies, SendPipeline};
 use crate::session::{NodeAddresses, SessionContext, Sessions};
 use crate::shard::config_watch::{ClusterConfigWatch, SettingsSource, feature_level_source};
-use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::history::HistoryReader;
 use crate::shard::meta::MetaClient;
 use crate::shard::query::Shards;
-use crate::shard::state::ShardReader;
 use crate::shard::work_queue::{LeaderSlots, LeaderSlotsSource};
 use crate::systemd::SystemdNotifier;
 
@@ -224,12 +223,10 @@ impl RunningNode {
         let browsers =
             BrowserIdentity::generate(self.clock.now().0).map_err(IdentityError::from)?;
         let keys = self.watch_token_keys(config_rx.clone());
-        let replica = Arc::new(ShardReader::new(Arc::clone(&self.tables)));
         let assets = self.start_assets(&config_rx, &access.shards, objects);
         let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
         let shards = access.shards.clone();
-        let context =
-            Arc::new(self.session_context(shards, replica, assets, (tokens, issuers), &config_rx));
+        let context = Arc::new(self.session_context(shards, assets, (tokens, issuers), &config_rx));
         let api_state = Arc::new(self.api_state(&context, browsers, meta));
         api_state.feed.register_waits(&access.queries);
         if let Some(reloader) = &self.node.reloader {
@@ -272,7 +269,6 @@ impl RunningNode {
     fn session_context(
         &self,
         shards: Shards,
-        replica: Arc<dyn Replica>,
         assets: AssetService,
         (tokens, issuers): (TokenService, Issuers),
         config_rx: &ClusterConfigWatch,
@@ -287,8 +283,7 @@ impl RunningNode {
         let presence = Presence::new(
             session_registry.clone(),
             Arc::clone(&other_nodes),
-            Arc::clone(&replica),
-            router.clone(),
+            shards.clone(),
             Arc::clone(&clock),
         );
         let profiles = authenticator.profiles.clone();
@@ -313,11 +308,12 @@ impl RunningNode {
         SessionContext {
             pipeline: Arc::new(pipeline),
             history: HistoryReader::new(shards.clone()),
-            typing: TypingNotifier::new(session_registry.clone(), Arc::clone(&replica)),
+            typing: TypingNotifier::new(session_registry.clone(), shards.clone()),
             node: self.config.node,
             background: self.background.clone(),
             limits: Arc::new(RateLimits::new(&self.config.limits)),
             watches: self.node.watches.clone(),
+            changefeed: self.node.changefeed.clone(),
             recent_activity: self.node.recent_changes.clone(),
             trace: self.node.trace.clone(),
             feature_level: feature_level_source(config_rx.clone()),
@@ -325,7 +321,6 @@ impl RunningNode {
             assets,
             router,
             shards,
-            replica,
             lists: Arc::clone(&authenticator.lists),
             tokens: authenticator.tokens.clone(),
             authenticator: Arc::new(authenticator),
@@ -514,8 +509,7 @@ impl RunningNode {
             watches: context.watches.clone(),
             session_registry: context.session_registry.clone(),
             remote: Arc::clone(&context.other_nodes),
-            replica: Arc::clone(&context.replica),
-            router: context.router.clone(),
+            shards: context.shards.clone(),
             clock: Arc::clone(&self.clock),
         };
         self.spawn_background("watches", poller.run(self.stop.clone()));

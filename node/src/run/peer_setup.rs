@@ -14,7 +14,6 @@ use transport::peer::{self, Incarnation, PeerTransport};
 
 use super::{ANNOUNCE_RETRY_DELAY, Error, RunningNode, stored_cluster_config};
 use crate::control::identity;
-use crate::delivery::typing::TypingNotifier;
 use crate::peer_server::PeerServer;
 use crate::shard::meta::MetaClient;
 use crate::shard::peer_network::{PeerNetwork, report_health};
@@ -41,11 +40,7 @@ impl RunningNode {
         let server = PeerServer {
             raft: self.node.raft.clone(),
             wake_batcher: self.node.wake_batcher.clone(),
-            presence: Arc::new(self.node.session_registry.clone()),
-            typing: TypingNotifier::with_weak_tables(
-                self.node.session_registry.clone(),
-                &self.tables,
-            ),
+            sessions: self.node.session_registry.clone(),
             assets: self.assets.clone(),
             uploads: Arc::clone(&self.uploads),
             digests: self.node.digests.clone(),

@@ -48,6 +48,8 @@ impl RunningNode {
 /// Registers the queries that need nothing but a shard's rows.
 fn register_queries(server: &QueryServer) {
     query::register_row_queries(server);
+    crate::delivery::presence::register_queries(server);
+    crate::delivery::typing::register_queries(server);
     crate::shard::history::register_queries(server);
     crate::shard::conversation_lists::register_queries(server);
     crate::shard::profiles::register_queries(server);

@@ -21,11 +21,11 @@ use tokio::time::Instant;
 use transport::Encoding;
 use transport::connection::{FRAME_BYTES_MAX, WRITE_BATCH_BYTES};
 
+pub(super) use self::json::{AckStatuses, READS_PER_ITERATION};
 use super::AddressProvider;
 use super::protocol::{ClientRequest, SessionOutput};
 use crate::delivery::presence::WATCHED_MAX;
 use crate::runtime::clock::Clock;
-use crate::shard::history::Replica;
 
 /// Bytes of messages per frame. A single message may be larger.
 ///
@@ -92,14 +92,13 @@ impl Codec {
         encoding: Encoding,
         node: u64,
         clock: Arc<dyn Clock>,
-        replica: Arc<dyn Replica>,
         address_provider: AddressProvider,
     ) -> Self {
         match encoding {
             Encoding::Binary => {
                 Self::Binary(binary::BinaryCodec::new(node, clock, address_provider))
             }
-            Encoding::Text => Self::Json(Box::new(json::JsonCodec::new(replica))),
+            Encoding::Text => Self::Json(Box::default()),
         }
     }
 
@@ -136,16 +135,15 @@ impl Codec {
         }
     }
 
-    /// Encodes the next part of output that is spread over several iterations. Returns whether more
-    /// remains.
-    pub(super) fn encode_pending(&mut self, out: &mut FrameBuffer) -> bool {
-        if let Self::Json(codec) = self {
-            codec.encode_statuses(out);
+    /// Returns the JSON codec, for which the driver reads delivery statuses.
+    pub(super) fn as_json(&mut self) -> Option<&mut json::JsonCodec> {
+        match self {
+            Self::Binary(_) => None,
+            Self::Json(codec) => Some(&mut **codec),
         }
-        self.has_pending()
     }
 
-    /// Whether [`Codec::encode_pending`] has more to encode.
+    /// Whether any output waits for the driver to read delivery statuses.
     pub(super) fn has_pending(&self) -> bool {
         match self {
             Self::Binary(_) => false,

@@ -6,16 +6,17 @@ use crate::assets::AssetService;
 use crate::auth::authenticator::Authenticator;
 use crate::auth::rate_limits::RateLimits;
 use crate::auth::tokens::TokenService;
+use crate::delivery::changefeed::Changefeed;
 use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::presence::{Presence, RemotePresence, WatchRegistry};
-use crate::delivery::resume::RecentChanges;
+use crate::delivery::resume::{AppliedIndexes, RecentChanges};
 use crate::delivery::typing::TypingNotifier;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{Clock, Entropy};
 use crate::send::SendPipeline;
 use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
-use crate::shard::history::{HistoryReader, Replica};
+use crate::shard::history::HistoryReader;
 use crate::shard::query::Shards;
 use crate::shard::router::Router;
 use crate::shard::trace::MessageTracer;
@@ -30,8 +31,6 @@ pub(crate) struct SessionContext {
     pub(crate) router: Router,
     /// Reads any shard.
     pub(crate) shards: Shards,
-    /// Read access to the state applied on this node.
-    pub(crate) replica: Arc<dyn Replica>,
     pub(crate) history: HistoryReader,
     pub(crate) lists: Arc<ConversationLists>,
     /// Grants a conversation access to the assets that a message refers to.
@@ -52,7 +51,9 @@ pub(crate) struct SessionContext {
     pub(crate) typing: TypingNotifier,
     /// Sends typing indicators to the other nodes.
     pub(crate) other_nodes: Arc<dyn RemotePresence>,
-    /// Tracks which conversations changed recently.
+    /// Subscribes sessions to the events of the shards that this node does not serve.
+    pub(crate) changefeed: Changefeed,
+    /// Tracks which conversations changed recently in the replicas on this node.
     pub(crate) recent_activity: RecentChanges,
     /// Records when messages passed each stage on this node.
     pub(crate) trace: MessageTracer,
@@ -60,4 +61,11 @@ pub(crate) struct SessionContext {
     pub(crate) feature_level: FeatureLevelSource,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
+}
+
+impl SessionContext {
+    /// Returns, for each shard, an index up to which every hint has been posted to the sessions.
+    pub(super) fn checkpoints(&self) -> AppliedIndexes {
+        self.changefeed.checkpoints(&self.recent_activity.applied_indexes())
+    }
 }

@@ -4,7 +4,7 @@
 //! It handles no bytes, spawns no tasks and reads no clock, so tests can script everything it does.
 //! The driver executes the actions in order and passes their results to the `handle_*` methods.
 //!
-//! A hint is a best-effort notification of something that this node has just applied.
+//! A hint is a best-effort notification of something that a shard has just applied.
 
 mod changes;
 mod delivery;

@@ -2,8 +2,8 @@
 //! IO.
 //!
 //! Each conversation has one pointer, `next`. A hint with seq `next` is delivered, and one with a
-//! lower seq was delivered before. A higher seq reveals a gap, which is filled by reading the local
-//! replica. During catch-up, hints only raise the known end, so older messages come first.
+//! lower seq was delivered before. A higher seq reveals a gap, which is filled by reading the
+//! shard. During catch-up, hints only raise the known end, so older messages come first.
 //!
 //! Messages sent on this connection are skipped, because the client has their acknowledgement. For
 //! JSON clients, so are messages that the device sent before the connection opened. A message that
@@ -12,7 +12,7 @@
 //! Changes work the same way, with the pointer `next_change`. A change is sent after all messages
 //! that preceded it, so a client never gets an edit of a message that it lacks.
 //!
-//! A hint is a best-effort notification of something that this node has just applied.
+//! A hint is a best-effort notification of something that a shard has just applied.
 
 mod changes;
 
@@ -20,11 +20,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use chat::{ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
+use serde::{Deserialize, Serialize};
 
 use super::protocol::Watermarks;
+use crate::shard::history::DeliveryStatuses;
 
-/// A device's position in a conversation, as read from the local replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A device's position in a conversation, as read from the shard.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DevicePosition {
     pub(crate) kind: Arc<ConversationKind>,
     /// The first seq that the user may see.
@@ -98,7 +100,7 @@ pub(crate) enum HintAction {
     Refresh,
 }
 
-/// A read that is needed from the local replica.
+/// A read that is needed from the shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PendingRead {
     /// The messages after this seq.
@@ -107,27 +109,30 @@ pub(crate) enum PendingRead {
     Changes(ConversationId, ChangeNumber),
 }
 
-/// Messages read from the local replica, with their overlays (edits, deletions and reactions).
-#[derive(Debug, Default)]
+/// Messages read from the shard, with their overlays (edits, deletions and reactions).
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StoredPage {
     pub(crate) messages: Vec<Message>,
     pub(crate) overlays: BTreeMap<Seq, Overlay>,
+    /// Read only for a JSON client.
+    pub(crate) statuses: Box<DeliveryStatuses>,
     /// The first seq that the user may see. Earlier messages may have expired.
     pub(crate) visible_from: Seq,
 }
 
 impl From<Vec<Message>> for StoredPage {
     fn from(messages: Vec<Message>) -> Self {
-        Self { messages, overlays: BTreeMap::new(), visible_from: Seq(1) }
+        Self { messages, visible_from: Seq(1), ..Self::default() }
     }
 }
 
 /// The messages of a [`StoredPage`] that are to be sent to the client.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub(crate) struct DeliveryBatch {
     pub(crate) kind: Arc<ConversationKind>,
     pub(crate) messages: Vec<Message>,
     pub(crate) overlays: BTreeMap<Seq, Overlay>,
+    pub(crate) statuses: Box<DeliveryStatuses>,
     pub(crate) catching_up: bool,
 }
 
@@ -243,6 +248,17 @@ impl DeliveryTracker {
         self.early_hints.remove(&id);
     }
 
+    /// Ends the catch-up of a conversation that cannot be read now, so that it does not hold back the
+    /// others. Its next position continues the delivery.
+    pub(crate) fn postpone(&mut self, id: ConversationId) {
+        self.catch_up_targets.remove(&id);
+    }
+
+    /// Returns the conversations that this connection has a position in.
+    pub(crate) fn tracked(&self) -> BTreeSet<ConversationId> {
+        self.conversations.keys().copied().collect()
+    }
+
     /// Whether the user is known to have left the conversation.
     pub(crate) fn has_left(&self, id: ConversationId) -> bool {
         self.left.contains_key(&id)
@@ -318,7 +334,7 @@ impl DeliveryTracker {
         should_skip: impl Fn(&Message) -> bool,
         must_wait: impl Fn(&Message) -> bool,
     ) -> Option<DeliveryBatch> {
-        let Some(StoredPage { messages: page, overlays, visible_from }) = page else {
+        let Some(StoredPage { messages: page, overlays, statuses, visible_from }) = page else {
             self.untrack(id);
             return None;
         };
@@ -353,7 +369,13 @@ impl DeliveryTracker {
         let kind = Arc::clone(&state.kind);
         self.advance(id);
         self.queue_read(id);
-        (!messages.is_empty()).then_some(DeliveryBatch { kind, messages, overlays, catching_up })
+        (!messages.is_empty()).then_some(DeliveryBatch {
+            kind,
+            messages,
+            overlays,
+            statuses,
+            catching_up,
+        })
     }
 
     /// Whether the conversation's next message may not be sent yet.

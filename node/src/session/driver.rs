@@ -4,17 +4,22 @@
 //! actions, and writes all output at once. No task is spawned per message. Proposals are submitted
 //! in frame order, because submitting fixes their position in the queue.
 //!
-//! A hint is a best-effort notification of something that this node has just applied.
+//! A hint is a best-effort notification of something that a shard has just applied.
 
 mod inbound;
 mod outbound;
 mod pending;
 mod proposals;
+mod reading;
 mod signals;
+mod statuses;
 
 use pending::PendingProposal;
+use reading::UnavailableShards;
+use statuses::MissedStatus;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +29,6 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::Problem;
-use store::StoreError;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use transport::{
@@ -48,7 +52,6 @@ use crate::delivery::resume::{AppliedIndexes, ResumeToken};
 use crate::send::ProposalError;
 use crate::session::SessionContext;
 use crate::shard::history::{HistoryPage, SeqRanges};
-use crate::shard::problems;
 use crate::shard::router::{CommandOrder, RouteError};
 
 /// Maximum number of hints taken from the mailbox at once.
@@ -70,9 +73,12 @@ enum Completion {
     Authenticated(Result<SessionSetup, Problem>),
     /// A token that was presented on the open connection has been verified.
     Reauthenticated(Result<TokenExpiry, Problem>),
-    PositionsLoaded(Result<(LoadedPositions, NewestConfirmed), StoreError>),
-    /// The local replica has caught up with this slot.
+    /// With the slots to which a reload was limited, if it was.
+    PositionsLoaded(Result<(LoadedPositions, NewestConfirmed), Problem>, Option<Vec<Range<u16>>>),
+    /// A read barrier on this slot has succeeded.
     Fresh(u16),
+    /// The unavailable shard that ends before this slot can be read again.
+    Readable(u16),
     /// The approval of this proposal has succeeded or failed.
     Approved(Box<QueuedProposal>, Result<(), Problem>),
     History(Ticket, Result<HistoryPage, Problem>),
@@ -117,6 +123,12 @@ struct Driver {
     positions_loaded: bool,
     /// The number of position loads in flight.
     loads_in_flight: usize,
+    /// Set while any shard that the session has tried to read is unavailable.
+    unavailable: Option<Box<UnavailableShards>>,
+    /// Set while the status updates that a JSON client has missed are still to be read.
+    missed_status: Option<Box<MissedStatus>>,
+    /// A read has waited for another node, so output and input come before the next action.
+    should_yield: bool,
     /// The client's resume token, held until the first position load starts.
     resume_from: Option<ResumeToken>,
     /// The last seq of each conversation when the connection opened, held until the positions are
@@ -235,7 +247,6 @@ impl Driver {
         signals: &NodeSignals,
     ) -> Self {
         let clock = Arc::clone(&context.clock);
-        let replica = Arc::clone(&context.replica);
         let background = FuturesUnordered::new();
         background.push(signals::stop(signals.stop.clone()));
         let mut drain = signals.drain.clone();
@@ -247,16 +258,13 @@ impl Driver {
         node_addresses.mark_unchanged();
         Self {
             session: Session::new(Instant::now(), credentials),
-            codec: Codec::new(
-                encoding,
-                context.node,
-                clock,
-                replica,
-                Arc::clone(&signals.address_provider),
-            ),
+            codec: Codec::new(encoding, context.node, clock, Arc::clone(&signals.address_provider)),
             binary,
             positions_loaded: false,
             loads_in_flight: 0,
+            unavailable: None,
+            missed_status: None,
+            should_yield: false,
             resume_from: None,
             initial_heads: None,
             wants_resume_tokens: false,
@@ -293,8 +301,12 @@ impl Driver {
             let close = self.execute_actions().await;
             let mut more = self.out.bytes >= FLUSH_THRESHOLD_BYTES;
             self.codec.flush(&mut self.out);
+            if self.codec.has_pending() {
+                Box::pin(self.encode_statuses(close.is_none())).await;
+            }
+            more |= std::mem::take(&mut self.should_yield);
             if close.is_none() {
-                more |= self.codec.encode_pending(&mut self.out);
+                more |= self.codec.has_pending();
                 self.advance_status_sent();
             }
             if !self.out.frames.is_empty() {
@@ -464,10 +476,13 @@ impl Driver {
                 self.session.handle_authenticated(Err(problem))
             }
             Completion::Reauthenticated(verified) => self.session.handle_token(verified),
-            Completion::PositionsLoaded(Ok((loaded, confirmed))) => {
-                self.handle_positions_loaded(loaded, confirmed)
+            Completion::PositionsLoaded(Ok((loaded, confirmed)), slots) => {
+                self.handle_positions_loaded(loaded, confirmed, slots.as_deref())
             }
-            Completion::PositionsLoaded(Err(error)) => self.fail_on_store_error(&error),
+            Completion::PositionsLoaded(Err(problem), _) => {
+                self.session.fail(problem, CloseReason::Internal)
+            }
+            Completion::Readable(end) => self.handle_readable(end),
             Completion::Approved(queued, result) => self.handle_approved(*queued, result),
             Completion::Fresh(slot) => self.session.handle_fresh(&[slot].into()),
             Completion::History(ticket, result) => self.session.handle_history(ticket, result),
@@ -485,32 +500,32 @@ impl Driver {
         }
     }
 
-    /// Closes the connection after a storage error.
-    fn fail_on_store_error(&mut self, error: &StoreError) {
-        self.session.fail(problems::from_store(error), CloseReason::Internal);
-    }
-
-    /// Executes actions until none are left or the output buffer is full. Returns the close reason
-    /// if the session closed.
+    /// Executes actions until none are left, the output buffer is full or a read has waited. Returns
+    /// the close reason if the session closed.
     async fn execute_actions(&mut self) -> Option<CloseReason> {
-        while self.out.bytes < FLUSH_THRESHOLD_BYTES {
+        while self.out.bytes < FLUSH_THRESHOLD_BYTES && !self.should_yield {
+            if self.missed_status.is_some() {
+                Box::pin(self.recover_missed_status()).await;
+            }
             match self.session.poll_action()? {
                 Action::Emit(output) => self.emit(output),
-                // Boxed, so that an idle connection does not carry this future's memory.
+                // Boxed, so that an idle connection does not carry the memory of these futures.
                 Action::Propose { ticket, proposal } => {
                     Box::pin(self.propose(ticket, proposal)).await
                 }
                 Action::Close(reason) => return Some(reason),
                 Action::ReadMessages { conversation, after } => {
-                    self.read_messages(conversation, after)
+                    Box::pin(self.read_messages(conversation, after)).await
                 }
                 Action::ReadChanges { conversation, after } => {
-                    self.read_changes(conversation, after);
+                    Box::pin(self.read_changes(conversation, after)).await;
                 }
-                Action::BroadcastTyping(typing) => self.broadcast_typing(typing),
+                Action::BroadcastTyping(typing) => Box::pin(self.broadcast_typing(typing)).await,
                 Action::Watch(users) => self.watch_presence(users),
-                Action::RefreshPosition(conversation) => self.refresh_position(conversation),
-                Action::ReadFloors(conversation) => self.read_floors(conversation),
+                Action::RefreshPosition(conversation) => {
+                    Box::pin(self.refresh_position(conversation)).await
+                }
+                Action::ReadFloors(conversation) => Box::pin(self.read_floors(conversation)).await,
                 Action::Linearize(slot) => {
                     let fresh = setup::wait_until_fresh(Arc::clone(&self.context), slot);
                     self.background.push(fresh.map(move |()| Completion::Fresh(slot)).boxed());
@@ -527,7 +542,10 @@ impl Driver {
                         setup::reauthenticate(Arc::clone(&self.context), identity, token);
                     self.background.push(verified.map(Completion::Reauthenticated).boxed());
                 }
-                Action::LoadPositions => self.start_loading_positions(),
+                Action::LoadPositions => {
+                    self.start_loading_positions(None);
+                    self.record_connected();
+                }
                 Action::ReadHistory { ticket, query } => self.read_history(ticket, query),
             }
         }

@@ -4,7 +4,7 @@
 //! sends no status for a slot (a hash partition of conversations) until the slot is *fresh*: a
 //! linearizable read barrier on its shard has completed since the connection opened. Notifications
 //! of applied entries that were queued before the barrier may be stale, so a conversation's first
-//! status is always read from the local replica.
+//! status is always read from the shard.
 //!
 //! Messages are not withheld, because their sequence numbers order them and reveal gaps. The
 //! exception is JSON, where a message includes its status: there the user's own messages wait for
@@ -29,7 +29,7 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// Records that the local replica has caught up with `slots`. Returns the conversations that
+    /// Records that a read barrier on `slots` has succeeded. Returns the conversations that
     /// waited for them.
     pub(crate) fn mark_fresh(&mut self, slots: &BTreeSet<u16>) -> Vec<ConversationId> {
         self.fresh.extend(slots);

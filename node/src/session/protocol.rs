@@ -13,13 +13,14 @@ use chat::{
 };
 use proto::Problem;
 use proto::frame::ChangeRequest;
+use serde::{Deserialize, Serialize};
 use transport::CloseReason;
 
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{PartialMessage, SharedMessage, TypingEvent};
 use crate::delivery::presence::PresenceUpdate;
 use crate::send::{Proposal, SubmittedMessage};
-use crate::shard::history::{HistoryPage, HistoryQuery, SeqRanges};
+use crate::shard::history::{DeliveryStatuses, HistoryPage, HistoryQuery, SeqRanges};
 
 /// Identifies a pending proposal or history read. Unique within a session.
 pub(crate) type Ticket = u64;
@@ -74,11 +75,12 @@ pub(crate) enum SessionOutput {
     },
     /// A message delivered straight from its fan-out hint.
     Live(Arc<SharedMessage>),
-    /// Messages read from the local replica, in ascending order.
+    /// Messages read from the shard, in ascending order.
     Messages {
         kind: Arc<ConversationKind>,
         messages: Vec<Message>,
         overlays: BTreeMap<Seq, Overlay>,
+        statuses: Box<DeliveryStatuses>,
         catching_up: bool,
     },
     /// The response to a message operation. There is exactly one for each.
@@ -163,7 +165,7 @@ pub(crate) struct PendingChange {
 }
 
 /// The seqs up to which messages are delivered and read. For a single device, `read <= delivered`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Watermarks {
     pub(crate) delivered: Seq,
     pub(crate) read: Seq,
@@ -204,9 +206,9 @@ pub(crate) enum Action {
     LoadPositions,
     /// Submit the proposal, then call `handle_outcome`. Proposals must be submitted in this order.
     Propose { ticket: Ticket, proposal: Proposal },
-    /// Read the messages after `after` from the local replica, then call `handle_page`.
+    /// Read the messages after `after` from the shard, then call `handle_page`.
     ReadMessages { conversation: ConversationId, after: Seq },
-    /// Read the changes after `after` from the local replica, then call `handle_changes`.
+    /// Read the changes after `after` from the shard, then call `handle_changes`.
     ReadChanges { conversation: ConversationId, after: ChangeNumber },
     /// Send the user's typing indicator to the conversation's members on all nodes.
     BroadcastTyping(TypingEvent),
@@ -216,7 +218,7 @@ pub(crate) enum Action {
     RefreshPosition(ConversationId),
     /// Read how far the other members have received and read, then call `handle_floors`.
     ReadFloors(ConversationId),
-    /// Wait, without a timeout, until the local replica has caught up with this slot, then call
+    /// Wait, without a timeout, until a read barrier on this slot succeeds, then call
     /// `handle_fresh`.
     Linearize(u16),
     /// Read a page of history, then call `handle_history`.

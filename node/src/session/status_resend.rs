@@ -5,14 +5,21 @@
 //! behind, none of those has a status yet, so the user's newest delivered and newest read message
 //! are added. Status is cumulative: they tell the client about all earlier messages too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use chat::{ConversationId, Seq, UserId};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 
+use super::SessionContext;
+use super::reads::batch::{ConversationRead, read_conversations};
 use super::setup::RECENT_CONVERSATIONS_MAX;
 use crate::auth::tokens::Identity;
+use crate::delivery::resume::{AppliedIndexes, RecentChanges};
 use crate::shard::history::{Direction, MessageRange, Replica, SeqRanges};
+use crate::shard::query::{HeldShard, Recency};
 
 /// Limits on the newest messages: per conversation, and in total.
 const NEWEST_PER_CONVERSATION_MAX: u64 = 64;
@@ -25,35 +32,92 @@ const LOOKBACK_PAGE_SIZE: usize = 16;
 /// The user's newest delivered and newest read message, by conversation.
 pub(super) type NewestConfirmed = BTreeMap<ConversationId, SeqRanges>;
 
+/// Reads which messages other members received or read between two sets of indexes, and whether the
+/// shard's record of that is complete.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadMissedStatus {
+    pub(super) user: UserId,
+    pub(super) since: Arc<AppliedIndexes>,
+    pub(super) until: Arc<AppliedIndexes>,
+}
+
+impl ConversationRead for ReadMissedStatus {
+    const NAME: &'static str = "session_missed_status";
+    type Input = ();
+    type Output = (SeqRanges, bool);
+
+    fn read(
+        &self,
+        shard: &HeldShard,
+        recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<(SeqRanges, bool), StoreError> {
+        let ranges =
+            recent.cursor_changes(shard.group(), id, &self.user, (&*self.since, &*self.until));
+        Ok((ranges, recent.covers(shard.group(), &self.since)))
+    }
+}
+
 /// Finds the user's newest message that all other members have received, and the newest that they
-/// have read, in each of `conversations` in which the device has sent one.
-pub(super) async fn find_newest_confirmed(
-    replica: &dyn Replica,
-    Identity { user, device }: &Identity,
-    conversations: &[ConversationId],
-) -> Result<NewestConfirmed, StoreError> {
-    let mut found = NewestConfirmed::new();
-    for id in conversations {
-        if replica.producer(*id, *device)?.is_none() {
-            continue;
+/// have read, if the device has sent one. Finds nothing if the shard knows every status change after
+/// `since`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ReadNewestConfirmed {
+    pub(super) identity: Identity,
+    pub(super) since: Arc<AppliedIndexes>,
+}
+
+impl ConversationRead for ReadNewestConfirmed {
+    const NAME: &'static str = "session_newest_confirmed";
+    const YIELD_EVERY: usize = 1;
+    type Input = ();
+    type Output = Vec<Seq>;
+
+    fn read(
+        &self,
+        shard: &HeldShard,
+        recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<Vec<Seq>, StoreError> {
+        let Identity { user, device } = &self.identity;
+        if recent.covers(shard.group(), &self.since) || shard.producer(id, *device)?.is_none() {
+            return Ok(Vec::new());
         }
-        let Some(floors) = replica.view(*id, &[])?.map(|view| view.floors()) else { continue };
-        let Some(delivered) = newest_own(replica, user, *id, floors.delivered(user)).await? else {
-            continue;
+        let Some(floors) = shard.view(id, &[])?.map(|view| view.floors()) else {
+            return Ok(Vec::new());
+        };
+        let Some(delivered) = newest_own(&**shard, user, id, floors.delivered(user))? else {
+            return Ok(Vec::new());
         };
         let read = match floors.read(user) {
             floor if floor >= delivered => None,
-            floor => newest_own(replica, user, *id, floor).await?,
+            floor => newest_own(&**shard, user, id, floor)?,
         };
-        for seq in read.into_iter().chain([delivered]) {
-            found.entry(*id).or_default().insert(Seq(seq.0 - 1), seq);
+        Ok(read.into_iter().chain([delivered]).collect())
+    }
+}
+
+/// Runs `read` for `conversations`. Also returns the slots of those that could not be read.
+pub(super) async fn find_newest_confirmed(
+    context: &SessionContext,
+    read: &ReadNewestConfirmed,
+    conversations: &[ConversationId],
+) -> Result<(NewestConfirmed, BTreeSet<u16>), Problem> {
+    let all = conversations.iter().map(|id| (*id, ())).collect();
+    let result = read_conversations(context, Recency::Monotonic, read, all).await?;
+    let mut found = NewestConfirmed::new();
+    for (id, seqs) in result.outputs {
+        for seq in seqs {
+            found.entry(id).or_default().insert(Seq(seq.0.saturating_sub(1)), seq);
         }
     }
-    Ok(found)
+    Ok((found, result.unavailable))
 }
 
 /// Returns the seq of the newest message of `user` among the [`LOOKBACK_MAX`] that end at `up_to`.
-async fn newest_own(
+fn newest_own(
     replica: &dyn Replica,
     user: &UserId,
     id: ConversationId,
@@ -61,7 +125,6 @@ async fn newest_own(
 ) -> Result<Option<Seq>, StoreError> {
     let (after, mut before) = (Seq(up_to.0.saturating_sub(LOOKBACK_MAX)), up_to.next());
     loop {
-        tokio::task::yield_now().await;
         let (limit, direction) = (LOOKBACK_PAGE_SIZE, Direction::NewestFirst);
         let page =
             replica.messages(id, MessageRange { after, before: Some(before), limit, direction })?;

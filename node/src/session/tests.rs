@@ -29,6 +29,7 @@ mod assets;
 mod membership;
 mod overload;
 mod resume;
+mod unavailable;
 
 /// Virtual time advances at once when all tasks are idle, so this timeout causes no real delay.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -554,7 +555,7 @@ async fn full_conversation_list_refuses_only_new_conversations() {
         };
         assert_eq!((problem.code.as_str(), problem.unknown), ("too_many_conversations", false));
     }
-    assert_eq!(context.replica.head(direct()).expect("memory"), None, "nothing was stored");
+    assert_eq!(context.shards.head(direct()).await.expect("memory"), None, "nothing was stored");
     let (mut friend, _) = connect_caught_up(&context, &carol).await;
     friend.send(3, "bob", "after").await;
     assert_eq!(friend.expect_stored(3).await.seq, 2);
@@ -797,7 +798,7 @@ async fn last_connection_to_close_records_last_seen() {
     fake.clock.advance(2000);
     drop((one.reader, one.writer));
     one.session.await.expect("the driver ended");
-    let account = context.replica.user(&alice.user).expect("memory").expect("the user exists");
+    let account = context.shards.user(&alice.user).await.expect("memory").expect("the user exists");
     assert_eq!(account.last_seen.0, crate::api::fake::start_time().0 + 2000);
 }
 

@@ -242,6 +242,11 @@ impl LocalShards {
         state.replicas.values().filter(|shard| state.is_served(shard)).cloned().collect()
     }
 
+    /// Returns the groups that this node serves, with their slots.
+    pub(crate) fn served_slots(&self) -> Vec<(GroupId, Range<u16>)> {
+        self.served().iter().map(|shard| (shard.group(), shard.slots())).collect()
+    }
+
     /// Returns a receiver that is notified whenever [`LocalShards::served`] may have changed.
     pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
         self.0.changed.subscribe()

@@ -152,6 +152,12 @@ impl ProfileCache {
         }
     }
 
+    /// Drops the profiles of the users in `slots`, whose events may have been missed.
+    pub(crate) fn remove_slots(&self, slots: &std::ops::Range<u16>) {
+        let users: Vec<UserId> = self.0.lock().iter().map(|(user, _)| user.clone()).collect();
+        users.iter().filter(|user| slots.contains(&user.slot())).for_each(|user| self.remove(user));
+    }
+
     fn remove(&self, user: &UserId) {
         self.0.lock().pop(user);
     }

@@ -163,6 +163,26 @@ impl Router {
         self.0.shard_end(slot)
     }
 
+    /// Groups `items` by the shard of their `slot`, in ascending order of slot.
+    pub(crate) fn group_by_shard<T>(
+        &self,
+        mut items: Vec<T>,
+        slot: impl Fn(&T) -> u16,
+    ) -> Vec<Vec<T>> {
+        items.sort_by_cached_key(&slot);
+        let (mut groups, mut end) = (Vec::<Vec<T>>::new(), 0);
+        for item in items {
+            match groups.last_mut().filter(|_| slot(&item) < end) {
+                Some(group) => group.push(item),
+                None => {
+                    end = self.shard_end(slot(&item));
+                    groups.push(vec![item]);
+                }
+            }
+        }
+        groups
+    }
+
     /// Returns whether this node had applied all acknowledged writes to `slot` at most `age` ago.
     pub(crate) fn is_fresh_within(&self, slot: u16, age: Duration) -> bool {
         self.0.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)

@@ -105,6 +105,12 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
     postcard::to_stdvec(value).expect("every sequence in a request has a known length").into()
 }
 
+/// Returns the size of `value` in a request or a response.
+pub(crate) fn encoded_len(value: &impl Serialize) -> usize {
+    postcard::experimental::serialized_size(value)
+        .expect("every sequence in a request has a known length")
+}
+
 /// Returns `None` if `bytes` is not an encoded `T`.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()

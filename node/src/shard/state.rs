@@ -40,7 +40,7 @@ mod split;
 mod state_machine;
 
 pub(crate) use applied::{decode_applied, decode_owned_slots, encode_applied, rebase_applied_row};
-pub(crate) use event::{Audience, ShardEvent, ShardListener};
+pub(crate) use event::{Audience, EventBatch, ShardEvent, ShardListener};
 pub(crate) use feed::ShardFeed;
 pub(crate) use install::is_installing;
 pub(crate) use outbox::Outbox;

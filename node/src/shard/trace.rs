@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use raft::GroupId;
 
 use crate::runtime::clock::Clock;
-use crate::shard::state::{ShardEvent, ShardListener};
+use crate::shard::state::{EventBatch, ShardEvent, ShardListener};
 
 /// Number of independently locked ring buffers; each covers a range of slots.
 const STRIPES: usize = 16;
@@ -186,25 +186,34 @@ impl<P: ShardListener> TracingListener<P> {
     pub(crate) fn new(listener: P, tracer: MessageTracer, clock: Arc<dyn Clock>) -> Self {
         Self { listener, tracer, clock }
     }
-}
 
-impl<P: ShardListener> ShardListener for TracingListener<P> {
-    fn on_events(&self, events: &[ShardEvent]) {
+    /// Calls `publish`, and records when it started and ended for each message among `events`.
+    fn trace(&self, events: &[ShardEvent], publish: impl FnOnce()) {
         let messages = |event: &ShardEvent| match event {
             ShardEvent::Message { message, .. } => Some((message.canonical_id(), message.at.0)),
             _ => None,
         };
         let mut messages = events.iter().filter_map(messages).peekable();
         if messages.peek().is_none() {
-            return self.listener.on_events(events);
+            return publish();
         }
         let applied = self.clock.now_us();
-        self.listener.on_events(events);
+        publish();
         let fanned_out = self.clock.now_us();
         for (message, at_ms) in messages {
             self.tracer
                 .record_published(message, [at_ms.saturating_mul(1000), applied, fanned_out]);
         }
+    }
+}
+
+impl<P: ShardListener> ShardListener for TracingListener<P> {
+    fn on_events(&self, events: &[ShardEvent]) {
+        self.trace(events, || self.listener.on_events(events));
+    }
+
+    fn on_batch(&self, batch: &EventBatch<'_>) {
+        self.trace(batch.events, || self.listener.on_batch(batch));
     }
 
     fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {

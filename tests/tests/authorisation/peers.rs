@@ -207,6 +207,7 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
                 conversation: Bytes::new(),
                 user: "az-owner".to_owned(),
                 on: true,
+                recipients: Vec::new(),
             }),
         ),
         ("partial", forward_request::Request::Partial(wire::Partial::default())),

@@ -8,15 +8,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::{ConversationId, DeviceId, ReceiptFloors, Seq, UserId};
+use serde::{Deserialize, Serialize};
 
 use crate::shard::history::SeqRanges;
+use crate::shard::state::ShardEvent;
 
 /// Groups up to this size report each member's progress. Larger groups report only when all members
 /// have reached a message.
 const COUNTED_MEMBERS_MAX: usize = 64;
 
 /// An advance of one user's cursors in a conversation.
-#[derive(Debug)]
+#[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct CursorUpdate {
     pub(crate) conversation: ConversationId,
     pub(crate) user: UserId,
@@ -37,6 +39,25 @@ pub(crate) struct CursorUpdate {
 }
 
 impl CursorUpdate {
+    /// Extracts the update from a cursor event. Returns `None` for other events.
+    pub(crate) fn from_event(event: &ShardEvent) -> Option<Self> {
+        let ShardEvent::Cursors { conversation, user, delivered, read, read_on, audience, floors } =
+            event
+        else {
+            return None;
+        };
+        Some(Self {
+            conversation: *conversation,
+            user: user.clone(),
+            delivered: audience.clamp_to_join(user, *delivered),
+            read: audience.clamp_to_join(user, *read),
+            read_on: *read_on,
+            members: audience.members.len(),
+            has_left: !audience.members.contains_key(user),
+            floors: Arc::clone(floors),
+        })
+    }
+
     /// Returns the messages whose delivery status has changed for `user`, another member. In a
     /// large group, or after a member left, only those that all members have now reached.
     pub(crate) fn affected_ranges(&self, user: &UserId) -> SeqRanges {
@@ -49,7 +70,7 @@ impl CursorUpdate {
 
     /// Returns whether a session of `user` needs this update. `wants_counts` says whether its
     /// session reports how many members have a message, rather than only whether all do.
-    pub(super) fn is_relevant_to(&self, user: &UserId, wants_counts: bool) -> bool {
+    pub(crate) fn is_relevant_to(&self, user: &UserId, wants_counts: bool) -> bool {
         if *user == self.user {
             return self.read_on.is_some();
         }
@@ -58,7 +79,7 @@ impl CursorUpdate {
     }
 
     /// Returns the users, at most three, who may need this update, or `None` if all members may.
-    pub(super) fn limited_recipients(&self) -> Option<BTreeSet<&UserId>> {
+    pub(crate) fn limited_recipients(&self) -> Option<BTreeSet<&UserId>> {
         let affects_all = self.reports_counts() || self.raises_floor(self.floors.overall());
         (!affects_all).then(|| self.floors.furthest_behind().chain([&self.user]).collect())
     }

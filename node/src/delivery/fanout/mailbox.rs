@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, Waker};
@@ -51,9 +52,11 @@ pub(super) struct HintQueue {
 struct QueueState {
     hints: Vec<Hint>,
     lag: Option<MailboxLag>,
+    /// Slots in which anything may have changed without a hint.
+    lagging_slots: Vec<Range<u16>>,
     /// Why the session was ended, if it was.
     ended: Option<ProblemCode>,
-    /// Whether `lag` or `ended` was set since the last receive, which also wakes the session.
+    /// Whether a lag or `ended` was set since the last receive, which also wakes the session.
     is_signalled: bool,
     /// Message hints for this conversation up to this seq are redundant.
     skipped_up_to: Option<(ConversationId, Seq)>,
@@ -121,10 +124,15 @@ impl HintQueue {
         self.update_and_wake(|state| (state.ended, state.is_signalled) = (Some(reason), true));
     }
 
-    /// Signals that any conversation may have changed.
-    pub(super) fn mark_all_lagging(&self) {
+    /// Signals that anything in `slots` may have changed.
+    pub(super) fn mark_slots_lagging(&self, slots: &Range<u16>) {
         self.update_and_wake(|state| {
-            (state.lag, state.is_signalled) = (Some(MailboxLag::All), true)
+            let overlaps = |it: &&mut Range<u16>| it.start <= slots.end && slots.start <= it.end;
+            match state.lagging_slots.iter_mut().find(overlaps) {
+                Some(it) => *it = it.start.min(slots.start)..it.end.max(slots.end),
+                None => state.lagging_slots.push(slots.clone()),
+            }
+            state.is_signalled = true;
         });
     }
 
@@ -165,6 +173,10 @@ impl HintQueue {
 
     pub(super) fn take_lag(&self) -> Option<MailboxLag> {
         self.state.lock().lag.take()
+    }
+
+    pub(super) fn take_lagging_slots(&self) -> Vec<Range<u16>> {
+        std::mem::take(&mut self.state.lock().lagging_slots)
     }
 
     pub(super) fn end_reason(&self) -> Option<ProblemCode> {

@@ -5,11 +5,12 @@
 //! concurrently. A lock is held only for a lookup and a few non-blocking sends.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::{Arc, Weak};
 
 use chat::{ConversationId, DeviceId, Seq, UserId};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use proto::ProblemCode;
 
 use super::Hint;
@@ -36,9 +37,14 @@ pub struct MailboxConfig {
 
 type Partition = RwLock<HashMap<UserId, Vec<Arc<HintQueue>>>>;
 
+/// For each user whose state has changed, whether they are connected now.
+type ChangedUsers = Mutex<BTreeMap<UserId, bool>>;
+
 struct RegistryState {
     profile_cache: ProfileCache,
     partitions: Vec<Partition>,
+    /// Updated under the lock of the user's partition, so that changes are recorded in order.
+    trackers: RwLock<Vec<Weak<ChangedUsers>>>,
     user_count: AtomicUsize,
     session_count: AtomicUsize,
     next_session_id: AtomicU64,
@@ -61,6 +67,7 @@ impl SessionRegistry {
         Self(Arc::new(RegistryState {
             partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
             profile_cache: ProfileCache::default(),
+            trackers: RwLock::default(),
             user_count: AtomicUsize::new(0),
             session_count: AtomicUsize::new(0),
             next_session_id: AtomicU64::new(1),
@@ -87,6 +94,7 @@ impl SessionRegistry {
         let queues = partition.entry(identity.user.clone()).or_default();
         if queues.is_empty() {
             self.0.user_count.fetch_add(1, Ordering::Relaxed);
+            self.record_change(&identity.user, true);
         }
         queues.push(Arc::clone(&queue));
         self.0.session_count.fetch_add(1, Ordering::Relaxed);
@@ -94,6 +102,28 @@ impl SessionRegistry {
         // session reads what was written before that call.
         fence(Ordering::SeqCst);
         Mailbox { registry: self.clone(), queue }
+    }
+
+    /// Starts recording which users connect and disconnect. Those who are connected now count as
+    /// having just connected.
+    pub(crate) fn track_users(&self) -> UserChanges {
+        let changed = Arc::new(ChangedUsers::default());
+        let mut trackers = self.0.trackers.write();
+        trackers.retain(|tracker| tracker.strong_count() > 0);
+        trackers.push(Arc::downgrade(&changed));
+        drop(trackers);
+        for partition in &self.0.partitions {
+            let partition = partition.read();
+            // The iteration order does not matter.
+            changed.lock().extend(partition.keys().map(|user| (user.clone(), true)));
+        }
+        UserChanges(changed)
+    }
+
+    fn record_change(&self, user: &UserId, is_connected: bool) {
+        for tracker in self.0.trackers.read().iter().filter_map(Weak::upgrade) {
+            tracker.lock().insert(user.clone(), is_connected);
+        }
     }
 
     /// Returns whether the user has a session on this node that is not silent.
@@ -128,6 +158,11 @@ impl SessionRegistry {
         }
     }
 
+    /// Posts `hint` to every local session of `users`.
+    pub(crate) fn post_each(&self, users: &[UserId], hint: &Hint) {
+        users.iter().for_each(|user| self.post(user, hint));
+    }
+
     /// Posts `hint` to every local session of the users in `audience`. Iterates over the audience
     /// or the connected users, whichever is smaller.
     pub(crate) fn post_all<M>(&self, audience: &BTreeMap<UserId, M>, hint: &Hint) {
@@ -145,11 +180,11 @@ impl SessionRegistry {
         }
     }
 
-    /// Makes every session recheck all of its conversations.
-    pub(super) fn mark_all_lagging(&self) {
+    /// Makes every session recheck its conversations in `slots`.
+    pub(super) fn mark_slots_lagging(&self, slots: &Range<u16>) {
         for partition in &self.0.partitions {
             // The iteration order does not matter.
-            partition.read().values().flatten().for_each(|queue| queue.mark_all_lagging());
+            partition.read().values().flatten().for_each(|queue| queue.mark_slots_lagging(slots));
         }
     }
 
@@ -183,8 +218,20 @@ impl SessionRegistry {
         if queues.is_empty() {
             partition.remove(user);
             self.0.user_count.fetch_sub(1, Ordering::Relaxed);
+            self.record_change(user, false);
         }
         self.0.session_count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The users who have connected or disconnected; see [`SessionRegistry::track_users`].
+pub(crate) struct UserChanges(Arc<ChangedUsers>);
+
+impl UserChanges {
+    /// Removes and returns up to `limit` users, each with whether they are connected.
+    pub(crate) fn take(&self, limit: usize) -> Vec<(UserId, bool)> {
+        let mut changed = self.0.lock();
+        std::iter::from_fn(|| changed.pop_first()).take(limit).collect()
     }
 }
 
@@ -233,6 +280,16 @@ impl Mailbox {
     /// [`Mailbox::receive`].
     pub(crate) fn take_lag(&self) -> Option<MailboxLag> {
         self.queue.take_lag()
+    }
+
+    /// Records that anything in `slots` may have changed without a hint.
+    pub(crate) fn mark_slots_lagging(&self, slots: &Range<u16>) {
+        self.queue.mark_slots_lagging(slots);
+    }
+
+    /// Returns the slots that were marked as lagging since the last call.
+    pub(crate) fn take_lagging_slots(&self) -> Vec<Range<u16>> {
+        self.queue.take_lagging_slots()
     }
 
     /// Returns why the session was ended, if it was. Check it after every [`Mailbox::receive`].

@@ -138,9 +138,12 @@ fn snapshot_install_marks_every_session_as_lagging() {
     let session_registry = SessionRegistry::default();
     let fanout = Fanout::new(session_registry.clone());
     let mailbox = session_registry.register(&identity("alice", 1));
-    fanout.on_state_replaced(0..16384);
+    for slots in [0..1024, 4096..5120, 0..512] {
+        fanout.on_state_replaced(slots);
+    }
     assert!(try_receive(&mailbox).is_some(), "the session is woken");
-    assert_eq!(mailbox.take_lag(), Some(MailboxLag::All));
+    assert_eq!(mailbox.take_lagging_slots(), [0..1024, 4096..5120]);
+    assert_eq!(mailbox.take_lag(), None, "other shards are not read again");
 }
 
 #[test]
@@ -170,22 +173,26 @@ fn directory_drops_disconnected_sessions() {
     assert!(!session_registry.is_online(&user("alice")) && session_registry.is_empty());
 }
 
-#[test]
-fn typing_stops_at_a_block_and_members_of_a_deleted_group_are_removed() {
+#[tokio::test]
+async fn typing_stops_at_a_block_and_members_of_a_deleted_group_are_removed() {
     let (fake, state) = fake_node();
     let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
     fake.send_direct(&alice, "bob", "hello");
     let (direct, team) =
         (ConversationId::direct(&alice.user, &bob.user), fake.create_team(&alice, &bob));
     let mailbox = state.session_registry.register(&alice);
-    let notifier =
-        crate::delivery::typing::TypingNotifier::new(state.session_registry.clone(), fake.clone());
+    let notifier = crate::delivery::typing::TypingNotifier::new(
+        state.session_registry.clone(),
+        state.shards.clone(),
+    );
     for (blocked, conversation, is_delivered) in
         [(true, direct, false), (true, team, true), (false, direct, true)]
     {
         let (by, user) = (alice.user.clone(), bob.user.clone());
         fake.apply(direct, &chat::Command::SetBlock { by, user, blocked });
-        notifier.notify(&TypingEvent { conversation, user: bob.user.clone(), is_typing: true });
+        let recipients = notifier.recipients(conversation, &bob.user).await.expect("memory");
+        let typing = TypingEvent { conversation, user: bob.user.clone(), is_typing: true };
+        notifier.notify(typing, &recipients);
         assert_eq!(try_receive(&mailbox).is_some(), is_delivered);
     }
     fake.apply(team, &chat::Command::DeleteGroup { by: alice.user });

@@ -8,7 +8,8 @@
 //! miss them, so moving between nodes does not show as a disconnect.
 //!
 //! Only contacts may be watched, as for single presence queries. This is checked when a list is
-//! set, and again when a membership or a setting changes. Updates never delay messages: each
+//! set, and again when a membership or a setting changes. The changefeed carries those events
+//! to every node that has sessions. Updates never delay messages: each
 //! connection has a separate buffer that holds only the latest update per user.
 
 mod poller;
@@ -26,7 +27,7 @@ use proto::ProblemCode;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(crate) use poller::PresencePoller;
+pub(crate) use poller::{PresencePoller, register_queries};
 
 use super::PresenceStatus;
 use crate::shard::history::contacts::ContactSearch;
@@ -76,7 +77,7 @@ struct WatchList {
 struct ContactCheck {
     search: ContactSearch,
     started_at: Instant,
-    /// Whether the replica caught up with the cluster before the pass started.
+    /// Whether read barriers succeeded before the pass started.
     is_fresh: bool,
 }
 

@@ -53,19 +53,7 @@ struct ShardChanges {
     unpublished_splits: Vec<u32>,
 }
 
-/// The conversations of one user that a resuming device must check.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct ChangedConversations {
-    pub(crate) ids: BTreeSet<ConversationId>,
-    /// Some are included only because the record of their shard does not reach back far enough.
-    pub(crate) has_untracked: bool,
-}
-
 impl ShardChanges {
-    fn has_changed(&self, id: &ConversationId, after: u64) -> bool {
-        self.records.peek(id).is_some_and(|record| record.index > after)
-    }
-
     /// Returns the entry of `indexes` for this shard, `group`, if every later change is tracked.
     fn tracked_index(&self, group: u32, indexes: &AppliedIndexes) -> Option<u64> {
         indexes.get(&group).copied().filter(|index| *index >= self.tracked_after)
@@ -91,8 +79,7 @@ pub(crate) struct RecentChanges {
 }
 
 impl RecentChanges {
-    /// Returns the published index of every shard. All hints up to these indexes are already in the
-    /// caller's mailbox.
+    /// Returns the index up to which each replica on this node has published its events.
     pub(crate) fn applied_indexes(&self) -> AppliedIndexes {
         let (mut indexes, mut withheld) = (AppliedIndexes::new(), Vec::<u32>::new());
         for (group, shard) in self.shards.lock().iter() {
@@ -104,89 +91,47 @@ impl RecentChanges {
         indexes
     }
 
-    /// Groups `slots` by shard: each range starts at one of them and ends with its shard. Slots of a
-    /// shard that has not started here yet are grouped up to the next known shard.
-    pub(crate) fn shard_ranges(&self, slots: &BTreeSet<u16>) -> Vec<Range<u16>> {
-        let mut bounds = BTreeSet::new();
-        for shard in self.shards.lock().values() {
-            let Range { start, end } = shard.lock().slots.clone();
-            bounds.extend([start, end]);
-        }
-        let (mut ranges, mut end) = (Vec::new(), 0);
-        while let Some(&start) = slots.range(end..).next() {
-            end = bounds.range(start + 1..).next().copied().unwrap_or(chat::SLOTS);
-            ranges.push(start..end);
-        }
-        ranges
+    /// Returns whether every change of `group` after `indexes` is still tracked.
+    pub(crate) fn covers(&self, group: GroupId, indexes: &AppliedIndexes) -> bool {
+        self.shard(group)
+            .is_some_and(|shard| shard.lock().tracked_index(group.0, indexes).is_some())
     }
 
-    /// Returns those of `listed`, the conversation list of `user`, that may have changed or joined
-    /// the list after `indexes`. Returns `None` if the record of the user's own shard does not reach
-    /// back that far, because any of them may then have joined. Costs two lookups per conversation.
-    pub(crate) fn changed_since(
+    /// Returns whether `group` has changed conversation `id`, or added it to a user's list, after
+    /// `indexes`. Returns `None` if its record does not reach back that far.
+    pub(crate) fn has_changed(
         &self,
+        group: GroupId,
         indexes: &AppliedIndexes,
-        user: &UserId,
-        listed: &BTreeSet<ConversationId>,
-    ) -> Option<ChangedConversations> {
-        let (mut unchanged, mut tracked) = (BTreeSet::new(), 0);
-        let (mut linked, user_slot) = (None, user.slot());
-        let by_slot: BTreeSet<_> = listed.iter().map(|id| (id.slot(), *id)).collect();
-        let by_slot = Vec::from_iter(by_slot);
-        for (group, shard) in self.all_shards() {
-            let shard = shard.lock();
-            let Some(after) = shard.tracked_index(group, indexes) else { continue };
-            let position = |bound: u16| by_slot.partition_point(|(slot, _)| *slot < bound);
-            let own = &by_slot[position(shard.slots.start)..position(shard.slots.end)];
-            tracked += own.len();
-            let own = own.iter().map(|(_, id)| *id);
-            unchanged.extend(own.filter(|id| !shard.has_changed(id, after)));
-            if shard.slots.contains(&user_slot) {
-                let changed = listed.iter().filter(|id| shard.has_changed(id, after));
-                linked = Some(changed.copied().collect::<BTreeSet<_>>());
-            }
-        }
-        let mut ids = linked?;
-        ids.extend(listed.difference(&unchanged));
-        Some(ChangedConversations { ids, has_untracked: tracked < listed.len() })
+        id: ConversationId,
+    ) -> Option<bool> {
+        let shard = self.shard(group)?;
+        let shard = shard.lock();
+        let after = shard.tracked_index(group.0, indexes)?;
+        Some(shard.records.peek(&id).is_some_and(|record| record.index > after))
     }
 
-    /// Returns whether every change in `slot` after `indexes` is still tracked.
-    pub(crate) fn covers(&self, indexes: &AppliedIndexes, slot: u16) -> bool {
-        self.shards.lock().iter().any(|(group, shard)| {
-            let shard = shard.lock();
-            shard.slots.contains(&slot) && shard.tracked_index(*group, indexes).is_some()
-        })
-    }
-
-    /// Returns the seq ranges of `conversations` that users other than `user` received or read
+    /// Returns the seq ranges of conversation `id` that users other than `user` received or read
     /// between two sets of indexes. The result may include extra messages, but omits none as long
-    /// as [`RecentChanges::covers`] holds for `since` and their slots.
+    /// as [`RecentChanges::covers`] holds for `since` afterwards.
     pub(crate) fn cursor_changes(
         &self,
-        conversations: &[ConversationId],
+        group: GroupId,
+        id: ConversationId,
         user: &UserId,
         (since, until): (&AppliedIndexes, &AppliedIndexes),
-    ) -> Vec<(ConversationId, SeqRanges)> {
-        let mut changes = Vec::new();
-        for (group, shard) in self.all_shards() {
-            let index_in =
-                |indexes: &AppliedIndexes| indexes.get(&group).copied().unwrap_or_default();
-            let between = (index_in(since), index_in(until));
-            let shard = shard.lock();
-            for id in conversations.iter().filter(|id| shard.slots.contains(&id.slot())) {
-                let Some(record) = shard.records.peek(id) else { continue };
-                let ranges = record.cursor_history.between(between, user);
-                if !ranges.is_empty() {
-                    changes.push((*id, ranges));
-                }
-            }
-        }
-        changes
+    ) -> SeqRanges {
+        let Some(shard) = self.shard(group) else { return SeqRanges::default() };
+        // Without an upper bound, no hint can be relied on to report the later advances.
+        let until = until.get(&group.0).copied().unwrap_or(u64::MAX);
+        let between = (since.get(&group.0).copied().unwrap_or_default(), until);
+        let shard = shard.lock();
+        let record = shard.records.peek(&id);
+        record.map(|record| record.cursor_history.between(between, user)).unwrap_or_default()
     }
 
-    fn all_shards(&self) -> Vec<(u32, Arc<Mutex<ShardChanges>>)> {
-        self.shards.lock().iter().map(|(group, shard)| (*group, Arc::clone(shard))).collect()
+    fn shard(&self, group: GroupId) -> Option<Arc<Mutex<ShardChanges>>> {
+        self.shards.lock().get(&group.0).cloned()
     }
 
     fn buffer_advances(&self, events: &[ShardEvent]) {
@@ -224,8 +169,7 @@ impl RecentChanges {
     }
 
     fn record_batch(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
-        let shard = self.shards.lock().get(&group.0).cloned();
-        let shard = shard.expect("a shard is registered before its first batch");
+        let shard = self.shard(group).expect("a shard is registered before its first batch");
         let mut shard = shard.lock();
         // Every conversation in which this batch moved a cursor is in `conversations`. So are those
         // of other shards that it added to a list, whose advances their own shard must record.
@@ -263,6 +207,10 @@ impl ShardListener for RecentChanges {
     fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
         self.set_slots(group, slots);
     }
+
+    fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
+        self.shards.lock().remove(&group.0);
+    }
 }
 
 #[cfg(test)]
@@ -280,8 +228,11 @@ mod tests {
     }
 
     fn since(recent: &RecentChanges, index: u64) -> Option<BTreeSet<ConversationId>> {
-        let listed = [0, 1, 2, TRACKED_MAX].map(id).into();
-        Some(recent.changed_since(&[(1, index)].into(), &user("alice"), &listed)?.ids)
+        let mut changed = BTreeSet::new();
+        for id in [0, 1, 2, TRACKED_MAX].map(id) {
+            changed.extend(recent.has_changed(ONE, &[(1, index)].into(), id)?.then_some(id));
+        }
+        Some(changed)
     }
 
     #[test]
@@ -306,9 +257,7 @@ mod tests {
             true => (0..half, half..chat::SLOTS),
             false => (half..chat::SLOTS, 0..half),
         };
-        let listed: BTreeSet<_> = (0..40).map(id).collect();
-        let (in_kept, in_moved): (BTreeSet<ConversationId>, BTreeSet<ConversationId>) =
-            listed.iter().partition(|id| kept.contains(&id.slot()));
+        let in_moved = (0..40).map(id).find(|id| moved.contains(&id.slot())).expect("there is one");
         let recent = RecentChanges::default();
         recent.reset_shard(ONE, 0..chat::SLOTS, 7);
         recent.reset_shard(GroupId(2), moved, 8);
@@ -316,29 +265,16 @@ mod tests {
         assert_eq!(recent.applied_indexes(), [(1, 7)].into(), "the batch is not published yet");
         recent.record_batch(ONE, 8, &BTreeSet::new());
         assert_eq!(recent.applied_indexes(), [(1, 8), (2, 8)].into());
-        assert!(!in_kept.is_empty() && !in_moved.is_empty());
-        let before = recent.changed_since(&[(1, 7)].into(), &alice, &listed);
-        assert_eq!(
-            before,
-            Some(ChangedConversations { ids: in_moved.clone(), has_untracked: true })
-        );
+        let (before, after): (AppliedIndexes, AppliedIndexes) =
+            ([(1, 7)].into(), [(1, 8), (2, 8)].into());
+        assert!(recent.covers(ONE, &before) && !recent.covers(GroupId(2), &before));
 
         // The user's shard adds one of the new shard's conversations to their list.
-        let ids: BTreeSet<_> = in_moved.into_iter().take(1).collect();
-        recent.record_batch(ONE, 9, &ids);
-        let after = recent.changed_since(&[(1, 8), (2, 8)].into(), &alice, &listed);
-        assert_eq!(after, Some(ChangedConversations { ids, has_untracked: false }));
-        assert_eq!(recent.changed_since(&[(2, 8)].into(), &alice, &listed), None);
-    }
-
-    #[test]
-    fn slots_are_grouped_by_shard() {
-        let recent = RecentChanges::default();
-        recent.reset_shard(ONE, 0..10, 0);
-        recent.reset_shard(GroupId(2), 10..20, 0);
-        recent.reset_shard(GroupId(3), 30..chat::SLOTS, 0);
-        let ranges = recent.shard_ranges(&[3, 9, 22, 25, 30, 99].into());
-        assert_eq!(ranges, [3..10, 22..30, 30..chat::SLOTS]);
+        recent.record_batch(ONE, 9, &[in_moved].into());
+        assert_eq!(recent.has_changed(ONE, &after, in_moved), Some(true));
+        assert_eq!(recent.has_changed(GroupId(2), &after, in_moved), Some(false));
+        recent.on_removed(GroupId(2), 0..0);
+        assert_eq!(recent.has_changed(GroupId(2), &after, in_moved), None);
     }
 
     #[test]
@@ -368,8 +304,7 @@ mod tests {
             fake.recent.applied_indexes()
         };
         let newest_range = |since: &AppliedIndexes, until: &AppliedIndexes| {
-            let changes = fake.recent.cursor_changes(&[id], &anna.user, (since, until));
-            changes.first().and_then(|(_, ranges)| ranges.newest())
+            fake.recent.cursor_changes(ONE, id, &anna.user, (since, until)).newest()
         };
         for text in ["m1", "m2", "m3"] {
             fake.send_in(id, &anna, None, text);
@@ -394,7 +329,7 @@ mod tests {
         }
         assert_eq!(since(&recent, 0), None, "the first change was evicted");
         assert_eq!(since(&recent, 1), Some([1, 2, TRACKED_MAX].map(id).into()));
-        let covers = |index: u64| recent.covers(&[(1, index)].into(), 0);
+        let covers = |index: u64| recent.covers(ONE, &[(1, index)].into());
         assert!(!covers(0) && covers(1));
         let last = TRACKED_MAX as u64;
         assert_eq!(since(&recent, last), Some([id(TRACKED_MAX)].into()));

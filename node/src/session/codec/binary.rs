@@ -93,7 +93,7 @@ impl BinaryCodec {
     pub(super) fn encode(&mut self, output: SessionOutput, out: &mut FrameBuffer) {
         let frame = match output {
             SessionOutput::Live(delivery) => return out.push(delivery.binary(live_frame)),
-            SessionOutput::Messages { kind, messages, overlays, catching_up } => {
+            SessionOutput::Messages { kind, messages, overlays, catching_up, .. } => {
                 return push_messages(&kind, (&messages, &overlays), catching_up, out);
             }
             SessionOutput::Status(update) if !update.floors_moved => return,

@@ -3,13 +3,15 @@
 //! A response echoes fields of its request, so these are retained until the outcome arrives. The
 //! responses to one frame are sent in one frame, as the specification shows, unless some of them
 //! take too long.
+//!
+//! The codec reads no shard. Output that needs a current delivery status waits until the driver has
+//! read it.
 
 mod changes;
 mod responses;
 mod statuses;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{CanonicalId, ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
@@ -21,19 +23,27 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use self::responses::{PendingItem, ReadyResponse, ResponseBatcher};
+pub(in crate::session) use self::statuses::READS_PER_ITERATION;
 use self::statuses::StatusQueue;
 use super::{BATCH_BYTES_MAX, FrameBuffer, check_watch_limit};
 use crate::delivery::fanout::{PartialMessage, SharedMessage};
-use crate::send::{SubmittedMessage, acknowledged_status};
+use crate::send::SubmittedMessage;
 use crate::session::protocol::{ClientRequest, SendAck, SessionOutput};
-use crate::shard::history::{DeliveryStatuses, Replica};
+use crate::shard::history::DeliveryStatuses;
 use crate::shard::state::Audience;
 
 /// The closing bytes of a payload frame.
 const PAYLOAD_SUFFIX: &[u8] = b"]}";
 
+/// The current status of acknowledged messages, or why it could not be read.
+pub(in crate::session) type AckStatuses =
+    BTreeMap<(ConversationId, Seq), Result<spec_json::DeliveryStatus, Problem>>;
+
+/// Stored messages with their overlays and statuses.
+type Page<'a> = (&'a [Message], &'a BTreeMap<Seq, Overlay>, &'a DeliveryStatuses);
+
+#[derive(Default)]
 pub(in crate::session) struct JsonCodec {
-    replica: Arc<dyn Replica>,
     connection_id: String,
     /// The authenticated user, who is the default sender of a message.
     user: String,
@@ -44,6 +54,8 @@ pub(in crate::session) struct JsonCodec {
     /// The unfinished frame of catch-up messages.
     backlog: Option<PayloadBuilder>,
     responses: ResponseBatcher,
+    /// Frames of responses that wait for [`JsonCodec::encode_acks`].
+    awaiting_status: Vec<Vec<ReadyResponse>>,
     status_queue: StatusQueue,
     /// Message operations that await their outcome, by tag.
     pending_changes: BTreeMap<u64, changes::PendingOp>,
@@ -52,21 +64,6 @@ pub(in crate::session) struct JsonCodec {
 }
 
 impl JsonCodec {
-    pub(super) fn new(replica: Arc<dyn Replica>) -> Self {
-        Self {
-            replica,
-            connection_id: String::new(),
-            user: String::new(),
-            payload_prefix: Vec::new(),
-            live: Vec::new(),
-            backlog: None,
-            responses: ResponseBatcher::default(),
-            status_queue: StatusQueue::default(),
-            pending_changes: BTreeMap::new(),
-            pending_change_confirms: BTreeMap::new(),
-        }
-    }
-
     pub(super) fn decode(&mut self, frame: &[u8], requests: &mut Vec<ClientRequest>) {
         let inbound = std::str::from_utf8(frame)
             .map_err(|_| Problem::new(proto::ProblemCode::InvalidRequest, "not UTF-8"))
@@ -150,8 +147,8 @@ impl JsonCodec {
     pub(super) fn encode(&mut self, output: SessionOutput, now: Instant, out: &mut FrameBuffer) {
         match output {
             SessionOutput::Live(delivery) => return self.encode_live(&delivery, out),
-            SessionOutput::Messages { kind, messages, overlays, catching_up: true } => {
-                return self.encode_backlog(&kind, (&messages, &overlays), out);
+            SessionOutput::Messages { kind, messages, overlays, statuses, catching_up: true } => {
+                return self.encode_backlog(&kind, (&messages, &overlays, &statuses), out);
             }
             SessionOutput::Status(updates) => return self.queue_status(updates),
             _ => self.flush_messages(out),
@@ -167,8 +164,8 @@ impl JsonCodec {
                 self.connection_id = connection_id;
                 identity.user.as_str().clone_into(&mut self.user);
             }
-            SessionOutput::Messages { kind, messages, overlays, .. } => {
-                self.encode_stored(&kind, (&messages, &overlays), out);
+            SessionOutput::Messages { kind, messages, overlays, statuses, .. } => {
+                self.encode_stored(&kind, (&messages, &overlays, &statuses), out);
             }
             SessionOutput::ChangeResult { tag, result, .. } => {
                 self.encode_change_result(tag, result, out)
@@ -257,7 +254,30 @@ impl JsonCodec {
     pub(super) fn flush(&mut self, now: Instant, out: &mut FrameBuffer) {
         self.flush_messages(out);
         for ready in self.responses.drain(now) {
-            self.encode_responses(ready, out);
+            let is_current = ready.iter().all(|response| outdated_status(response).is_none());
+            match is_current && self.awaiting_status.is_empty() {
+                true => self.encode_responses(&ready, &AckStatuses::new(), out),
+                false => self.awaiting_status.push(ready),
+            }
+        }
+    }
+
+    /// Returns the messages whose acknowledgements wait for their current status, each with the
+    /// status that is known.
+    pub(in crate::session) fn outdated_acks(
+        &self,
+    ) -> Vec<(CanonicalId, spec_json::DeliveryStatus)> {
+        self.awaiting_status.iter().flatten().filter_map(outdated_status).collect()
+    }
+
+    /// Encodes the responses that waited for the statuses of [`JsonCodec::outdated_acks`].
+    pub(in crate::session) fn encode_acks(
+        &mut self,
+        statuses: &AckStatuses,
+        out: &mut FrameBuffer,
+    ) {
+        for ready in std::mem::take(&mut self.awaiting_status) {
+            self.encode_responses(&ready, statuses, out);
         }
     }
 
@@ -280,10 +300,9 @@ impl JsonCodec {
     fn encode_backlog(
         &mut self,
         kind: &ConversationKind,
-        (messages, overlays): (&[Message], &BTreeMap<Seq, Overlay>),
+        (messages, overlays, statuses): Page<'_>,
         out: &mut FrameBuffer,
     ) {
-        let statuses = self.load_statuses(messages);
         for message in messages {
             let payload = || PayloadBuilder::catching_up(&self.connection_id);
             let payload = self.backlog.get_or_insert_with(payload);
@@ -301,10 +320,9 @@ impl JsonCodec {
     fn encode_stored(
         &self,
         kind: &ConversationKind,
-        (messages, overlays): (&[Message], &BTreeMap<Seq, Overlay>),
+        (messages, overlays, statuses): Page<'_>,
         out: &mut FrameBuffer,
     ) {
-        let statuses = self.load_statuses(messages);
         let mut payload = PayloadBuilder::new(&self.connection_id);
         for message in messages {
             let (to, overlay) =
@@ -337,9 +355,14 @@ impl JsonCodec {
         push_payload(payload, out);
     }
 
-    fn encode_responses(&self, ready: Vec<ReadyResponse>, out: &mut FrameBuffer) {
+    fn encode_responses(
+        &self,
+        ready: &[ReadyResponse],
+        statuses: &AckStatuses,
+        out: &mut FrameBuffer,
+    ) {
         let mut payload = PayloadBuilder::new(&self.connection_id);
-        for ReadyResponse { request, result, status_changed } in &ready {
+        for ReadyResponse { request, result, .. } in ready {
             match (request, result) {
                 (PendingItem::Invalid(invalid), _) => payload.add_invalid(invalid),
                 (PendingItem::Message { sender, to, message_id }, result) => {
@@ -349,10 +372,19 @@ impl JsonCodec {
                         message_id: message_id.as_str(),
                     };
                     match result {
-                        Ok((id, ack)) => {
-                            let status = self.ack_status(to, *id, ack, *status_changed);
-                            payload.add_stored(echo, *id, ack.order, ack.at, status);
-                        }
+                        Ok((id, ack)) => match statuses.get(&(id.conversation, id.seq)) {
+                            Some(Ok(status)) => {
+                                payload.add_stored(echo, *id, ack.order, ack.at, *status)
+                            }
+                            Some(Err(problem)) => payload.add_failed(echo, problem),
+                            None => payload.add_stored(
+                                echo,
+                                *id,
+                                ack.order,
+                                ack.at,
+                                known_status(to, ack),
+                            ),
+                        },
                         Err(problem) => payload.add_failed(echo, problem),
                     }
                 }
@@ -360,35 +392,23 @@ impl JsonCodec {
         }
         push_payload(payload, out);
     }
+}
 
-    /// Returns the delivery status to put in a message's acknowledgement. For a new message it
-    /// comes from `ack`. It is read from the replica if the message is a duplicate or other members
-    /// may already have received it.
-    fn ack_status(
-        &self,
-        to: &Recipient,
-        id: CanonicalId,
-        ack: &SendAck,
-        status_changed: bool,
-    ) -> spec_json::DeliveryStatus {
-        let is_group = matches!(to, Recipient::Group(_));
-        let initial = spec_json::DeliveryStatus {
-            delivered: ack.delivered,
-            read: ack.read,
-            counts: is_group.then_some((0, 0)),
-        };
-        if !(ack.duplicate || ack.delivered || status_changed) {
-            return initial;
-        }
-        acknowledged_status(&*self.replica, id, initial)
-    }
+/// Returns the delivery status that the session knew when it acknowledged a message.
+fn known_status(to: &Recipient, ack: &SendAck) -> spec_json::DeliveryStatus {
+    let counts = matches!(to, Recipient::Group(_)).then_some((0, 0));
+    spec_json::DeliveryStatus { delivered: ack.delivered, read: ack.read, counts }
+}
 
-    fn load_statuses(&self, messages: &[Message]) -> DeliveryStatuses {
-        DeliveryStatuses::read(&*self.replica, messages).unwrap_or_else(|error| {
-            tracing::error!(%error, "cannot read delivery status from the local replica");
-            DeliveryStatuses::default()
-        })
-    }
+/// Returns the message and its known status if `response` acknowledges a duplicate, or a message that
+/// other members may already have received.
+fn outdated_status(response: &ReadyResponse) -> Option<(CanonicalId, spec_json::DeliveryStatus)> {
+    let (PendingItem::Message { to, .. }, Ok((id, ack))) = (&response.request, &response.result)
+    else {
+        return None;
+    };
+    (ack.duplicate || ack.delivered || response.status_changed)
+        .then(|| (*id, known_status(to, ack)))
 }
 
 fn json_problem(invalid: &JsonError) -> Problem {

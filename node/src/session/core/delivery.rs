@@ -5,6 +5,7 @@
 //! received and read it.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{ConversationId, DeviceId, Message, ReceiptFloors, Seq, UserId};
@@ -21,8 +22,8 @@ use crate::shard::history::SeqRanges;
 const EARLY_PROGRESS_MAX: usize = 256;
 
 impl Session {
-    /// Handles the result of [`Action::LoadPositions`]. `fresh` holds the slots for which the local
-    /// replica has caught up.
+    /// Handles the result of [`Action::LoadPositions`]. `fresh` holds the slots that were read
+    /// linearizably.
     pub(crate) fn handle_positions(
         &mut self,
         positions: Vec<(ConversationId, DevicePosition)>,
@@ -33,6 +34,39 @@ impl Session {
             self.actions.push_back(Action::RefreshPosition(conversation));
         }
         self.emit_caught_up();
+    }
+
+    /// Like [`Self::handle_positions`], for a reload of only the conversations in `slots`. Also
+    /// repeats the reads there that failed while their shard was unavailable.
+    pub(crate) fn handle_slot_positions(
+        &mut self,
+        positions: Vec<(ConversationId, DevicePosition)>,
+        fresh: &BTreeSet<u16>,
+        slots: &[Range<u16>],
+    ) {
+        let is_affected = |id: &ConversationId| slots.iter().any(|it| it.contains(&id.slot()));
+        self.handle_fresh(fresh);
+        let unlisted = self.deliveries.load_positions(positions).into_iter();
+        let unread = unlisted.chain(self.early_progress.keys().copied());
+        self.actions.extend(unread.filter(is_affected).map(Action::RefreshPosition));
+        let deferred = self.freshness.deferred_conversations();
+        self.actions.extend(deferred.filter(is_affected).map(Action::ReadFloors));
+        self.emit_caught_up();
+    }
+
+    /// Handles the failure of [`Action::ReadMessages`] because the shard is unavailable.
+    pub(crate) fn handle_unavailable(&mut self, conversation: ConversationId) {
+        self.deliveries.postpone(conversation);
+        self.emit_caught_up();
+    }
+
+    /// Returns the conversations that this connection has a position in.
+    pub(crate) fn tracked_conversations(&self) -> BTreeSet<ConversationId> {
+        self.deliveries.tracked()
+    }
+
+    pub(crate) fn has_position(&self, conversation: ConversationId) -> bool {
+        self.deliveries.kind(conversation).is_some()
     }
 
     /// Records that messages are sent together with their delivery status, as the JSON codec does.
@@ -181,7 +215,7 @@ impl Session {
         }
     }
 
-    /// Recovers from dropped hints by reading the affected conversations from the local replica.
+    /// Recovers from dropped hints by reading the affected conversations from the shard.
     pub(crate) fn handle_lag(&mut self, lag: MailboxLag) {
         if self.identity().is_none() {
             return;
@@ -215,8 +249,8 @@ impl Session {
         let must_wait = |message: &Message| may_lag && message.sender == identity.user;
         if let Some(batch) = self.deliveries.accept_page(conversation, page, should_skip, must_wait)
         {
-            let DeliveryBatch { kind, messages, overlays, catching_up } = batch;
-            self.emit(SessionOutput::Messages { kind, messages, overlays, catching_up });
+            let DeliveryBatch { kind, messages, overlays, statuses, catching_up } = batch;
+            self.emit(SessionOutput::Messages { kind, messages, overlays, statuses, catching_up });
         }
         if self.deliveries.is_paused(conversation) {
             self.wait_until_fresh(conversation);

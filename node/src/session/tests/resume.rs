@@ -5,12 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use chat::{ChangeMessage, Command, MessageId, MessageOp};
+use parking_lot::RwLock;
 
+use super::unavailable::test_shard;
 use super::*;
 use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::resume::{RecentChanges, ResumeToken};
 use crate::runtime::clock::SeededEntropy;
 use crate::shard::history::Replica as _;
+use crate::shard::query::{Shards, TestPlacement};
 use crate::shard::state::ShardListener as _;
 
 /// The seqs and change numbers that a connection received during catch-up, by conversation.
@@ -207,7 +210,7 @@ async fn unusable_resume_token_resets_without_losing_messages() {
     drop(connected.client);
 }
 
-/// The route of a lagging node, which learns on its second catch-up that its only shard was split.
+/// The route of a lagging node, which still takes two shards for one, and records its read barriers.
 struct SplittingRoute {
     fake: Arc<FakeCluster>,
     linearized: Mutex<Vec<u16>>,
@@ -221,13 +224,7 @@ impl RouterBackend for SplittingRoute {
     }
 
     fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        let mut linearized = self.linearized.lock();
-        if linearized.len() == 1 {
-            let recorder = &self.fake.recent;
-            recorder.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
-            recorder.on_slots_reduced(raft::GroupId(1), 0..HALF);
-        }
-        linearized.push(slot);
+        self.linearized.lock().push(slot);
         self.fake.linearize(slot)
     }
 }
@@ -237,7 +234,12 @@ async fn resume_across_split_catches_up_with_both_shards() {
     let (fake, _, _alice, bob) = setup();
     fake.add_direct_conversations("bob", 0..40);
     let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), linearized: Mutex::default() });
-    let context = session_context(&fake, SessionRegistry::default(), route.clone());
+    let mut context = session_context(&fake, SessionRegistry::default(), route.clone());
+    fake.recent.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
+    fake.recent.on_slots_reduced(raft::GroupId(1), 0..HALF);
+    let remote = vec![test_shard(&fake, 1, 0..HALF), test_shard(&fake, 2, HALF..chat::SLOTS)];
+    let placement = Arc::new(RwLock::new(TestPlacement { held: Vec::new(), remote }));
+    context.shards = Shards::with_test_placement(placement, context.router.clone());
     // The token comes from a node that has already applied the split.
     let resume_from =
         ResumeToken { indexes: [(1, 99), (2, 99)].into(), unacked: Some(BTreeSet::new()) };

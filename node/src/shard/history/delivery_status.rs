@@ -9,7 +9,7 @@ use store::StoreError;
 use super::Replica;
 
 /// Computes delivery statuses from one read of a conversation's receipts.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct DeliveryStatuses(Option<(ConversationView, ReceiptFloors)>);
 
 impl DeliveryStatuses {

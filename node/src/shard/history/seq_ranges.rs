@@ -2,13 +2,14 @@
 //! update.
 
 use chat::Seq;
+use serde::{Deserialize, Serialize};
 
 /// Maximum number of ranges. Beyond it the two closest are merged, which only causes redundant
 /// updates for the messages between them.
 const RANGES_MAX: usize = 8;
 
 /// Disjoint ranges in ascending order. Each excludes its first seq and includes its second.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SeqRanges(Vec<(Seq, Seq)>);
 
 impl SeqRanges {

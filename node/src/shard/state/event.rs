@@ -12,6 +12,7 @@ use chat::{
     ReceiptFloors, Seq, UserEvent, UserId,
 };
 use raft::GroupId;
+use serde::{Deserialize, Serialize};
 
 /// A state change that the shard has applied.
 #[derive(Clone, Debug)]
@@ -106,7 +107,7 @@ impl ShardEvent {
 }
 
 /// The members of a conversation. Built once and shared by all events until the membership changes.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Audience {
     /// The kind of conversation: direct or group.
     pub(crate) kind: ConversationKind,
@@ -123,11 +124,24 @@ impl Audience {
     }
 }
 
+/// The events of the log entries that a replica has applied together.
+pub(crate) struct EventBatch<'a> {
+    pub(crate) group: GroupId,
+    pub(crate) events: &'a [ShardEvent],
+    /// The log index of each event.
+    pub(crate) indexes: &'a [u64],
+}
+
 /// Receives a shard's events and progress. Called on the Raft group's thread, so it must not block.
 pub(crate) trait ShardListener: Send + Sync {
     /// Receives the events of one batch, in log order.
     fn on_events(&self, events: &[ShardEvent]) {
         let _ = events;
+    }
+
+    /// Like `on_events`, for a listener that needs to know the group and the log indexes.
+    fn on_batch(&self, batch: &EventBatch<'_>) {
+        self.on_events(batch.events);
     }
 
     /// Called with the conversations in which the last batch edited, deleted or expired a message,
@@ -173,6 +187,10 @@ pub(crate) trait ShardListener: Send + Sync {
 impl ShardListener for Vec<Box<dyn ShardListener>> {
     fn on_events(&self, events: &[ShardEvent]) {
         self.iter().for_each(|listener| listener.on_events(events));
+    }
+
+    fn on_batch(&self, batch: &EventBatch<'_>) {
+        self.iter().for_each(|listener| listener.on_batch(batch));
     }
 
     fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {

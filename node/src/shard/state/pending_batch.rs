@@ -69,6 +69,8 @@ pub(super) struct PendingBatch {
     pub(super) assets: PendingAssetWrites,
     pushes: BTreeMap<UserId, PushWriteSet>,
     pub(super) events: Vec<ShardEvent>,
+    /// The log index of each of `events`.
+    pub(super) event_indexes: Vec<u64>,
     pub(super) feed: PendingFeed,
     /// Raft groups created by splits in this batch.
     pub(super) splits: Vec<PendingSplit>,

@@ -12,7 +12,7 @@ use raft::{
 use store::tables::Tables;
 
 use super::applied::{self, AppliedRow};
-use super::event::ShardListener;
+use super::event::{EventBatch, ShardListener};
 use super::executor::CommandExecutor;
 use super::install::SnapshotInstaller;
 use super::outbox::OutboxHandle;
@@ -132,7 +132,8 @@ impl ShardStateMachine {
         self.executor.users.trim(pending.users.iter());
         self.notify_outbox();
         if !pending.events.is_empty() {
-            self.listener.on_events(&pending.events);
+            let (events, indexes) = (&pending.events[..], &pending.event_indexes[..]);
+            self.listener.on_batch(&EventBatch { group: self.group, events, indexes });
         }
         if !pending.text_changed.is_empty() {
             self.listener.on_text_changed(&pending.text_changed);
@@ -234,6 +235,7 @@ impl StateMachine for ShardStateMachine {
                     let entry_outcomes =
                         self.executor.apply_entry(bytes, entry.wants_outcomes, &mut pending)?;
                     self.set_split_states(&mut pending)?;
+                    pending.event_indexes.resize(pending.events.len(), entry.position.index);
                     entry_outcomes
                 }
                 CommittedPayload::Membership(_) | CommittedPayload::Blank => Vec::new(),

@@ -123,12 +123,23 @@ const SESSIONS: &[Metric] = &[
     counter("synod_messages_sent_total", "Messages submitted to this node that were stored."),
     histogram("synod_ack_seconds", "Time from receiving a message frame to the outcome that is acknowledged."),
     counter("synod_messages_delivered_total", "Messages written to this node's client connections."),
-    counter("synod_fanout_events_total", "Events that this node's replicas applied and fanned out.")
+    counter("synod_changefeed_events_total", "Events that this node received for shards that it does not hold."),
+    counter(
+        "synod_changefeed_gaps_total",
+        "Times that a shard's source no longer had the events that this node asked for; \
+         sessions read that shard's conversations again.",
+    ),
+    counter("synod_fanout_events_total", "Events that this node fanned out to its sessions.")
         .with_labels(&[("kind", "`message`, `change`, `cursors`, `members`, `user`")]),
     counter(
         "synod_hints_dropped_total",
         "Delivery hints dropped because a session's mailbox was full; the session reads \
          history instead.",
+    ),
+    counter(
+        "synod_session_reads_postponed_total",
+        "Times that a session found a shard unavailable; it delivers that shard's \
+         conversations later.",
     ),
     counter("synod_partials_dropped_total", "Partial messages dropped because a session's mailbox was full."),
     counter("synod_hook_calls_total", "Messages and edits that needed the before-send hook, by outcome.")

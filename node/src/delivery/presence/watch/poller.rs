@@ -7,8 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use chat::{ConversationId, Timestamp, UserId};
-use futures::future::{join_all, try_join_all};
+use futures::future::join_all;
 use proto::ProblemCode;
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -18,9 +19,10 @@ use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::presence::{PresenceStatus, RemotePresence};
 use crate::runtime::clock::Clock;
 use crate::shard::history::Replica;
+use crate::shard::history::batch::{Batch, KeyRead, read_keys};
 use crate::shard::history::contacts::ContactSearch;
 use crate::shard::peers::PRESENCE_GRACE;
-use crate::shard::router::Router;
+use crate::shard::query::{QueryServer, Recency, Shards};
 
 /// Interval between rounds while any watch list exists.
 const ROUND_INTERVAL: Duration = Duration::from_millis(400);
@@ -47,6 +49,33 @@ pub(super) const ROWS_PER_ROUND: usize = 2048;
 const CATCH_UP_SLOTS_MAX: usize = 64;
 /// Timeout for catching up on those slots.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
+/// Timeout for reading the last-seen times of one shard, which delays the whole round.
+const LAST_SEEN_TIMEOUT: Duration = Duration::from_millis(800);
+
+/// Answers this module's queries for other nodes.
+pub(crate) fn register_queries(server: &QueryServer) {
+    server.register::<Batch<ReadLastSeen>>();
+}
+
+/// Reads when a user was last seen, if ever.
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadLastSeen;
+
+impl KeyRead for ReadLastSeen {
+    const NAME: &'static str = "presence_last_seen";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = UserId;
+    type Value = Option<Timestamp>;
+
+    fn slot(&self, user: &UserId) -> u16 {
+        user.slot()
+    }
+
+    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<Option<Timestamp>, StoreError> {
+        Ok(replica.user(user)?.map(|account| account.last_seen).filter(|at| *at > Timestamp(0)))
+    }
+}
 
 /// A peer's last response: the watched users that are connected to it.
 struct PeerResponse {
@@ -68,10 +97,8 @@ pub(crate) struct PresencePoller {
     pub(crate) session_registry: SessionRegistry,
     /// Queries the other nodes.
     pub(crate) remote: Arc<dyn RemotePresence>,
-    /// Applied state on this node.
-    pub(crate) replica: Arc<dyn Replica>,
-    /// Used to catch up with the shard leaders.
-    pub(crate) router: Router,
+    /// Reads contacts and last-seen times.
+    pub(crate) shards: Shards,
     /// Wall time.
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -100,30 +127,24 @@ impl PresencePoller {
                 let _ = timeout(ROUND_INTERVAL, self.watches.0.wake.notified()).await;
             }
             sleep(ROUND_INTERVAL_MIN).await;
-            if let Err(error) = self.run_round(&mut state).await {
-                // Logging is enough: the shard's state machine uses the same tables and stops the
-                // process at its next write.
-                tracing::error!(%error, "cannot read presence from the local replica");
-                sleep(ROUND_INTERVAL).await;
-            }
+            self.run_round(&mut state).await;
         }
     }
 
-    pub(super) async fn run_round(&self, state: &mut PollerState) -> Result<(), StoreError> {
+    pub(super) async fn run_round(&self, state: &mut PollerState) {
         let watches = self.watches.snapshot();
         self.invalidate_contacts(&watches);
         self.retry_refused(&watches);
-        try_join_all(lists_to_check(&watches).into_iter().map(|watch| self.verify_contacts(watch)))
-            .await?;
+        let checks = lists_to_check(&watches).into_iter().map(|watch| self.verify_contacts(watch));
+        join_all(Vec::from_iter(checks)).await;
         let users = collect_watched_users(&watches);
         self.query_peers(state, &users).await;
-        self.update_user_states(state, &users)?;
+        self.update_user_states(state, &users).await;
         // A right may have ended while the peers were queried.
         self.invalidate_contacts(&self.watches.snapshot());
         for watch in &watches {
             report_changes(watch, state);
         }
-        Ok(())
     }
 
     /// Marks contacts as unverified again if they or their watcher may have lost a contact.
@@ -159,8 +180,9 @@ impl PresencePoller {
         }
     }
 
-    /// Advances the check of which users on a watch list are contacts.
-    async fn verify_contacts(&self, watch: &WatchState) -> Result<(), StoreError> {
+    /// Advances the check of which users on a watch list are contacts. If a shard cannot be read,
+    /// they stay unverified and a later round starts again.
+    async fn verify_contacts(&self, watch: &WatchState) {
         let (version, check) = {
             let mut list = watch.list.lock();
             list.ticket = self.watches.0.next_number.fetch_add(1, Ordering::Relaxed);
@@ -170,10 +192,15 @@ impl PresencePoller {
             Some(check) => check,
             None => self.start_check(watch).await,
         };
-        let found = check.search.advance(&*self.replica, &watch.owner, ROWS_PER_ROUND).await?;
+        let found = match check.search.advance(&self.shards, &watch.owner, ROWS_PER_ROUND).await {
+            Ok(found) => found,
+            Err(problem) => {
+                return tracing::debug!(detail = %problem.detail, "cannot check the contacts on a watch list");
+            }
+        };
         let mut list = watch.list.lock();
         if list.version != version {
-            return Ok(());
+            return;
         }
         for user in found {
             if let Some(reported) = list.unverified.remove(&user) {
@@ -184,17 +211,16 @@ impl PresencePoller {
         }
         let Some(non_contacts) = check.search.non_contacts() else {
             list.check = Some(check);
-            return Ok(());
+            return;
         };
         for user in non_contacts {
             if list.reject_non_contact(user, &check) && list.refused.insert(user.clone()) {
                 watch.push_update(user, PresenceUpdate::Refused(ProblemCode::NotAllowed));
             }
         }
-        Ok(())
     }
 
-    /// Starts a contact check. It waits for the replica to catch up only if it may refuse a user.
+    /// Starts a contact check. It runs read barriers only if it may refuse a user.
     async fn start_check(&self, watch: &WatchState) -> ContactCheck {
         let started_at = Instant::now();
         let (candidates, past_grace): (BTreeSet<UserId>, Vec<UserId>) = {
@@ -212,7 +238,7 @@ impl PresencePoller {
     async fn catch_up(&self, owner: &UserId, non_contacts: &[UserId]) -> bool {
         let direct = non_contacts.iter().map(|user| ConversationId::direct(owner, user).slot());
         let slots: BTreeSet<u16> = direct.take(CATCH_UP_SLOTS_MAX).chain([owner.slot()]).collect();
-        let reads = slots.into_iter().map(|slot| self.router.linearize(slot));
+        let reads = slots.into_iter().map(|slot| self.shards.router().linearize(slot));
         matches!(timeout(CATCH_UP_TIMEOUT, join_all(reads)).await, Ok(reads) if reads.iter().all(Result::is_ok))
     }
 
@@ -245,14 +271,11 @@ impl PresencePoller {
         }
     }
 
-    fn update_user_states(
-        &self,
-        poller_state: &mut PollerState,
-        users: &BTreeSet<UserId>,
-    ) -> Result<(), StoreError> {
+    async fn update_user_states(&self, poller_state: &mut PollerState, users: &BTreeSet<UserId>) {
         let PollerState { peer_responses, user_states } = poller_state;
         let now = self.clock.now();
         user_states.retain(|user, _| users.contains(user));
+        let mut newly_offline = Vec::new();
         for user in users {
             let online = self.session_registry.is_online(user)
                 || peer_responses.values().any(|response| response.online.contains(user));
@@ -268,16 +291,29 @@ impl PresencePoller {
                     user_state.missed_rounds += 1;
                 }
                 Some(user_state) if !user_state.status.online => {}
-                previous => {
-                    let last = previous.and_then(|user_state| user_state.status.last_seen);
-                    let stored = self.replica.user(user)?.map(|account| account.last_seen);
-                    let stored = stored.filter(|at| *at > Timestamp(0));
-                    let status = PresenceStatus { online, last_seen: last.max(stored) };
-                    user_states.insert(user.clone(), UserState { status, missed_rounds: 0 });
+                // The last round that found the user online is a lower bound of the stored time.
+                Some(user_state) => {
+                    user_state.status.online = false;
+                    newly_offline.push(user.clone());
                 }
+                None => newly_offline.push(user.clone()),
             }
         }
-        Ok(())
+        // A user without a state whose shard cannot be read is tried again in the next round.
+        let by_shard = self.shards.router().group_by_shard(newly_offline, UserId::slot);
+        let reads = Vec::from_iter(by_shard.into_iter().map(|users| self.read_last_seen(users)));
+        for (user, stored) in join_all(reads).await.into_iter().flatten() {
+            let last = user_states.get(&user).and_then(|user_state| user_state.status.last_seen);
+            let status = PresenceStatus { online: false, last_seen: last.max(stored) };
+            user_states.insert(user, UserState { status, missed_rounds: 0 });
+        }
+    }
+
+    /// Returns the last-seen times of `users`, or nothing if their shard cannot be read in time.
+    async fn read_last_seen(&self, users: Vec<UserId>) -> Vec<(UserId, Option<Timestamp>)> {
+        let read = read_keys(&self.shards, Recency::Monotonic, &ReadLastSeen, &users);
+        let times = timeout(LAST_SEEN_TIMEOUT, read).await.ok().and_then(Result::ok);
+        users.into_iter().zip(times.unwrap_or_default()).collect()
     }
 }
 

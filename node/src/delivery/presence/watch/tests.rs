@@ -15,8 +15,6 @@ use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{SessionRegistry, TypingEvent};
 use crate::delivery::presence::RemotePresence;
-use crate::shard::history::Replica;
-use crate::shard::router::Router;
 
 /// A scripted peer node.
 #[derive(Default)]
@@ -45,11 +43,16 @@ impl RemotePresence for FakeRemotePresence {
     fn broadcast_partial(
         &self,
         _partial: &crate::delivery::fanout::PartialMessage,
+        _recipients: &[UserId],
     ) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 
-    fn broadcast_typing(&self, _typing: &TypingEvent) -> BoxFuture<'static, ()> {
+    fn broadcast_typing(
+        &self,
+        _typing: &TypingEvent,
+        _recipients: &[UserId],
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async {})
     }
 }
@@ -65,7 +68,7 @@ struct Fixture {
 impl Fixture {
     /// Sets up Alice as the watcher, with Bob as her only contact.
     fn new() -> Self {
-        let (fake, _) = fake_node();
+        let (fake, state) = fake_node();
         let alice = fake.create_user("alice", 1);
         let bob = fake.create_user("bob", 2);
         fake.create_user("carol", 3);
@@ -77,8 +80,7 @@ impl Fixture {
             watches,
             session_registry: SessionRegistry::default(),
             remote: Arc::new(FakeRemotePresence(Arc::clone(&peer))),
-            replica: Arc::clone(&fake) as Arc<dyn Replica>,
-            router: Router::new(Arc::clone(&fake) as _),
+            shards: state.shards.clone(),
             clock: Arc::clone(&fake.clock) as _,
         };
         Self { fake, peer, poller, poller_state: PollerState::default(), handle }
@@ -94,7 +96,7 @@ impl Fixture {
 
     /// Runs one round and returns the updates for the watching connection.
     async fn run_round(&mut self) -> Vec<(String, Result<bool, ProblemCode>)> {
-        self.poller.run_round(&mut self.poller_state).await.expect("the fake replica cannot fail");
+        self.poller.run_round(&mut self.poller_state).await;
         advance(Duration::from_millis(400)).await;
         let updates = self.handle.next_updates().now_or_never().unwrap_or_default();
         let to_result = |to_result| match to_result {
@@ -194,17 +196,9 @@ async fn watch_is_refused_after_the_contact_is_removed() {
 async fn latest_update_replaces_an_undelivered_one() {
     let mut fixture = Fixture::new();
     fixture.set(&["bob"]);
-    fixture
-        .poller
-        .run_round(&mut fixture.poller_state)
-        .await
-        .expect("the fake replica cannot fail");
+    fixture.poller.run_round(&mut fixture.poller_state).await;
     fixture.set_online_on_peer(&["bob"]);
-    fixture
-        .poller
-        .run_round(&mut fixture.poller_state)
-        .await
-        .expect("the fake replica cannot fail");
+    fixture.poller.run_round(&mut fixture.poller_state).await;
     assert_eq!(fixture.handle.watch.updates.lock().len(), 1);
     assert_eq!(fixture.run_round().await, [status("bob", true)]);
 }

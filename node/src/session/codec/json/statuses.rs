@@ -11,24 +11,22 @@ use std::collections::{BTreeMap, VecDeque};
 use chat::{ConversationId, Seq};
 use proto::Destination;
 use proto::spec_json::{MessageEcho, PayloadBuilder};
-use store::StoreError;
 
 use super::{JsonCodec, push_payload};
 use crate::session::codec::FrameBuffer;
 use crate::session::protocol::StatusUpdate;
-use crate::shard::history::{DeliveryStatuses, Direction, MessageRange, SendCounters, SeqRanges};
+use crate::session::reads::OwnMessages;
+use crate::shard::history::{DeliveryStatuses, SeqRanges};
 
 /// Messages, from any sender, read per iteration. Bounds both memory use and the time for which the
 /// connection does nothing else.
-pub(super) const READS_PER_ITERATION: usize = 64;
-/// The cost of reading a conversation and its members, counted in messages.
-const CONVERSATION_READ_COST: usize = 8;
+pub(in crate::session) const READS_PER_ITERATION: usize = 64;
 
 /// Status updates that have not been sent yet. Bounded by the number of the user's conversations.
 #[derive(Debug, Default)]
 pub(super) struct StatusQueue {
     pending: BTreeMap<ConversationId, StatusUpdate>,
-    /// The keys of `pending`, in round-robin order.
+    /// The keys of `pending`, in round-robin order, except those whose shard is unavailable.
     order: VecDeque<ConversationId>,
 }
 
@@ -66,59 +64,42 @@ impl JsonCodec {
     }
 
     pub(in crate::session::codec) fn has_statuses(&self) -> bool {
-        !self.status_queue.order.is_empty()
+        !self.status_queue.order.is_empty() || !self.awaiting_status.is_empty()
     }
 
-    /// Encodes as many status items as one iteration's budget allows.
-    pub(in crate::session::codec) fn encode_statuses(&mut self, out: &mut FrameBuffer) {
-        let mut budget = READS_PER_ITERATION;
-        while budget > 0
-            && let Some(mut update) = self.status_queue.pop()
-        {
-            match self.encode_newest(&mut update, budget, out) {
-                Ok(read) => budget = budget.saturating_sub(read.max(CONVERSATION_READ_COST)),
-                Err(error) => {
-                    return tracing::error!(%error, "cannot read delivery status from the local replica");
-                }
-            }
-            self.status_queue.push(update);
-        }
+    /// Removes the next update, for the driver to read its newest affected messages.
+    pub(in crate::session) fn pop_status(&mut self) -> Option<StatusUpdate> {
+        self.status_queue.pop()
     }
 
-    /// Reads at most `limit` of the newest affected messages, removes them from `update`, and
-    /// encodes an item for each that the user sent. Returns the number of messages read.
-    fn encode_newest(
-        &self,
-        update: &mut StatusUpdate,
-        limit: usize,
+    /// Keeps an update whose shard is unavailable until [`JsonCodec::retry_statuses`].
+    pub(in crate::session) fn postpone_status(&mut self, update: StatusUpdate) {
+        self.status_queue.pending.insert(update.conversation, update);
+    }
+
+    pub(in crate::session) fn retry_statuses(&mut self) {
+        self.status_queue.order = self.status_queue.pending.keys().copied().collect();
+    }
+
+    /// Encodes an item for each of the user's `messages`, and queues what remains of `update`.
+    pub(in crate::session) fn encode_status(
+        &mut self,
+        mut update: StatusUpdate,
+        OwnMessages { messages, view, .. }: OwnMessages,
         out: &mut FrameBuffer,
-    ) -> Result<usize, StoreError> {
-        let Some((from, to)) = update.affected.newest() else { return Ok(0) };
-        let (before, direction) = (Some(to.next()), Direction::NewestFirst);
-        let span = MessageRange { after: from, before, limit, direction };
-        let messages = self.replica.messages(update.conversation, span)?;
-        // A page that is not full ends its range.
-        let oldest = messages.last().filter(|_| messages.len() == limit);
-        update.affected.truncate(oldest.map_or(from, |oldest| Seq(oldest.seq.0 - 1)));
-        let own = messages.iter().rev().filter(|message| message.sender == update.user);
-        let (id, user) = (update.conversation, &update.user);
-        let view = match own.clone().next() {
-            Some(_) => self.replica.view(id, &[user])?,
-            // The common case, true for every member but the sender.
-            None if oldest.is_none() || update.affected.is_empty() => return Ok(messages.len()),
-            // The rest of a long range is skipped for a user who never sent a message.
-            None => SendCounters::read_with_view(&*self.replica, id, user)?
-                .filter(|(_, counters)| counters.total() > 0)
-                .map(|(view, _)| view),
-        };
-        let visible_from = view.as_ref().and_then(|view| view.visible_from(user));
+    ) {
+        // The common case, true for every member but the sender.
+        if messages.is_empty() && view.is_none() {
+            return self.status_queue.push(update);
+        }
+        let visible_from = view.as_ref().and_then(|view| view.visible_from(&update.user));
         let visible = |seq: Seq| visible_from.is_some_and(|first| first <= seq);
         if !update.affected.newest().is_some_and(|(_, to)| visible(to)) {
             update.affected = SeqRanges::default();
         }
         let statuses = DeliveryStatuses::new(view);
         let mut payload = PayloadBuilder::new(&self.connection_id);
-        for message in own.filter(|message| visible(message.seq)) {
+        for message in messages.iter().filter(|message| visible(message.seq)) {
             let mut status = statuses.status_of(message);
             status.delivered |= message.seq <= update.floors.delivered;
             status.read |= message.seq <= update.floors.read;
@@ -133,6 +114,6 @@ impl JsonCodec {
             }
         }
         push_payload(payload, out);
-        Ok(messages.len())
+        self.status_queue.push(update);
     }
 }

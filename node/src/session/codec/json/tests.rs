@@ -188,7 +188,8 @@ async fn echoed_item_with_read_flag_is_a_confirmation_not_a_send() {
         }
     };
     assert_eq!((&status["messageId"], &status["sequence"]), (&json!("m1"), &json!(1)));
-    let head = context.replica.head(direct()).expect("memory").expect("the conversation exists");
+    let head =
+        context.shards.head(direct()).await.expect("memory").expect("the conversation exists");
     assert_eq!(head.last_seq, Seq(2));
 }
 

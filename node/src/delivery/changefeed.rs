@@ -1,0 +1,147 @@
+//! The changefeed: gives a gateway (the node that a client is connected to) the events of the
+//! shards that it does not serve.
+//!
+//! Every replica keeps its recent events in an [`EventBuffer`]. A gateway's [`FeedFollower`]
+//! long-polls one replica of each remote shard, its *source*, for the events after a *checkpoint*:
+//! the log index up to which it has posted that shard's events. The [`FeedSource`] there returns
+//! one copy of each event that concerns a user of the gateway. A checkpoint means the same on every
+//! replica, so after a lost response or a change of source the gateway just asks again.
+//!
+//! Invariants:
+//! * Loss is explicit. A checkpoint passes an event only after the event was posted, or after its
+//!   shard's slots were reported through [`ShardListener::on_state_replaced`]. Sessions then read
+//!   their conversations in those slots again.
+//! * Subscribe, then read. After [`Changefeed::subscribe`], every event for a registered session is
+//!   either posted to it or visible to its queries.
+//! * A query sees every event that was posted before it.
+//! * A shard's events come from one place. Those of a local replica are ignored unless this node
+//!   serves it, and while it replays entries that the node has already seen elsewhere.
+
+mod buffer;
+mod cluster;
+mod follower;
+mod protocol;
+mod source;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::RwLock;
+use raft::GroupId;
+use tokio::sync::watch;
+
+pub(crate) use buffer::EventBuffer;
+pub(crate) use cluster::{ClusterTopology, Topology};
+pub(crate) use follower::FeedFollower;
+pub(crate) use source::FeedSource;
+
+use super::resume::AppliedIndexes;
+use crate::shard::state::{EventBatch, ShardListener};
+
+/// Where this node gets a shard's events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// From its own replica, for the entries after this index.
+    Local { after: u64 },
+    /// From another node. There is no checkpoint until the first response.
+    Remote { checkpoint: Option<u64> },
+}
+
+/// The sessions' handle to the changefeed. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct Changefeed(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    origins: RwLock<BTreeMap<GroupId, Origin>>,
+    /// Whether the follower polls any node.
+    has_sources: AtomicBool,
+    /// The number of the latest call of [`Changefeed::subscribe`].
+    requested: watch::Sender<u64>,
+    /// The calls up to this number may return.
+    confirmed: watch::Sender<u64>,
+}
+
+impl Changefeed {
+    /// Creates the changefeed of a node that serves the only shard, group 1.
+    #[cfg(test)]
+    pub(crate) fn for_test() -> Self {
+        let feed = Self::default();
+        feed.0.origins.write().insert(GroupId(1), Origin::Local { after: 0 });
+        feed
+    }
+
+    /// Waits until the sources know the users of all sessions that are registered now. Takes one
+    /// round trip, or none if all shards are local. A source that does not answer delays it until
+    /// its poll times out.
+    pub(crate) async fn subscribe(&self) {
+        if !self.0.has_sources.load(Ordering::SeqCst) {
+            return;
+        }
+        let mut number = 0;
+        self.0.requested.send_modify(|requested| {
+            *requested += 1;
+            number = *requested;
+        });
+        if !planted::bug(planted::Bug::ReadBeforeSubscribe) {
+            let mut confirmed = self.0.confirmed.subscribe();
+            // The channel cannot close, because `self` has its sender.
+            let _ = confirmed.wait_for(|confirmed| *confirmed >= number).await;
+        }
+    }
+
+    /// Returns, for each shard, an index up to which every event is already in the sessions'
+    /// mailboxes or recorded there as missed. `published` has those of the local replicas.
+    pub(crate) fn checkpoints(&self, published: &AppliedIndexes) -> AppliedIndexes {
+        let checkpoint = |(group, origin): (&GroupId, &Origin)| match *origin {
+            Origin::Local { .. } => Some((group.0, *published.get(&group.0)?)),
+            Origin::Remote { checkpoint } => Some((group.0, checkpoint?)),
+        };
+        self.0.origins.read().iter().filter_map(checkpoint).collect()
+    }
+
+    fn origin(&self, group: GroupId) -> Option<Origin> {
+        self.0.origins.read().get(&group).copied()
+    }
+}
+
+/// Passes the events of the shards that this node serves to `sink`, which gets those of the other
+/// shards from the [`FeedFollower`].
+pub(crate) struct ServedEvents {
+    pub(crate) feed: Changefeed,
+    pub(crate) sink: Arc<dyn ShardListener>,
+    pub(crate) served: ServedShards,
+}
+
+/// Lists the shards that this node serves, with their slots.
+pub(crate) type ServedShards = Box<dyn Fn() -> Vec<(GroupId, Range<u16>)> + Send + Sync>;
+
+impl ShardListener for ServedEvents {
+    fn on_batch(&self, batch: &EventBatch<'_>) {
+        if let Some(Origin::Local { after }) = self.feed.origin(batch.group) {
+            let seen = batch.indexes.partition_point(|index| *index <= after);
+            self.sink.on_events(&batch.events[seen..]);
+        }
+    }
+
+    /// A local shard that starts again has installed a snapshot. One that is split off a local shard
+    /// is local from its first entry on, so nothing is missed.
+    fn on_started(&self, group: GroupId, slots: Range<u16>, _index: u64) {
+        let served = (self.served)();
+        let parent = served.iter().find(|(id, held)| *id != group && held.contains(&slots.start));
+        let mut origins = self.feed.0.origins.write();
+        let inherited = parent.and_then(|(parent, _)| origins.get(parent).copied());
+        match (origins.get(&group).copied(), inherited) {
+            (Some(Origin::Local { .. }), _) => self.sink.on_state_replaced(slots),
+            (None, Some(origin @ Origin::Local { .. })) => {
+                origins.insert(group, origin);
+            }
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

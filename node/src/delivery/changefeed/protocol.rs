@@ -1,0 +1,171 @@
+//! The request and response of the changefeed, and the selection of a gateway's events.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{Change, ChangeKind, ConversationId, Member, Message, UserEvent, UserId};
+use serde::{Deserialize, Serialize};
+
+use crate::delivery::fanout::{CursorUpdate, Hint, SessionRegistry};
+use crate::shard::rpc::{PeerRequest, encoded_len};
+use crate::shard::state::{Audience, ShardEvent, ShardListener};
+
+/// Approximate memory of an event without its content, and of one user id in it.
+const EVENT_BYTES: usize = 384;
+const USER_BYTES: usize = 64;
+
+/// Asks for the events after some checkpoints that concern the gateway's users.
+///
+/// The source keeps the gateway's user set. The response is `None` if it does not have this
+/// `version` of it, and the gateway must then start a new subscription.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Poll {
+    /// A random number that identifies the user set.
+    pub(super) subscription: u64,
+    /// How many polls have changed the user set. Version 0 creates it.
+    pub(super) version: u64,
+    /// Users and whether they are connected. The changes apply to the events after those in the
+    /// response, so that a new session gets no event from before it opened.
+    pub(super) user_changes: Vec<(UserId, bool)>,
+    /// Group ids with their checkpoints.
+    pub(super) shards: Vec<(u32, Option<u64>)>,
+    /// Whether the source waits for an event. Such a poll changes nothing, so it can be abandoned.
+    pub(super) may_wait: bool,
+}
+
+impl Poll {
+    pub(super) fn changes_users(&self) -> bool {
+        self.version == 0 || !self.user_changes.is_empty()
+    }
+}
+
+impl PeerRequest for Poll {
+    const NAME: &'static str = "poll_changefeed";
+    type Response = Option<Vec<ShardUpdate>>;
+}
+
+/// The part of a response that concerns one shard.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ShardUpdate {
+    pub(super) group: u32,
+    /// The checkpoint of the poll.
+    pub(super) after: Option<u64>,
+    /// `None` if the source has no replica.
+    pub(super) progress: Option<Progress>,
+    /// Whether the replica lags or is cut off from its group, so that another is a better source.
+    pub(super) is_stale: bool,
+}
+
+/// What a shard has applied since a checkpoint.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Progress {
+    pub(super) slots: Range<u16>,
+    /// The new checkpoint.
+    pub(super) index: u64,
+    /// `None` for a gap: the source does not have all events since the old checkpoint.
+    pub(super) events: Option<Vec<FeedEvent>>,
+}
+
+/// A [`ShardEvent`] that names only the recipients on one gateway.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum FeedEvent {
+    Message(Arc<Message>, Audience),
+    Change(Arc<Change>, Audience),
+    Cursor(CursorUpdate, Vec<UserId>),
+    Members { conversation: ConversationId, added: Vec<UserId>, removed: Vec<UserId> },
+    User(UserId, UserEvent),
+}
+
+impl FeedEvent {
+    /// Returns the form of `event` for a gateway with `users`, if that gateway needs it.
+    ///
+    /// Every gateway with users gets the changes of membership and visibility, because they decide
+    /// whose presence its users may watch.
+    pub(super) fn select(event: &ShardEvent, users: &BTreeSet<UserId>) -> Option<Self> {
+        match event {
+            _ if users.is_empty() => None,
+            ShardEvent::Message { message, audience } => {
+                Some(Self::Message(Arc::clone(message), narrow(audience, users)?))
+            }
+            ShardEvent::Change { change, audience } => {
+                Some(Self::Change(Arc::clone(change), narrow(audience, users)?))
+            }
+            ShardEvent::Cursors { audience, .. } => {
+                let update = CursorUpdate::from_event(event)?;
+                let mut recipients: Vec<UserId> = match update.limited_recipients() {
+                    Some(few) => {
+                        few.into_iter().filter(|it| users.contains(*it)).cloned().collect()
+                    }
+                    None => members_among(audience, users).into_keys().collect(),
+                };
+                recipients.retain(|user| update.is_relevant_to(user, true));
+                (!recipients.is_empty()).then_some(Self::Cursor(update, recipients))
+            }
+            ShardEvent::Members { conversation, added, removed } => {
+                let (added, removed) = (added.clone(), removed.clone());
+                Some(Self::Members { conversation: *conversation, added, removed })
+            }
+            ShardEvent::User { user, event }
+                if users.contains(user) || *event == UserEvent::VisibilityChanged =>
+            {
+                Some(Self::User(user.clone(), event.clone()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Posts the event on the gateway.
+    pub(super) fn post(self, sink: &dyn ShardListener, sessions: &SessionRegistry) {
+        let event = match self {
+            Self::Message(message, audience) => {
+                ShardEvent::Message { message, audience: Arc::new(audience) }
+            }
+            Self::Change(change, audience) => {
+                ShardEvent::Change { change, audience: Arc::new(audience) }
+            }
+            Self::Cursor(update, recipients) => {
+                return sessions.post_each(&recipients, &Hint::Cursor(Arc::new(update)));
+            }
+            Self::Members { conversation, added, removed } => {
+                ShardEvent::Members { conversation, added, removed }
+            }
+            Self::User(user, event) => ShardEvent::User { user, event },
+        };
+        sink.on_events(&[event]);
+    }
+}
+
+/// Returns the part of `audience` that is among `users`, unless it is empty.
+fn narrow(audience: &Audience, users: &BTreeSet<UserId>) -> Option<Audience> {
+    let members = members_among(audience, users);
+    (!members.is_empty()).then(|| Audience { kind: audience.kind.clone(), members })
+}
+
+/// Iterates over the members or the users, whichever are fewer.
+fn members_among(audience: &Audience, users: &BTreeSet<UserId>) -> BTreeMap<UserId, Member> {
+    let owned = |(user, member): (&UserId, &Member)| (user.clone(), *member);
+    let members = &audience.members;
+    match members.len() <= users.len() {
+        true => members.iter().filter(|(user, _)| users.contains(*user)).map(owned).collect(),
+        false => users.iter().filter_map(|user| members.get_key_value(user)).map(owned).collect(),
+    }
+}
+
+/// Returns about how much memory `event` keeps allocated, or `None` if no gateway needs it.
+pub(super) fn estimated_bytes(event: &ShardEvent) -> Option<usize> {
+    let content = match event {
+        ShardEvent::Message { message, .. } => message.body.byte_len(),
+        ShardEvent::Change { change, audience } => match change.kind {
+            // Other events share their audience with earlier ones.
+            ChangeKind::Added { .. } | ChangeKind::Removed { .. } | ChangeKind::RoleSet { .. } => {
+                encoded_len(&**change) + audience.members.len() * USER_BYTES
+            }
+            _ => encoded_len(&**change),
+        },
+        ShardEvent::Members { added, removed, .. } => (added.len() + removed.len()) * USER_BYTES,
+        ShardEvent::Cursors { .. } | ShardEvent::User { .. } => 0,
+        _ => return None,
+    };
+    Some(EVENT_BYTES + content)
+}

@@ -1,0 +1,240 @@
+//! The queries with which an open session reads one conversation. Those for many conversations at
+//! once are in [`batch`] and [`positions`].
+//!
+//! Membership is checked by each read: a removed user gets nothing, and a rejoined one gets nothing
+//! from the time in between.
+
+pub(super) mod batch;
+pub(super) mod positions;
+
+use std::collections::BTreeSet;
+
+use chat::{
+    Change, ChangeNumber, ConversationId, ConversationView, DeviceId, Message, Overlay,
+    ReceiptFloors, Seq, UserId,
+};
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+
+use super::deliveries::StoredPage;
+use super::status_resend::{ReadMissedStatus, ReadNewestConfirmed};
+use crate::delivery::resume::RecentChanges;
+use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange, SendCounters};
+use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Shards};
+use crate::shard::rpc::encoded_len;
+
+/// Messages or changes per read while filling a gap. Enough for a page of small ones, without too
+/// many bytes of large ones.
+const PAGE_SIZE: usize = 64;
+/// A page ends with the item that takes it to this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// Answers the reads of other nodes' sessions. `recent` is this node's record of changes.
+pub(crate) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
+    server.register::<ReadMessages>();
+    server.register::<ReadChanges>();
+    server.register::<ReadFloors>();
+    server.register::<ReadOwnMessages>();
+    server.register::<ReadDeviceIds>();
+    server.register::<ReadSenderView>();
+    positions::register_queries(server, recent);
+    batch::register::<ReadMissedStatus>(server, recent);
+    batch::register::<ReadNewestConfirmed>(server, recent);
+}
+
+/// Returns whether a read failed because of a storage error, so that a retry would not help.
+pub(super) fn is_permanent(problem: &Problem) -> bool {
+    problem.code == ProblemCode::Internal
+}
+
+/// Shortens `items` to [`PAGE_BYTES`].
+fn truncate_page<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize) {
+    let mut bytes = 0;
+    items.retain(|item| {
+        let has_room = bytes < PAGE_BYTES;
+        bytes += size(item);
+        has_room
+    });
+}
+
+/// Reads the next messages that `user` may see. Returns `None` if they are not a member.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadMessages {
+    pub(super) id: ConversationId,
+    pub(super) user: UserId,
+    pub(super) after: Seq,
+    /// Whether to read their delivery statuses too.
+    pub(super) with_status: bool,
+}
+
+impl Query for ReadMessages {
+    const NAME: &'static str = "session_messages";
+    type Output = Option<StoredPage>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<StoredPage>, QueryError> {
+        let Some(head) = shard.head(self.id)? else { return Ok(None) };
+        let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
+        let visible_from = history::visible_from(&head, &member);
+        let (after, before) = (self.after.max(Seq(visible_from.0 - 1)), Some(head.last_seq.next()));
+        let range =
+            MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
+        let mut messages = shard.messages(self.id, range)?;
+        let mut overlays = history::overlays(&**shard, self.id, &head, &messages)?;
+        truncate_page(&mut messages, |message| {
+            message.body.byte_len() + overlays.get(&message.seq).map_or(0, Overlay::byte_len)
+        });
+        let last = messages.last().map(|message| message.seq);
+        overlays.retain(|seq, _| Some(*seq) <= last);
+        let statuses = match self.with_status {
+            true => Box::new(DeliveryStatuses::read(&**shard, &messages)?),
+            false => Box::default(),
+        };
+        Ok(Some(StoredPage { messages, overlays, statuses, visible_from }))
+    }
+}
+
+/// Reads the next changes that `user` may see. Returns `None` if they are not a member.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadChanges {
+    pub(super) id: ConversationId,
+    pub(super) user: UserId,
+    pub(super) after: ChangeNumber,
+}
+
+impl Query for ReadChanges {
+    const NAME: &'static str = "session_changes";
+    type Output = Option<Vec<Change>>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<Vec<Change>>, QueryError> {
+        let Some(head) = shard.head(self.id)? else { return Ok(None) };
+        let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
+        let last_hidden = history::changes_visible_from(&head.kind, &member).0.saturating_sub(1);
+        let after = self.after.max(ChangeNumber(last_hidden));
+        let mut changes = shard.changes(self.id, after, PAGE_SIZE)?;
+        changes.retain(|change| change.number <= head.last_change);
+        truncate_page(&mut changes, encoded_len);
+        Ok(Some(changes))
+    }
+}
+
+/// Reads how far all members have received and read a conversation, if it exists.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadFloors(pub(super) ConversationId);
+
+impl Query for ReadFloors {
+    const NAME: &'static str = "session_floors";
+    type Output = Option<ReceiptFloors>;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<ReceiptFloors>, QueryError> {
+        Ok(shard.view(self.0, &[])?.map(|view| view.floors()))
+    }
+}
+
+/// Reads at most `limit` of the newest messages after `after` and up to `up_to`, to report the
+/// status of those that `user` sent.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadOwnMessages {
+    pub(super) id: ConversationId,
+    pub(super) user: UserId,
+    pub(super) after: Seq,
+    pub(super) up_to: Seq,
+    pub(super) limit: usize,
+}
+
+/// The result of [`ReadOwnMessages`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct OwnMessages {
+    /// The user's messages in ascending order, without their bodies.
+    pub(super) messages: Vec<Message>,
+    /// The number of messages read, from any sender.
+    pub(super) read_count: usize,
+    /// The oldest seq that was read, unless the range has no earlier message.
+    pub(super) stopped_at: Option<Seq>,
+    /// The conversation's view for the user, if there are `messages`.
+    pub(super) view: Option<ConversationView>,
+}
+
+impl Query for ReadOwnMessages {
+    const NAME: &'static str = "session_own_messages";
+    type Output = OwnMessages;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<OwnMessages, QueryError> {
+        let (before, direction) = (Some(self.up_to.next()), Direction::NewestFirst);
+        let range = MessageRange { after: self.after, before, limit: self.limit, direction };
+        let mut messages = shard.messages(self.id, range)?;
+        let read_count = messages.len();
+        let stopped_at = messages.last().filter(|_| read_count == self.limit).map(|it| it.seq);
+        messages.retain(|message| message.sender == self.user);
+        messages.reverse();
+        messages.iter_mut().for_each(|message| message.body = chat::Body::default());
+        let view = if messages.is_empty() { None } else { shard.view(self.id, &[&self.user])? };
+        Ok(OwnMessages { messages, read_count, stopped_at, view })
+    }
+}
+
+/// Returns the conversation's view for `user` if they have ever sent a message in it.
+///
+/// # Errors
+/// If the user's or the conversation's shard cannot be read.
+pub(super) async fn read_sender_view(
+    shards: &Shards,
+    id: ConversationId,
+    user: &UserId,
+) -> Result<Option<ConversationView>, Problem> {
+    let devices = shards.query(ReadDeviceIds(user.clone())).await?;
+    shards.query(ReadSenderView { id, user: user.clone(), devices }).await
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadDeviceIds(UserId);
+
+impl Query for ReadDeviceIds {
+    const NAME: &'static str = "session_device_ids";
+    type Output = BTreeSet<DeviceId>;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<BTreeSet<DeviceId>, QueryError> {
+        Ok(history::device_ids(&**shard, &self.0)?)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadSenderView {
+    id: ConversationId,
+    user: UserId,
+    devices: BTreeSet<DeviceId>,
+}
+
+impl Query for ReadSenderView {
+    const NAME: &'static str = "session_sender_view";
+    type Output = Option<ConversationView>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<ConversationView>, QueryError> {
+        let found =
+            SendCounters::read_with_view(&**shard, self.id, &self.user, Some(&self.devices))?;
+        Ok(found.filter(|(_, counters)| counters.total() > 0).map(|(view, _)| view))
+    }
+}

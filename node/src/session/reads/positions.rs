@@ -1,0 +1,360 @@
+//! Reads a user's conversation list, and a device's position in conversations.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+
+use chat::{
+    ChangeNumber, ConversationHead, ConversationId, Cursor, DeviceId, Member, Seq, Timestamp,
+};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+
+use super::batch::{self, ConversationRead};
+use crate::auth::tokens::Identity;
+use crate::delivery::resume::{AppliedIndexes, RecentChanges};
+use crate::session::SessionContext;
+use crate::session::deliveries::DevicePosition;
+use crate::session::protocol::Watermarks;
+use crate::shard::history::{self, MessageRange, Replica};
+use crate::shard::query::{
+    HeldShard, Query, QueryError, QueryServer, Recency, ShardRequest, Shards,
+};
+
+pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
+    let (for_list, for_coverage) = (recent.clone(), recent.clone());
+    server.register_with(move |read: ReadList, shard| ready(read.answer(&shard, &for_list)));
+    server
+        .register_with(move |read: IsTracked, shard| ready(Ok(read.answer(&shard, &for_coverage))));
+    server.register::<ReadStart>();
+    server.register::<ReadPosition>();
+    batch::register::<ReadLastSeqs>(server, recent);
+    batch::register::<ReadPositions>(server, recent);
+}
+
+/// What the user's shard says about the conversations of one device.
+#[derive(Serialize, Deserialize)]
+pub(in crate::session) struct ConversationList {
+    /// Each conversation, and whether it may have joined the list after the resume token.
+    pub(in crate::session) conversations: Vec<(ConversationId, bool)>,
+    /// The last seq of each conversation when the device signed in.
+    pub(in crate::session) starts: BTreeMap<ConversationId, Seq>,
+    /// Whether there is a resume token and the shard knows everything that has changed since.
+    pub(in crate::session) is_tracked: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadList {
+    identity: Identity,
+    since: Option<Arc<AppliedIndexes>>,
+}
+
+impl ShardRequest for ReadList {
+    const NAME: &'static str = "session_conversation_list";
+    type Output = ConversationList;
+
+    fn target_slot(&self) -> u16 {
+        self.identity.user.slot()
+    }
+}
+
+impl ReadList {
+    fn answer(
+        &self,
+        shard: &HeldShard,
+        recent: &RecentChanges,
+    ) -> Result<ConversationList, QueryError> {
+        let (Identity { user, device }, since) = (&self.identity, self.since.as_deref());
+        let may_be_new =
+            |id| since.and_then(|it| recent.has_changed(shard.group(), it, id)) != Some(false);
+        let links = shard.links(user)?.into_iter();
+        Ok(ConversationList {
+            conversations: links.map(|(id, _)| (id, may_be_new(id))).collect(),
+            starts: shard.device(user, *device)?.map(|it| it.start_seqs).unwrap_or_default(),
+            is_tracked: since.is_some_and(|since| recent.covers(shard.group(), since)),
+        })
+    }
+}
+
+/// Reads the user's conversation list, and returns whether the read was linearizable. `since` has
+/// the indexes of a resume token.
+///
+/// # Errors
+/// If no replica of the user's shard can be read.
+pub(in crate::session) async fn read_list(
+    context: &SessionContext,
+    identity: &Identity,
+    since: Option<Arc<AppliedIndexes>>,
+) -> Result<(ConversationList, bool), Problem> {
+    let (read, mut recency) =
+        (ReadList { identity: identity.clone(), since }, Recency::Linearizable);
+    let answer = |shard: HeldShard| ready(read.answer(&shard, &context.recent_activity));
+    let list = batch::call(context, &mut recency, &read, answer).await?;
+    Ok((list, recency == Recency::Linearizable))
+}
+
+#[derive(Serialize, Deserialize)]
+struct IsTracked {
+    slot: u16,
+    since: AppliedIndexes,
+}
+
+impl ShardRequest for IsTracked {
+    const NAME: &'static str = "session_is_tracked";
+    type Output = bool;
+
+    fn target_slot(&self) -> u16 {
+        self.slot
+    }
+}
+
+impl IsTracked {
+    fn answer(&self, shard: &HeldShard, recent: &RecentChanges) -> bool {
+        recent.covers(shard.group(), &self.since)
+    }
+}
+
+/// Returns whether the shard of `slot` knows everything that has changed after `since`. Reads no
+/// rows.
+///
+/// # Errors
+/// If no replica of the shard answers.
+pub(in crate::session) async fn is_tracked(
+    context: &SessionContext,
+    slot: u16,
+    since: AppliedIndexes,
+) -> Result<bool, Problem> {
+    let read = IsTracked { slot, since };
+    let answer = |shard: HeldShard| ready(Ok(read.answer(&shard, &context.recent_activity)));
+    context.shards.call(Recency::Monotonic, &read, answer).await
+}
+
+/// Reads the last seq of a conversation, if it exists.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::session) struct ReadLastSeqs;
+
+impl ConversationRead for ReadLastSeqs {
+    const NAME: &'static str = "session_last_seqs";
+    type Input = ();
+    type Output = Option<Seq>;
+
+    fn read(
+        &self,
+        shard: &HeldShard,
+        _recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<Option<Seq>, StoreError> {
+        Ok(shard.head(id)?.map(|head| head.last_seq))
+    }
+}
+
+/// Reads a device's position in a conversation, unless that has not changed after `since`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::session) struct ReadPositions {
+    pub(in crate::session) identity: Identity,
+    pub(in crate::session) since: Option<Arc<AppliedIndexes>>,
+}
+
+/// The input of [`ReadPositions`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::session) struct PositionRequest {
+    /// Whether the position is needed even if the conversation has not changed.
+    pub(in crate::session) is_required: bool,
+    /// See [`ConversationList::starts`].
+    pub(in crate::session) start: Seq,
+    /// See [`DevicePosition::skip_own_until`].
+    pub(in crate::session) skip_own_until: Seq,
+}
+
+/// The output of [`ReadPositions`].
+#[derive(Serialize, Deserialize)]
+pub(in crate::session) struct PositionResponse {
+    /// With the time of the last activity. `None` if unchanged, or if the user is not a member.
+    pub(in crate::session) position: Option<(DevicePosition, Timestamp)>,
+    /// Whether the shard knows if the conversation has changed.
+    pub(in crate::session) is_tracked: bool,
+}
+
+impl ConversationRead for ReadPositions {
+    const NAME: &'static str = "session_positions";
+    type Input = PositionRequest;
+    type Output = PositionResponse;
+
+    fn read(
+        &self,
+        shard: &HeldShard,
+        recent: &RecentChanges,
+        id: ConversationId,
+        request: &PositionRequest,
+    ) -> Result<PositionResponse, StoreError> {
+        let since = self.since.as_deref();
+        let has_changed = since.and_then(|since| recent.has_changed(shard.group(), since, id));
+        let mut found = match has_changed {
+            Some(false) if !request.is_required => None,
+            _ => position(&**shard, &self.identity, id, request.start)?,
+        };
+        if let Some((position, _)) = &mut found {
+            position.skip_own_until = request.skip_own_until;
+            position.next = skip_own_messages(&**shard, self.identity.device, id, position)?;
+        }
+        Ok(PositionResponse { position: found, is_tracked: has_changed.is_some() })
+    }
+}
+
+/// Reads the device's position in one conversation. Returns `None` if the user is not a member.
+///
+/// A connection that `has_position` already knows where the device starts, which saves the read of
+/// the user's shard.
+///
+/// # Errors
+/// If a shard cannot be read.
+pub(in crate::session) async fn read_position(
+    shards: &Shards,
+    identity: Identity,
+    id: ConversationId,
+    has_position: bool,
+) -> Result<Option<DevicePosition>, Problem> {
+    let start = match has_position {
+        true => Seq(0),
+        false => shards.query(ReadStart { identity: identity.clone(), id }).await?,
+    };
+    shards.query(ReadPosition { identity, id, start }).await
+}
+
+/// Reads one of [`ConversationList::starts`].
+#[derive(Serialize, Deserialize)]
+struct ReadStart {
+    identity: Identity,
+    id: ConversationId,
+}
+
+impl Query for ReadStart {
+    const NAME: &'static str = "session_start_seq";
+    type Output = Seq;
+
+    fn slot(&self) -> u16 {
+        self.identity.user.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Seq, QueryError> {
+        let device = shard.device(&self.identity.user, self.identity.device)?;
+        Ok(device.and_then(|device| device.start_seqs.get(&self.id).copied()).unwrap_or_default())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadPosition {
+    identity: Identity,
+    id: ConversationId,
+    start: Seq,
+}
+
+impl Query for ReadPosition {
+    const NAME: &'static str = "session_position";
+    type Output = Option<DevicePosition>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Option<DevicePosition>, QueryError> {
+        Ok(position(&**shard, &self.identity, self.id, self.start)?.map(|(position, _)| position))
+    }
+}
+
+/// Reads the device's position and the time of the last activity. Returns `None` if the user is not
+/// a member. `start` is the last seq when the device signed in.
+fn position(
+    replica: &dyn Replica,
+    identity: &Identity,
+    id: ConversationId,
+    start: Seq,
+) -> Result<Option<(DevicePosition, Timestamp)>, StoreError> {
+    let Some(member) = replica.member(id, &identity.user)? else { return Ok(None) };
+    let Some(head) = replica.head(id)? else { return Ok(None) };
+    let visible_from = history::visible_from(&head, &member);
+    let cursor = replica.cursor(id, identity.device)?;
+    let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
+    let next_change = match planted::bug(planted::Bug::OfflineChangesSkipped) {
+        true => head.last_change.next(),
+        false => first_missing_change(replica, id, (&head, &member), (&cursor, start))?,
+    };
+    // A device starts after its confirmed cursor, and after the messages that existed when it
+    // signed in.
+    let received = cursor.delivered.max(start);
+    let received =
+        if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
+    let position = DevicePosition {
+        kind: Arc::new(head.kind),
+        visible_from,
+        next: received.next().max(visible_from),
+        last: head.last_seq,
+        skip_own_until: Seq(0),
+        cursor: Watermarks { delivered: cursor.delivered, read: cursor.read },
+        next_change,
+        last_change: head.last_change,
+        confirmed_change: cursor.changes,
+    };
+    Ok(Some((position, head.last_at)))
+}
+
+/// Returns the first change that the device does not have.
+///
+/// That is the one after the last it confirmed, but not before the change that added the member. A
+/// device that has confirmed none also skips the changes made before `start`, the last message at
+/// its sign-in. Nothing is read if the conversation has no such changes.
+fn first_missing_change(
+    replica: &dyn Replica,
+    id: ConversationId,
+    (head, member): (&ConversationHead, &Member),
+    (cursor, start): (&Cursor, Seq),
+) -> Result<ChangeNumber, StoreError> {
+    let mut next = cursor.changes.next().max(member.joined_change);
+    if cursor.changes > ChangeNumber(0) || start == Seq(0) || next > head.last_change {
+        return Ok(next);
+    }
+    // Changes are ordered by the seq that they follow, so a binary search finds the first.
+    let mut end = head.last_change.next();
+    while next < end {
+        let middle = ChangeNumber(next.0 + (end.0 - next.0) / 2);
+        let change = replica.changes(id, ChangeNumber(middle.0 - 1), 1)?.pop();
+        match change.is_some_and(|change| change.after < start) {
+            true => next = middle.next(),
+            false => end = middle,
+        }
+    }
+    Ok(next)
+}
+
+/// Returns the first seq, from `position.next` on, that is not in an unbroken run of the device's
+/// own messages.
+///
+/// Within such a run `seq - order`, the number of earlier messages from others, is constant. A
+/// binary search therefore finds its end without reading it all, however long it is.
+fn skip_own_messages(
+    replica: &dyn Replica,
+    device: DeviceId,
+    id: ConversationId,
+    position: &DevicePosition,
+) -> Result<Seq, StoreError> {
+    let others_before = |seq: Seq| -> Result<Option<u64>, StoreError> {
+        let message = replica.messages(id, MessageRange::single(seq))?.pop();
+        let own = message.filter(|message| message.device == device);
+        Ok(own.map(|own| own.seq.0 - own.order.0))
+    };
+    let (mut next, mut end) = (position.next, position.skip_own_until.next());
+    if next >= end {
+        return Ok(next);
+    }
+    let Some(others) = others_before(next)? else { return Ok(next) };
+    while next < end {
+        let middle = Seq(next.0 + (end.0 - next.0) / 2);
+        match others_before(middle)? == Some(others) {
+            true => next = middle.next(),
+            false => end = middle,
+        }
+    }
+    Ok(next)
+}
