@@ -86,11 +86,11 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RunGroup {
-    /// Try Synod on a local three-node cluster
+    /// Try Synod on a local cluster
     ///
-    /// Starts three nodes and chat bots, kills and partitions nodes while the bots chat, and then
-    /// verifies that no message was lost, duplicated or reordered (exit 12 otherwise). While the
-    /// demo runs, other commands reach it through the context `demo`.
+    /// Starts nodes and chat bots, kills and partitions one node at a time while the bots chat, and
+    /// then verifies that no message was lost, duplicated or reordered (exit 12 otherwise). While
+    /// the demo runs, other commands reach it through the context `demo`.
     Demo(DemoArgs),
     /// Initialize the first node of a new cluster
     ///
@@ -235,6 +235,9 @@ pub(crate) struct DemoArgs {
     /// Start allocating ports here; node i (from 0) uses the ten ports from PORT_BASE + 10 * i
     #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1024..=65500))]
     pub(crate) port_base: u16,
+    /// Start this many nodes (3 to 9); each shard is stored on three of them
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
+    pub(crate) nodes: u16,
     /// Create a new cluster with this many shards [default: 16, as in production]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) shards: Option<u32>,

@@ -14,6 +14,7 @@ pub(super) const OVERVIEW_EXAMPLES: &[Example] = &[
 /// The examples of all commands. Each is shown in the help of the command that it starts with.
 pub(super) const EXAMPLES: &[Example] = &[
     ("Run for 30 seconds and print the verdict", "synod demo --for 30s"),
+    ("Run six nodes, each of which stores half of the shards", "synod demo --nodes 6"),
     (
         "Keep a cluster running without faults, to try other commands against it",
         "synod demo --no-chaos --data ./demo",

@@ -1,5 +1,4 @@
-//! `synod demo`: runs a three-node cluster with chatting bots, injects faults, and verifies the
-//! result.
+//! `synod demo`: runs a cluster with chatting bots, injects faults, and verifies the result.
 //!
 //! Nothing is simulated. The nodes are child processes of this executable with their own data
 //! directories, TLS and fsync. The bots use real clients over QUIC and WebSocket. The faults are
@@ -65,7 +64,8 @@ pub(crate) async fn demo(args: DemoArgs) -> CommandResult {
     let signals = ShutdownSignals::listen()?;
     let output_mode = OutputMode::detect(args.json);
     let seed = args.seed.unwrap_or_else(random::fresh_seed);
-    let dir = DemoDir::open(args.data.as_deref(), args.port_base, args.shards, !args.no_chaos)?;
+    let data = args.data.as_deref();
+    let dir = DemoDir::open(data, args.port_base, args.nodes, args.shards, !args.no_chaos)?;
     let dashboard = Arc::new(Mutex::new(Dashboard::new(seed, !args.no_chaos, args.run_for)));
     let clock = DemoClock::default();
     let cluster = match DemoCluster::new(&dir, dashboard.clone(), clock.clone()) {

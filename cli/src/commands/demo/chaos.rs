@@ -1,4 +1,7 @@
 //! Injects the scheduled faults, and heals each one afterwards.
+//!
+//! Only one node fails at a time, however many there are: two nodes may be a majority of a shard's
+//! three replicas.
 
 use std::{sync::Arc, time::Duration};
 
@@ -133,7 +136,7 @@ mod tests {
 
     #[tokio::test]
     async fn node_killed_during_a_partition_needs_no_healing() {
-        let dir = DemoDir::open(None, 28_600, None, true).expect("a new directory");
+        let dir = DemoDir::open(None, 28_600, 3, None, true).expect("a new directory");
         let dashboard = Arc::new(Mutex::new(Dashboard::new(1, true, None)));
         let clock = DemoClock::default();
         let cluster =

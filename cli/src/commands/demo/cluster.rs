@@ -1,4 +1,4 @@
-//! Supervises the demo's three node processes: starts, monitors, kills, partitions and stops them.
+//! Supervises the demo's node processes: starts, monitors, kills, partitions and stops them.
 
 use std::{os::unix::process::ExitStatusExt as _, sync::Arc, time::Duration};
 
@@ -13,6 +13,7 @@ use super::{
     process::{LaunchSpec, NodeProcess, is_crash},
 };
 use crate::{
+    admin::join_ids,
     exit::{Exit, Failure},
     operations,
 };
@@ -72,6 +73,7 @@ impl DemoCluster {
                 state: NodeState::Starting,
                 shards_led: 0,
                 shards: 0,
+                remote_shards: 0,
                 connections: 0,
                 address: node.layout.client.to_string(),
             })
@@ -111,7 +113,23 @@ impl DemoCluster {
         for index in 0..self.nodes.len() {
             self.wait_until_ready(index).await?;
         }
+        self.log_placement().await;
         Ok(())
+    }
+
+    /// Logs the shards of each node that holds only some of them.
+    async fn log_placement(&self) {
+        for node in self.layouts() {
+            let status = operations::fetch_status(&node.operations.into()).await.ok();
+            let Some(status) = status.filter(|status| !status.remote_shards.is_empty()) else {
+                continue;
+            };
+            let groups = status.shards.iter().map(|shard| shard.group);
+            let held: Vec<u32> = groups.filter(|group| *group != 0).collect();
+            let (count, total) = (held.len(), held.len() + status.remote_shards.len());
+            let (id, held) = (node.id, join_ids(&held));
+            self.log(format!("node {id} holds {count} of {total} shards: {held}"));
+        }
     }
 
     /// Spawns a node's process, unless it is already running.
@@ -291,7 +309,9 @@ impl DemoCluster {
         let mut dashboard = self.dashboard.lock();
         let row = &mut dashboard.nodes[index];
         row.shards_led = status.as_ref().map_or(0, NodeStatus::led_group_count);
-        row.shards = status.as_ref().map_or(row.shards, |status| status.shards.len());
+        if let Some(status) = &status {
+            (row.shards, row.remote_shards) = (status.shards.len(), status.remote_shards.len());
+        }
         row.connections = status.as_ref().map_or(0, |status| status.connections);
         drop(dashboard);
         *node.status.lock() = status;

@@ -39,9 +39,20 @@ pub(crate) struct NodeRow {
     pub(crate) id: u64,
     pub(crate) state: NodeState,
     pub(crate) shards_led: usize,
+    /// The Raft groups on this node, including the metadata group.
     pub(crate) shards: usize,
+    /// The shards that only other nodes hold.
+    pub(crate) remote_shards: usize,
     pub(crate) connections: u64,
     pub(crate) address: String,
+}
+
+impl NodeRow {
+    /// Returns the number of shards that the node holds, and the number in the cluster.
+    pub(crate) fn held_and_total_shards(&self) -> (usize, usize) {
+        let held = self.shards.saturating_sub(1);
+        (held, held + self.remote_shards)
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -23,8 +23,6 @@ use crate::{
 
 /// The cluster's name, which is part of every certificate.
 const CLUSTER_NAME: &str = "demo";
-/// The smallest cluster that tolerates a node failure.
-pub(crate) const NODE_COUNT: u16 = 3;
 const PORTS_PER_NODE: u16 = 10;
 /// The accounts that the demo creates for human users.
 const HUMAN_USERS: [&str; 2] = ["alice", "bob"];
@@ -46,6 +44,7 @@ pub(crate) struct NodeLayout {
 pub(crate) struct DemoState {
     schema: String,
     port_base: u16,
+    nodes: u16,
     /// The number of shards that the cluster was bootstrapped with.
     shards: u32,
     /// Runs so far, including this one. The bots get new names in each run.
@@ -80,10 +79,11 @@ impl DemoDir {
     pub(crate) fn open(
         data: Option<&Path>,
         port_base: u16,
+        nodes: u16,
         shards: Option<u32>,
         faults: bool,
     ) -> Result<Self, Failure> {
-        let layouts = allocate_ports(port_base)?;
+        let layouts = allocate_ports(port_base, nodes)?;
         let temporary = data.is_none();
         let path = match data {
             Some(path) => std::path::absolute(path).map_err(Failure::internal)?,
@@ -97,7 +97,7 @@ impl DemoDir {
         let prepare = || {
             check_free_space(&path, FsDisk::read_only(&path).space())?;
             let lock = lock_directory(&path)?;
-            let state = record_run(&path, port_base, shards)?;
+            let state = record_run(&path, port_base, nodes, shards)?;
             let dir = |id: u64| path.join(format!("node-{id}"));
             let layout = |layout: NodeLayout| NodeLayout { dir: dir(layout.id), ..layout };
             let layouts = layouts.into_iter().map(layout).collect();
@@ -227,7 +227,12 @@ fn check_free_space(path: &Path, space: Option<DiskSpace>) -> Result<(), Failure
 }
 
 /// Assigns addresses to all nodes, and checks that their ports are free.
-fn allocate_ports(port_base: u16) -> Result<Vec<NodeLayout>, Failure> {
+fn allocate_ports(port_base: u16, nodes: u16) -> Result<Vec<NodeLayout>, Failure> {
+    let ports = nodes * PORTS_PER_NODE;
+    if port_base.checked_add(ports).is_none() {
+        let message = format!("{nodes} nodes need {ports} ports: use a lower --port-base");
+        return Err(Failure::usage(message));
+    }
     let address = |port| SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port);
     let layout = |node: u16| {
         let first = port_base + node * PORTS_PER_NODE;
@@ -240,7 +245,7 @@ fn allocate_ports(port_base: u16) -> Result<Vec<NodeLayout>, Failure> {
             dir: PathBuf::new(),
         }
     };
-    let layouts: Vec<NodeLayout> = (0..NODE_COUNT).map(layout).collect();
+    let layouts: Vec<NodeLayout> = (0..nodes).map(layout).collect();
     for layout in &layouts {
         for address in [layout.client, layout.peer, layout.operations, layout.plain_http] {
             std::net::TcpListener::bind(address).map_err(|e| bind_failure(address, &e))?;
@@ -272,7 +277,12 @@ fn lock_directory(path: &Path) -> Result<File, Failure> {
 
 /// Loads or creates the persistent state, checks it against the arguments, and saves it with this
 /// run counted.
-fn record_run(path: &Path, port_base: u16, shards: Option<u32>) -> Result<DemoState, Failure> {
+fn record_run(
+    path: &Path,
+    port_base: u16,
+    nodes: u16,
+    shards: Option<u32>,
+) -> Result<DemoState, Failure> {
     let file = path.join("demo.json");
     let rejected = |e: &dyn std::fmt::Display| {
         Failure::new(Exit::Rejected, format!("{}: {e}", file.display()))
@@ -282,6 +292,7 @@ fn record_run(path: &Path, port_base: u16, shards: Option<u32>) -> Result<DemoSt
         Err(error) if error.kind() == io::ErrorKind::NotFound => DemoState {
             schema: SCHEMA.to_owned(),
             port_base,
+            nodes,
             shards: shards.unwrap_or_else(|| node::config::BootstrapConfig::default().shards),
             runs: 0,
             people: HUMAN_USERS.map(|name| (name.to_owned(), random::generate_secret(12))).to_vec(),
@@ -290,18 +301,17 @@ fn record_run(path: &Path, port_base: u16, shards: Option<u32>) -> Result<DemoSt
         },
         Err(error) => return Err(rejected(&error)),
     };
-    if state.port_base != port_base {
-        let saved = state.port_base;
-        return Err(rejected(&format!(
-            "this cluster was created with --port-base {saved}: use that value or another \
-             directory"
-        )));
-    }
-    if shards.is_some_and(|shards| shards != state.shards) {
-        let saved = state.shards;
-        return Err(rejected(&format!(
-            "this cluster was created with --shards {saved}: use that value or another directory"
-        )));
+    for (option, saved, given) in [
+        ("--port-base", u32::from(state.port_base), u32::from(port_base)),
+        ("--nodes", u32::from(state.nodes), u32::from(nodes)),
+        ("--shards", state.shards, shards.unwrap_or(state.shards)),
+    ] {
+        if given != saved {
+            return Err(rejected(&format!(
+                "this cluster was created with {option} {saved}: use that value or another \
+                 directory"
+            )));
+        }
     }
     state.runs += 1;
     let bytes = serde_json::to_vec_pretty(&state).expect("the state is serializable");
@@ -385,19 +395,19 @@ mod tests {
     fn named_directory_is_reopened_with_the_same_users() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let data = parent.path().join("demo");
-        let first = DemoDir::open(Some(&data), PORT_BASE, None, true).expect("a new directory");
+        let first = DemoDir::open(Some(&data), PORT_BASE, 3, None, true).expect("a new directory");
         let people = first.state.people.clone();
         assert_eq!(first.state.runs, 1);
-        let second = DemoDir::open(Some(&data), PORT_BASE, None, true)
+        let second = DemoDir::open(Some(&data), PORT_BASE, 3, None, true)
             .map(|_| ())
             .expect_err("the directory is locked");
         assert_eq!(second.exit, Exit::Rejected);
         first.close();
         let again =
-            DemoDir::open(Some(&data), PORT_BASE, None, true).expect("the lock is released");
+            DemoDir::open(Some(&data), PORT_BASE, 3, None, true).expect("the lock is released");
         assert_eq!((again.state.runs, &again.state.people), (2, &people));
         again.close();
-        let moved = DemoDir::open(Some(&data), PORT_BASE + 100, None, true)
+        let moved = DemoDir::open(Some(&data), PORT_BASE + 100, 3, None, true)
             .map(|_| ())
             .expect_err("the port base differs");
         assert!(moved.message.contains("--port-base 28400"), "{moved}");
@@ -409,8 +419,8 @@ mod tests {
         let data = parent.path().join("demo");
         fs::create_dir(&data).expect("a new directory");
         fs::write(data.join("ca.pem"), "-----BEGIN").expect("the file is writable");
-        let dir =
-            DemoDir::open(Some(&data), PORT_BASE + 160, None, true).expect("all files are created");
+        let dir = DemoDir::open(Some(&data), PORT_BASE + 160, 3, None, true)
+            .expect("all files are created");
         assert!(fs::read_to_string(dir.ca_file()).expect("the file is readable").contains("END"));
         dir.close();
     }
@@ -423,21 +433,38 @@ mod tests {
             let file = dir.layouts[2].dir.join("node.toml");
             node::config::Config::load(&file).expect("a valid configuration file").cluster.shards
         };
-        let first = DemoDir::open(Some(&data), base, Some(7), true).expect("a new directory");
+        let first = DemoDir::open(Some(&data), base, 3, Some(7), true).expect("a new directory");
         assert_eq!(configured_shards(&first), 7);
         first.close();
-        let again = DemoDir::open(Some(&data), base, None, true).expect("the directory reopens");
+        let again = DemoDir::open(Some(&data), base, 3, None, true).expect("the directory reopens");
         assert_eq!(configured_shards(&again), 7);
         again.close();
-        let other = DemoDir::open(Some(&data), base, Some(8), true)
+        let other = DemoDir::open(Some(&data), base, 3, Some(8), true)
             .map(|_| ())
             .expect_err("the shard count differs");
         assert!(other.message.contains("--shards 7"), "{other}");
     }
 
     #[test]
+    fn six_nodes_have_three_replicas_and_their_number_is_fixed_by_the_first_run() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        let (data, base) = (parent.path().join("demo"), PORT_BASE + 240);
+        let dir = DemoDir::open(Some(&data), base, 6, None, true).expect("a new directory");
+        let config = node::config::Config::load(&dir.layouts[5].dir.join("node.toml"));
+        let cluster = config.expect("a valid configuration file").cluster;
+        assert_eq!((cluster.nodes.len(), cluster.replication), (6, 3));
+        dir.close();
+        let other = DemoDir::open(Some(&data), base, 3, None, true)
+            .map(|_| ())
+            .expect_err("the node count differs");
+        assert!(other.message.contains("--nodes 6"), "{other}");
+        let beyond = allocate_ports(65_500, 6).expect_err("the ports do not exist");
+        assert!(beyond.message.contains("--port-base"), "{beyond}");
+    }
+
+    #[test]
     fn temporary_directory_has_valid_configs_and_is_removed() {
-        let dir = DemoDir::open(None, PORT_BASE + 40, None, false).expect("a new directory");
+        let dir = DemoDir::open(None, PORT_BASE + 40, 3, None, false).expect("a new directory");
         for layout in &dir.layouts {
             let config = node::config::Config::load(&layout.dir.join("node.toml"));
             let config = config.expect("a valid configuration file");
@@ -456,11 +483,11 @@ mod tests {
     fn the_demo_uses_production_defaults_and_lists_the_exceptions() {
         let base = PORT_BASE + 200;
         let plain = format!("listen.plain = \"127.0.0.1:{}\"", base + 3);
-        let quiet = DemoDir::open(None, base, None, false).expect("a new directory");
+        let quiet = DemoDir::open(None, base, 3, None, false).expect("a new directory");
         assert_eq!(quiet.non_default_settings(), ["cluster.open_registration = true", &plain]);
         assert_eq!(quiet.state.shards, 16);
         quiet.close();
-        let custom = DemoDir::open(None, base, Some(3), true).expect("a new directory");
+        let custom = DemoDir::open(None, base, 3, Some(3), true).expect("a new directory");
         let expected = [
             "cluster.open_registration = true",
             "cluster.shards = 3",
@@ -488,7 +515,7 @@ mod tests {
         let listener = std::net::TcpListener::bind(("127.0.0.1", PORT_BASE + 80 + 11))
             .expect("the port is free");
         let failure =
-            DemoDir::open(None, PORT_BASE + 80, None, false).map(|_| ()).expect_err("in use");
+            DemoDir::open(None, PORT_BASE + 80, 3, None, false).map(|_| ()).expect_err("in use");
         assert!(failure.message.contains(&(PORT_BASE + 91).to_string()), "{failure}");
         drop(listener);
     }

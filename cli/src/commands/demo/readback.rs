@@ -1,6 +1,7 @@
 //! Reads every conversation back from every node over the public REST API, for the checker.
 //!
-//! Each is read twice: with a linearizable read, and from the node's local replica.
+//! Each is read twice: with a linearizable read, and with `consistency=local`. The latter reads the
+//! node's own replica, or any replica if the node does not hold the shard.
 
 use std::{net::SocketAddr, time::Duration};
 

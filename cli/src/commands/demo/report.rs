@@ -40,6 +40,11 @@ impl FinalReport<'_> {
                 })
             })
             .collect();
+        let nodes: Vec<Value> = dashboard
+            .nodes
+            .iter()
+            .map(|node| json!({ "node": node.id, "shards_held": node.held_and_total_shards().0 }))
+            .collect();
         let reason = match (self.failure, self.verdict) {
             (Some(failure), _) => Some(failure),
             (None, Verdict::Incomplete(reason)) => Some(reason),
@@ -60,6 +65,7 @@ impl FinalReport<'_> {
             "unanswered": findings.unanswered,
             "crashes": dashboard.crashes,
             "faults": faults,
+            "nodes": nodes,
             "ready_ms": dashboard.ready_after.map(millis),
             "ack_ms": {
                 "p50": dashboard.latency_percentile(50).as_secs_f64() * 1000.0,
@@ -109,7 +115,7 @@ impl FinalReport<'_> {
         let (style, text) = match self.verdict_name() {
             "pass" => (
                 TextStyle::Good,
-                "pass: every acknowledged message is on every node, exactly once and in order"
+                "pass: every node serves every acknowledged message, exactly once and in order"
                     .to_owned(),
             ),
             "fail" => {
@@ -146,7 +152,8 @@ mod tests {
             id: 1,
             state: NodeState::Serving,
             shards_led: 3,
-            shards: 17,
+            shards: 9,
+            remote_shards: 8,
             connections: 0,
             address: String::new(),
         });
@@ -169,6 +176,7 @@ mod tests {
             ("undelivered", json!(0)),
             ("ready_ms", json!(900)),
             ("seed", json!(42)),
+            ("nodes", json!([{ "node": 1, "shards_held": 8 }])),
             ("verdict", json!("pass")),
         ] {
             assert_eq!(output[field], value, "{field}");

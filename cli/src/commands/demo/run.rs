@@ -359,7 +359,9 @@ impl DemoRun<'_> {
         }
         let live_nodes = self.live_nodes().await;
         if live_nodes.len() * 2 <= self.cluster.len() {
-            self.log("skipping verification: a majority of nodes is not responding");
+            self.log(
+                "skipping verification: most nodes are down, or know a shard without a leader",
+            );
             return Ok(());
         }
         self.set_phase(Phase::Draining);

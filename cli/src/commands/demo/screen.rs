@@ -108,7 +108,8 @@ async fn run_live(
                 instructions.push(String::new());
             }
             above += instructions.iter().map(|line| wrapped_rows(line, width)).sum::<usize>();
-            let available_rows = height.saturating_sub(above).max(height.min(view::HEIGHT_MIN));
+            let rows_min = height.min(view::min_height(&dashboard));
+            let available_rows = height.saturating_sub(above).max(rows_min);
             (instructions, view::render(&dashboard, clock.now(), (width, available_rows), paint))
         };
         detect_broken_pipe(redraw(&instructions, &lines, drawn), &output_closed);

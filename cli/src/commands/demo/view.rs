@@ -12,8 +12,11 @@ use crate::style::{Painter, Span, TextStyle, truncate_to_width};
 const FAULT_LINES: usize = 6;
 /// Maximum width of the dashboard, in columns.
 const WIDTH_MAX: usize = 110;
-/// Minimum terminal height at which the verification line still fits.
-pub(crate) const HEIGHT_MIN: usize = 14;
+
+/// Returns the minimum terminal height at which the verification line still fits.
+pub(crate) fn min_height(board: &Dashboard) -> usize {
+    11 + board.nodes.len()
+}
 
 /// Renders the board at time `now` for a terminal of `width` × `height` characters.
 pub(crate) fn render(
@@ -50,7 +53,7 @@ fn format_elapsed(at: Duration) -> String {
 
 fn headline(board: &Dashboard, now: Duration) -> Vec<Span> {
     let phase = match board.phase {
-        Phase::Starting => (TextStyle::Warning, "starting three nodes"),
+        Phase::Starting => (TextStyle::Warning, "starting the nodes"),
         Phase::Running => (TextStyle::Good, "running"),
         Phase::Draining => (TextStyle::Warning, "waiting for the last deliveries"),
         Phase::Verifying => (TextStyle::Accent, "reading all messages back from every node"),
@@ -87,6 +90,10 @@ fn node_line(node: &NodeRow) -> Vec<Span> {
         spans.push((TextStyle::Accent, "■".repeat(led)));
         spans.push((TextStyle::Faint, "·".repeat(all.saturating_sub(led))));
         spans.push((TextStyle::Plain, format!("  leads {:>2}", node.shards_led)));
+        let (held, total) = node.held_and_total_shards();
+        if held < total {
+            spans.push((TextStyle::Plain, format!("  holds {held:>2} of {total}")));
+        }
         spans.push((TextStyle::Faint, format!("  {} connections", node.connections)));
     }
     spans
@@ -214,6 +221,7 @@ mod tests {
                 state: NodeState::Serving,
                 shards_led: 6,
                 shards: 17,
+                remote_shards: 0,
                 connections: 4,
                 address: "127.0.0.1:7400".into(),
             });
@@ -241,6 +249,14 @@ mod tests {
     }
 
     #[test]
+    fn only_a_node_that_lacks_shards_shows_how_many_it_holds() {
+        let mut board = board();
+        (board.nodes[0].shards, board.nodes[0].remote_shards) = (9, 8);
+        let drawn = render(&board, Duration::ZERO, (100, 40), Painter(false)).join("\n");
+        assert!(drawn.contains("holds  8 of 16") && drawn.matches("holds").count() == 1, "{drawn}");
+    }
+
+    #[test]
     fn dashboard_fits_the_terminal() {
         let mut board = board();
         for n in 0..40 {
@@ -250,13 +266,15 @@ mod tests {
             );
             board.start_fault(FaultKind::Partition, 0, Duration::from_secs(n));
         }
-        for (width, height) in [(20, 5), (80, HEIGHT_MIN), (80, 24), (200, 60), (0, 0)] {
+        board.nodes.extend(board.nodes.clone());
+        let height_min = min_height(&board);
+        for (width, height) in [(20, 5), (80, height_min), (80, 24), (200, 60), (0, 0)] {
             let lines = render(&board, Duration::from_secs(60), (width, height), Painter(false));
             assert!(lines.len() < height.max(2), "{width} x {height}");
             let widest = lines.iter().map(|line| display_width(line)).max();
             assert!(widest <= Some(width.max(20)), "{width} x {height}");
             let found = lines.iter().any(|line| line.contains("not verified yet"));
-            assert_eq!(found, height >= HEIGHT_MIN, "{width} x {height}");
+            assert_eq!(found, height >= height_min, "{width} x {height}");
         }
     }
 
