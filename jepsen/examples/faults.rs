@@ -80,6 +80,7 @@ fn run_mix(mut cluster: Cluster, faults: Vec<Box<dyn Fault>>, seed: u64) -> Exit
     let period = Duration::from_secs(12);
     let options = ScheduleOptions {
         nodes: cluster.node_count(),
+        replication: cluster.plan().replication,
         keep_quorum: false,
         period,
         length: period * 15,

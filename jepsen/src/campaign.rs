@@ -25,6 +25,8 @@ pub struct Campaign<'a> {
     pub seconds: u64,
     /// The first port of the first node.
     pub port_base: u16,
+    /// The number of nodes.
+    pub nodes: u16,
 }
 
 impl Campaign<'_> {
@@ -51,6 +53,7 @@ impl Campaign<'_> {
         let mut child = Command::new(self.synod)
             .args(["demo", "--json", "--for", &format!("{}s", self.seconds)])
             .args(["--seed", &seed.to_string(), "--port-base", &self.port_base.to_string()])
+            .args(["--nodes", &self.nodes.to_string()])
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()

@@ -136,6 +136,9 @@ enum CliCommand {
         /// First port to listen on.
         #[arg(long, default_value_t = 7600)]
         port_base: u16,
+        /// The number of nodes.
+        #[arg(long, default_value_t = 3)]
+        nodes: u16,
     },
     /// Measure client latency while growing, draining, replacing and killing nodes under load. Does
     /// not need root.
@@ -232,9 +235,9 @@ fn execute(command: CliCommand) -> Result<u8, String> {
             )
         }
         CliCommand::Doctor => Ok(doctor()),
-        CliCommand::Demo { synod, runs, seed, seconds, port_base } => {
+        CliCommand::Demo { synod, runs, seed, seconds, port_base, nodes } => {
             let synod = synod_binary(synod)?;
-            let campaign = Campaign { synod: &synod, runs, seed, seconds, port_base };
+            let campaign = Campaign { synod: &synod, runs, seed, seconds, port_base, nodes };
             let summary = campaign.run(|line| println!("{line}"));
             println!("{summary}");
             Ok(summary.exit_code())

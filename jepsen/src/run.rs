@@ -146,7 +146,7 @@ impl RunContext<'_> {
         progress(&format!("{} seed {}: starting the cluster", scenario.name, self.config.seed));
         let mut cluster = Cluster::launch(&self.cluster_plan(run_id)).map_err(harness_error)?;
         let result = self.run_phases(&mut cluster, progress);
-        for node in cluster.all_nodes() {
+        for node in cluster.plan().all_planned_nodes() {
             // A node that never started has no log.
             let _ = std::fs::copy(cluster.log_path(node), self.dir.join(format!("n{node}.log")));
         }
@@ -172,6 +172,8 @@ impl RunContext<'_> {
             plan.segment_bytes = section.segment_bytes;
         }
         plan.snapshot_entries = (section.snapshot_entries > 0).then_some(section.snapshot_entries);
+        plan.erase_within_seconds =
+            (section.erase_within_seconds > 0).then_some(section.erase_within_seconds);
         plan.disk = match section.disk.as_str() {
             "directory" => DiskKind::Directory,
             _ => DiskKind::LoopExt4 { mib: section.disk_mib },
@@ -186,8 +188,11 @@ impl RunContext<'_> {
         let created = cluster.admin(&["api-key", "create", "feed", "--scope", "events"]);
         let api_key =
             created.map_err(harness_error)?["key"].as_str().unwrap_or_default().to_owned();
+        let joiners_leave = scenario.nemesis.faults.iter().any(|name| name == nemesis::SCALE_CYCLE);
+        let staying_joiners = if joiners_leave { 0 } else { scenario.cluster.joining_nodes };
         Ok(ClientsPlan {
             api_key,
+            final_nodes: usize::from(scenario.cluster.nodes + staying_joiners),
             nodes: cluster
                 .plan()
                 .all_planned_nodes()
@@ -292,6 +297,7 @@ impl RunContext<'_> {
         let faults = resolve_faults(scenario).map_err(|name| format!("unknown fault {name:?}"))?;
         let options = ScheduleOptions {
             nodes: scenario.cluster.nodes,
+            replication: cluster.plan().replication,
             keep_quorum: section.keep_quorum,
             period: Duration::from_secs(section.period_seconds.max(1)),
             length,

@@ -57,11 +57,12 @@ pub struct Scenario {
 pub struct ClusterSection {
     /// The initial number of nodes.
     pub nodes: u8,
-    /// The number of nodes that join later, one for each `grow-partition` fault.
+    /// The number of nodes that join later: one for each `grow-partition` fault, or all of them
+    /// during a `scale-cycle`.
     pub joining_nodes: u8,
     /// The number of shards.
     pub shards: u32,
-    /// The number of voters per shard. 0 means all nodes.
+    /// The number of voters per shard. 0 means as many as there are initial nodes.
     pub replication: u8,
     /// The storage for node data: `ext4` (a loop image, which supports power loss) or `directory`
     /// (a plain directory).
@@ -78,6 +79,9 @@ pub struct ClusterSection {
     /// The number of log entries between a shard's snapshots, half of which are retained after a
     /// snapshot. 0 uses the product's default.
     pub snapshot_entries: u32,
+    /// The time within which a node removes deleted rows from its files. 0 uses the product's
+    /// default.
+    pub erase_within_seconds: u64,
 }
 
 impl Default for ClusterSection {
@@ -93,6 +97,7 @@ impl Default for ClusterSection {
             extra_config: String::new(),
             segment_bytes: 0,
             snapshot_entries: 0,
+            erase_within_seconds: 0,
         }
     }
 }

@@ -162,7 +162,7 @@ async fn fetch(
 /// fetches that never succeeded.
 pub(crate) async fn final_fetches(shared: &SharedState, deadline: Instant) -> Vec<String> {
     let assets = shared.assets.0.lock().clone();
-    let nodes = shared.plan.nodes.len();
+    let nodes = shared.plan.final_nodes;
     let all = assets.iter().flat_map(|asset| (0..nodes).map(move |node| (node, asset)));
     let reads = all.map(|(node, asset)| async move {
         loop {

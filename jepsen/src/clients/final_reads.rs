@@ -1,8 +1,9 @@
 //! The final phase of a run, after all faults are healed.
 //!
-//! It sends one more message to each conversation, reads every conversation from every replica,
-//! waits for each device to catch up, and reads each user's inbox and cursors. Anything that does
-//! not arrive before the deadline is absent from the history, where the checkers notice it.
+//! It sends one more message to each conversation, reads every conversation from every node,
+//! waits for each device to catch up, and reads each user's inbox and cursors. A node answers from
+//! its own replica if it has one, so every replica is compared. Anything that does not arrive
+//! before the deadline is absent from the history, where the checkers notice it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -51,7 +52,7 @@ pub(crate) async fn run(shared: &Arc<SharedState>, devices: &DeviceClients) -> V
         missing.extend(encryption::quiesce(shared, devices, deadline).await);
     }
     let mut logs: BTreeMap<usize, Vec<MessageEntry>> = BTreeMap::new();
-    let nodes = 0..shared.plan.nodes.len();
+    let nodes = 0..shared.plan.final_nodes;
     let reads =
         nodes.flat_map(|node| assign_readers(shared).into_iter().map(move |reader| (node, reader)));
     let reads =
@@ -111,7 +112,7 @@ pub(super) async fn read_last_pages(
     deadline: Instant,
 ) -> BTreeMap<usize, Vec<MessageEntry>> {
     let reads = assign_readers(shared).into_iter().map(|(reader, chats)| async move {
-        let replica_reader = ReplicaReader::open(shared, reader, reader % shared.plan.nodes.len());
+        let replica_reader = ReplicaReader::open(shared, reader, reader % shared.plan.final_nodes);
         let mut last_pages = Vec::new();
         for chat in chats {
             if let Ok((_, entries)) = replica_reader.read_last_page(chat, deadline).await {
@@ -341,7 +342,7 @@ pub(super) async fn wait_for_device(
 async fn read_inboxes(shared: &SharedState, deadline: Instant) -> Vec<String> {
     let mut missing = Vec::new();
     for (actor, slot) in shared.slots.iter().enumerate() {
-        let node = actor % shared.plan.nodes.len();
+        let node = actor % shared.plan.final_nodes;
         let lines = loop {
             match reads::read_inbox(shared, node, actor).await {
                 Some(lines) => break Some(lines),

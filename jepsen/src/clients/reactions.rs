@@ -146,7 +146,7 @@ pub(crate) async fn final_reads(shared: &SharedState, deadline: Instant) -> Vec<
     if shared.plan.workload.reactions == 0 {
         return Vec::new();
     }
-    let (nodes, chats) = (shared.plan.nodes.len(), shared.population.chats.len());
+    let (nodes, chats) = (shared.plan.final_nodes, shared.population.chats.len());
     let targets = (0..nodes).flat_map(|node| (0..chats).map(move |chat| (node, chat)));
     let reads = targets.map(|(node, chat)| read_changes(shared, node, chat, deadline));
     let missing: Vec<Option<String>> =

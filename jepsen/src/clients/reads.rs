@@ -239,7 +239,7 @@ async fn query_presence(shared: &SharedState, node: usize, observer: usize, user
 pub(super) async fn query_all_presence(shared: &SharedState) {
     for chat in &shared.population.chats {
         for user in &chat.members[1..] {
-            for node in 0..shared.plan.nodes.len() {
+            for node in 0..shared.plan.final_nodes {
                 query_presence(shared, node, chat.members[0], *user).await;
             }
         }

@@ -28,6 +28,8 @@ use crate::scenario::Workload;
 pub struct ClientsPlan {
     /// The client addresses of all nodes, including those that join later. The first is node 1.
     pub nodes: Vec<SocketAddr>,
+    /// How many of them, from the first, are members at the end. The final reads go to these.
+    pub final_nodes: usize,
     /// The path of the CA certificate that signs the nodes' certificates.
     pub ca: PathBuf,
     /// An API key with which to read the event feed.

@@ -102,7 +102,7 @@ operations = "{}"
 
 [storage]
 segment_bytes = {}
-{}
+{}{}
 [runtime]
 plane_threads = 1
 raft_threads = 2
@@ -117,6 +117,8 @@ filter = "{}"
         plan.snapshot_entries.map_or_else(String::new, |entries| {
             format!("snapshot_entries = {entries}\nkeep_entries = {}\n", entries / 2)
         }),
+        plan.erase_within_seconds
+            .map_or_else(String::new, |seconds| format!("erase_within_seconds = {seconds}\n")),
         plan.log_filter,
     )
 }
@@ -167,12 +169,14 @@ mod tests {
         let mut plan = ClusterPlan::new("synod", "r1");
         plan.nodes = 5;
         plan.snapshot_entries = Some(100);
+        plan.erase_within_seconds = Some(30);
         plan.extra_config = "[faults]\nenabled = true\n".to_owned();
         let cluster_section = |node| {
             let text = static_member_config(&plan, node, "/data");
             let value: toml::Value = toml::from_str(&text).expect("TOML");
             assert_eq!(value["node"].as_integer(), Some(node.into()));
             assert_eq!(value["storage"]["keep_entries"].as_integer(), Some(50));
+            assert_eq!(value["storage"]["erase_within_seconds"].as_integer(), Some(30));
             assert_eq!(value["faults"]["enabled"].as_bool(), Some(true));
             value["cluster"].clone()
         };

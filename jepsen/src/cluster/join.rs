@@ -2,6 +2,7 @@
 //! `synod init`, replacements (which get a new id), and nodes that grow the cluster.
 
 use std::fs;
+use std::process::ExitStatus;
 
 use serde_json::Value;
 
@@ -80,6 +81,21 @@ impl Cluster {
         self.create_node(node)?;
         (self.plan.nodes, self.plan.joining_nodes) = (node, remaining);
         Ok(node)
+    }
+
+    /// Deletes the node with the highest number, which the cluster has removed. It may be added
+    /// again. A removed node exits successfully, so only another exit is recorded.
+    pub(crate) fn delete_last_node(&mut self) -> Result<(), HarnessError> {
+        let number = self.node_count();
+        let exit = self.node_mut(number).collect_exit();
+        self.exits.extend(exit.filter(|exit| exit.status != ExitStatus::default().to_string()));
+        self.kill(number)?;
+        if let Some(mut node) = self.nodes.remove(&number) {
+            node.cgroups.remove();
+            node.disk.remove(self.keep_disks);
+        }
+        (self.plan.nodes, self.plan.joining_nodes) = (number - 1, self.plan.joining_nodes + 1);
+        Ok(())
     }
 
     /// Wipes a node's data and starts it with a join token. Does not wait for the join.

@@ -58,6 +58,8 @@ pub struct ClusterPlan {
     /// The number of log entries between a shard's snapshots, half of which are retained after a
     /// snapshot. `None` uses the product's default.
     pub snapshot_entries: Option<u32>,
+    /// The nodes' `storage.erase_within_seconds`. `None` uses the product's default.
+    pub erase_within_seconds: Option<u64>,
     /// The nodes' log filter.
     pub log_filter: String,
     /// Whether nodes run with the `LD_PRELOAD` shim that injects clock and disk faults.
@@ -85,6 +87,7 @@ impl ClusterPlan {
             parent_dir: std::env::temp_dir(),
             segment_bytes: 4 << 20,
             snapshot_entries: None,
+            erase_within_seconds: None,
             log_filter: "info,openraft=warn".to_owned(),
             shim: true,
             use_init: false,
@@ -126,10 +129,10 @@ impl ClusterPlan {
         1..=self.nodes + self.joining_nodes
     }
 
-    /// Returns the number of nodes that can fail without losing the quorum.
+    /// Returns the number of nodes that can fail without any shard losing its quorum.
     #[must_use]
     pub fn max_failures(&self) -> u8 {
-        (self.nodes - 1) / 2
+        self.nodes.min(self.replication).saturating_sub(1) / 2
     }
 }
 
@@ -198,9 +201,11 @@ mod tests {
     fn max_failures_leaves_a_quorum() {
         let mut plan = ClusterPlan::new("x", "r1");
         for (nodes, max_failures) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
-            plan.nodes = nodes;
+            (plan.nodes, plan.replication) = (nodes, nodes);
             assert_eq!(plan.max_failures(), max_failures);
             assert!((nodes - max_failures) * 2 > nodes);
         }
+        (plan.nodes, plan.replication) = (7, 3);
+        assert_eq!(plan.max_failures(), 1);
     }
 }

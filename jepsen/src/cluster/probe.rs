@@ -218,20 +218,27 @@ fn claimed_leaders(
 }
 
 /// Returns the leaders and terms that more than half of a group's replicas report. A group that no
-/// node reports as remote runs on all `nodes`.
+/// node reports as remote runs on all `nodes`. A node's report is ignored if another node does not
+/// list it as a replica: it may have been removed without knowing.
 fn majority_leaders(
     statuses: &[NodeStatus],
     nodes: usize,
     node_number: impl Fn(u64) -> Option<u8>,
 ) -> BTreeMap<u32, (u8, u64)> {
     let mut votes: BTreeMap<(u32, u8, u64), usize> = BTreeMap::new();
-    for shard in statuses.iter().flat_map(|status| &status.shards) {
-        let Some(leader) = shard.leader.and_then(&node_number) else { continue };
-        *votes.entry((shard.group, leader, shard.term)).or_default() += 1;
+    let remote: Vec<&RemoteShard> =
+        statuses.iter().flat_map(|status| &status.remote_shards).collect();
+    let is_replica = |node: u64, group: u32| {
+        remote.iter().all(|shard| shard.group != group || shard.replicas.contains(&node))
+    };
+    for status in statuses {
+        for shard in status.shards.iter().filter(|shard| is_replica(status.node, shard.group)) {
+            let Some(leader) = shard.leader.and_then(&node_number) else { continue };
+            *votes.entry((shard.group, leader, shard.term)).or_default() += 1;
+        }
     }
-    let remote = statuses.iter().flat_map(|status| &status.remote_shards);
     let replicas: BTreeMap<u32, usize> =
-        remote.map(|shard| (shard.group, shard.replicas.len())).collect();
+        remote.iter().map(|shard| (shard.group, shard.replicas.len())).collect();
     let majority = votes
         .into_iter()
         .filter(|((group, ..), count)| count * 2 > replicas.get(group).copied().unwrap_or(nodes));
@@ -268,6 +275,9 @@ mod tests {
         let gateway = NodeStatus { shards: vec![], remote_shards, ..status_naming(4, None, 0) };
         let with_gateway = [statuses.as_slice(), &[gateway]].concat();
         assert_eq!(majority_leaders(&with_gateway, 5), BTreeMap::from([(3, (2, 6))]));
+        let removed = [5, 6].map(|node| status_naming(node, Some(3), 4));
+        let with_removed = [with_gateway.as_slice(), &removed].concat();
+        assert_eq!(majority_leaders(&with_removed, 6), BTreeMap::from([(3, (2, 6))]));
         assert_eq!(
             majority_leaders(&[status_naming(1, Some(1), 5), two.clone()], 3),
             BTreeMap::new()

@@ -13,6 +13,7 @@ use super::faults::membership::{OperatorAction, OperatorFault};
 use super::faults::partition::{PartitionFault, PartitionShape};
 use super::faults::replacement::{Departure, ReplacementFault};
 use super::faults::resources::{Resource, ResourceFault};
+use super::faults::scale::ScaleCycle;
 use super::faults::split::SplitFault;
 use super::faults::storage::{DiskFault, DiskFaultKind};
 use super::faults::storms::{StormFault, StormKind};
@@ -73,6 +74,7 @@ pub fn catalogue() -> Vec<Box<dyn Fault>> {
         all.push(Box::new(ReplacementFault::new(name, departure)));
     }
     all.push(Box::new(GrowthFault::new()));
+    all.push(Box::new(ScaleCycle::default()));
     all.push(Box::new(SplitFault::new()));
     for (name, with_partitions) in [("rolling-upgrade", false), ("upgrade-partition", true)] {
         all.push(Box::new(UpgradeFault::new(name, with_partitions)));

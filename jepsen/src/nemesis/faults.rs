@@ -9,6 +9,7 @@ pub(super) mod membership;
 pub(super) mod partition;
 pub(super) mod replacement;
 pub(super) mod resources;
+pub(super) mod scale;
 pub(super) mod split;
 pub(super) mod storage;
 pub(super) mod storms;

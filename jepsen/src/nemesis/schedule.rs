@@ -1,7 +1,8 @@
 //! Generates fault schedules as a pure function of the seed and the options.
 //!
 //! If the quorum must be preserved, all faults of a period that can take nodes down share the same
-//! minority of victims, and faults that affect more nodes are excluded.
+//! victims, too few to be a majority of any shard's replicas. Faults that affect more nodes are
+//! excluded.
 
 use std::time::Duration;
 
@@ -59,6 +60,8 @@ pub struct FaultSpec {
 pub struct ScheduleOptions {
     /// The number of nodes.
     pub nodes: u8,
+    /// The number of replicas of each shard.
+    pub replication: u8,
     /// Whether a quorum must be alive and connected at all times.
     pub keep_quorum: bool,
     /// The time from one choice of faults to the next.
@@ -246,9 +249,12 @@ impl ScheduleBuilder<'_> {
         chosen
     }
 
-    /// Chooses a random minority of the nodes, but at least one node.
+    /// Chooses a random minority of the nodes, but at least one node. If the quorum must be
+    /// preserved, they are also a minority of a shard that has a replica on each of them.
     fn choose_victims(&mut self, chosen: &[usize]) -> Victims {
-        let minority = usize::from((self.options.nodes - 1) / 2);
+        let ScheduleOptions { nodes, replication, keep_quorum, .. } = *self.options;
+        let group_size = if keep_quorum { nodes.min(replication) } else { nodes };
+        let minority = usize::from(group_size.saturating_sub(1) / 2);
         let mut nodes: Vec<u8> = (1..=self.options.nodes).collect();
         for position in (1..nodes.len()).rev() {
             nodes.swap(position, self.rng.index(position + 1));
@@ -286,7 +292,7 @@ mod tests {
 
     fn options(nodes: u8, keep_quorum: bool) -> ScheduleOptions {
         let period = Duration::from_secs(12);
-        ScheduleOptions { nodes, keep_quorum, period, length: period * 20 }
+        ScheduleOptions { nodes, replication: nodes, keep_quorum, period, length: period * 20 }
     }
 
     #[test]
@@ -342,6 +348,16 @@ mod tests {
     }
 
     #[test]
+    fn keep_quorum_fails_one_node_at_a_time_if_shards_have_three_replicas() {
+        let options = ScheduleOptions { replication: 3, ..options(7, true) };
+        for mode in MODES {
+            replay(&Schedule::generate(1, &SPECS, mode, &options), |active| {
+                assert!(active.iter().all(|(_, victims)| victims.nodes.len() == 1), "{mode:?}");
+            });
+        }
+    }
+
+    #[test]
     fn quorum_is_sometimes_lost_without_keep_quorum() {
         let loses_quorum =
             |action: &ScheduleAction| matches!(action, ScheduleAction::Install { fault: 4, .. });
@@ -357,7 +373,13 @@ mod tests {
     #[test]
     fn consecutive_seeds_cover_each_fault() {
         let period = Duration::from_secs(10);
-        let options = ScheduleOptions { nodes: 3, keep_quorum: true, period, length: period * 3 };
+        let options = ScheduleOptions {
+            nodes: 3,
+            replication: 3,
+            keep_quorum: true,
+            period,
+            length: period * 3,
+        };
         let mut seen = BTreeSet::new();
         for seed in 1..=2 {
             let schedule = Schedule::generate(seed, &SPECS, ScheduleMode::Each, &options);
@@ -369,7 +391,13 @@ mod tests {
     #[test]
     fn consecutive_seeds_cover_all_pairs_without_keep_quorum() {
         let period = Duration::from_secs(10);
-        let options = ScheduleOptions { nodes: 3, keep_quorum: false, period, length: period * 5 };
+        let options = ScheduleOptions {
+            nodes: 3,
+            replication: 3,
+            keep_quorum: false,
+            period,
+            length: period * 5,
+        };
         let mut pairs = BTreeSet::new();
         for seed in 1..=3 {
             let schedule = Schedule::generate(seed, &SPECS, ScheduleMode::EveryPair, &options);
