@@ -207,13 +207,13 @@ async fn send_to_an_offline_user(config: Config, receiver: &RecordingServer) -> 
 
 /// An HTTP server that records the path of each request.
 #[derive(Clone)]
-struct RecordingServer {
-    address: SocketAddr,
+pub(crate) struct RecordingServer {
+    pub(crate) address: SocketAddr,
     paths: Arc<Mutex<Vec<String>>>,
 }
 
 impl RecordingServer {
-    async fn start() -> Self {
+    pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let receiver =
             Self { address: listener.local_addr().expect("bound"), paths: Arc::default() };
@@ -226,7 +226,7 @@ impl RecordingServer {
         receiver
     }
 
-    fn count(&self, path: &str) -> usize {
+    pub(crate) fn count(&self, path: &str) -> usize {
         self.paths.lock().iter().filter(|seen| *seen == path).count()
     }
 

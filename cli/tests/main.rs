@@ -54,6 +54,7 @@ mod operator_races;
 mod pasted_input;
 mod policies;
 mod recover;
+mod remote_shards;
 mod repair;
 mod rest_messages;
 mod search;

@@ -4,6 +4,7 @@
 use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -21,6 +22,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Environment variable with the path of this crate's `test_node` binary. If it is set, nodes run
 /// as child processes.
 const NODE_BINARY_ENV: &str = "SYNOD_TEST_NODE";
+/// Environment variable with the number of nodes for tests that work with any number from three.
+const NODE_COUNT_ENV: &str = "SYNOD_TEST_NODES";
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The size and storage engine of a test cluster.
@@ -37,6 +40,21 @@ pub struct ClusterOptions {
 impl Default for ClusterOptions {
     fn default() -> Self {
         Self { nodes: 3, shards: 4, engine: "fjall" }
+    }
+}
+
+impl ClusterOptions {
+    /// Returns the default options, with as many nodes as `SYNOD_TEST_NODES` says if it is set.
+    /// Each shard still has three replicas, so each of six nodes holds half of the shards.
+    ///
+    /// # Panics
+    /// If the variable is not a number of at least 3.
+    #[must_use]
+    pub fn from_env() -> Self {
+        let Ok(text) = std::env::var(NODE_COUNT_ENV) else { return Self::default() };
+        let nodes = text.parse::<u64>().ok().filter(|nodes| *nodes >= 3);
+        let nodes = nodes.unwrap_or_else(|| panic!("{NODE_COUNT_ENV} must be 3 or more: {text}"));
+        Self { nodes, ..Self::default() }
     }
 }
 
@@ -83,7 +101,7 @@ impl Cluster {
 
     /// Starts all nodes, which must be stopped, and waits until each is ready.
     pub async fn start_all(&mut self) {
-        let nodes = 1..=self.addresses.len() as u64;
+        let nodes = self.node_ids();
         nodes.clone().for_each(|node| self.start_node(node));
         for node in nodes {
             self.wait_ready(node).await;
@@ -95,7 +113,7 @@ impl Cluster {
     /// # Panics
     /// If a file is missing or not writable.
     pub fn edit_configs(&self, edit: impl Fn(String) -> String) {
-        for node in 1..=self.addresses.len() as u64 {
+        for node in self.node_ids() {
             let file = self.node_dir(node).join("node.toml");
             let text = std::fs::read_to_string(&file).expect("the config file exists");
             std::fs::write(file, edit(text)).expect("the directory is writable");
@@ -176,6 +194,12 @@ impl Cluster {
 
     fn running_mut(&mut self, node: u64) -> &mut Option<RunningNode> {
         &mut self.running[usize::try_from(node).expect("small") - 1]
+    }
+
+    /// Returns the ids of all nodes.
+    #[must_use]
+    pub fn node_ids(&self) -> RangeInclusive<u64> {
+        1..=self.addresses.len() as u64
     }
 
     /// Returns a node's directory. Its data is in the `data` subdirectory.

@@ -22,7 +22,8 @@ pub struct SharedCluster {
 }
 
 impl SharedCluster {
-    /// Returns the three-node cluster shared within this test binary, starting it if necessary.
+    /// Returns the cluster shared within this test binary, starting it if necessary. It has three
+    /// nodes, or more with [`ClusterOptions::from_env`].
     ///
     /// Tests must not disrupt it, and must use user and group names that are unique across all test
     /// files. Requires a multi-threaded runtime.
@@ -37,7 +38,7 @@ impl SharedCluster {
         let shared = Arc::new(block_in_place(|| {
             let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build();
             let runtime = runtime.expect("threads can be started");
-            let cluster = runtime.block_on(Cluster::start(ClusterOptions::default()));
+            let cluster = runtime.block_on(Cluster::start(ClusterOptions::from_env()));
             Self { cluster: Some(cluster), runtime: Some(runtime) }
         }));
         *current = Arc::downgrade(&shared);

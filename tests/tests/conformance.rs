@@ -221,7 +221,9 @@ async fn has_failed_over(nodes: &ProcessCluster, reporter: u64, killed: u64) -> 
     let status = nodes.cluster().status(reporter).await;
     let entries = |field: &str| status[field].as_array().expect("a list").iter();
     entries("nodes").all(|node| node["id"] != killed || node["alive"] == false)
-        && entries("shards").all(|shard| shard["leader"].is_u64() && shard["leader"] != killed)
+        && entries("shards")
+            .chain(entries("remoteShards"))
+            .all(|shard| shard["leader"].is_u64() && shard["leader"] != killed)
 }
 
 #[tokio::test]
@@ -232,7 +234,8 @@ async fn acknowledged_messages_survive_kills_and_survivors_keep_serving() {
     let group = json!({ "groupId": "killed", "members": ["kill-ben"] });
     anna.request_ok("POST", "/v1/groups", Some(&group)).await;
     let leader = nodes.leader_of("killed").await;
-    let survivors: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    let all: Vec<u64> = nodes.cluster().node_ids().collect();
+    let survivors: Vec<u64> = all.iter().copied().filter(|node| *node != leader).collect();
     let mut ben_chat = ben.via(nodes.plain_address(survivors[0])).open_chat().await;
     let mut anna_chat = anna.via(nodes.plain_address(leader)).open_chat().await;
     let mut acks = vec![send_with_retry(&mut anna_chat, "m1").await];
@@ -248,11 +251,11 @@ async fn acknowledged_messages_survive_kills_and_survivors_keep_serving() {
     for node in &survivors {
         nodes.kill(*node).await;
     }
-    nodes.restart(&[1, 2, 3]).await;
+    nodes.restart(&all).await;
     let canonical_ids = |messages: &[Value]| -> Vec<Value> {
         messages.iter().map(|message| message["canonicalId"].clone()).collect()
     };
-    for node in 1..=3 {
+    for node in all {
         let history = ben.via(nodes.plain_address(node)).history("killed").await;
         assert_eq!(canonical_ids(&history), canonical_ids(&acks), "node {node}");
     }

@@ -194,7 +194,8 @@ async fn all_devices_of_two_users_decrypt_and_nodes_store_no_plaintext() {
     }
     nodes.stop_all().await;
     let data = |node| nodes.cluster().node_dir(node).join("data");
-    let entries: Vec<_> = (1..=3).flat_map(|node| read_journal_entries(&data(node))).collect();
+    let entries: Vec<_> =
+        nodes.cluster().node_ids().flat_map(|node| read_journal_entries(&data(node))).collect();
     let journals_contain = |text: &str| {
         entries.iter().any(|entry| entry.windows(text.len()).any(|part| part == text.as_bytes()))
     };

@@ -1,4 +1,5 @@
-//! A three-node cluster of child processes, for tests that kill nodes.
+//! A cluster of child processes, for tests that kill nodes. It has three nodes, or as many as
+//! `SYNOD_TEST_NODES` says.
 
 use std::net::SocketAddr;
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -13,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A power of two, so that the top bits of a slot give its shard.
 const SHARDS: u32 = 4;
 
-/// Three node processes, killed on drop. They are not tied to a Tokio runtime, so tests can share
+/// Node processes, killed on drop. They are not tied to a Tokio runtime, so tests can share
 /// them.
 pub(crate) struct ProcessCluster {
     cluster: Cluster,
@@ -27,11 +28,11 @@ impl ProcessCluster {
 
     /// Like [`Self::start`], but with `extra_config` appended to each node's config file.
     pub(crate) async fn start_with_config(extra_config: &str) -> Self {
-        let options = ClusterOptions { shards: SHARDS, ..ClusterOptions::default() };
+        let options = ClusterOptions { shards: SHARDS, ..ClusterOptions::from_env() };
         let cluster = Cluster::prepare_named("test", options, extra_config);
-        let children = (1..=3).map(|node| Some(spawn_node(&cluster, node))).collect();
+        let children = cluster.node_ids().map(|node| Some(spawn_node(&cluster, node))).collect();
         let this = Self { cluster, children };
-        for node in 1..=3 {
+        for node in this.cluster.node_ids() {
             this.wait_ready(node).await;
         }
         this
@@ -81,7 +82,7 @@ impl ProcessCluster {
         let group = 1 + u32::from(slot) * SHARDS / u32::from(chat::SLOTS);
         tokio::time::timeout(TIMEOUT, async {
             loop {
-                for node in (1..=3).filter(|node| self.is_running(*node)) {
+                for node in self.cluster.node_ids().filter(|node| self.is_running(*node)) {
                     let address = self.cluster.operations_address(node);
                     let (_, status) = http::json(address, "GET", "/status", None, None).await;
                     let leads =

@@ -1,11 +1,11 @@
-//! Smoke test of the public API with an external client against a three-node cluster.
+//! Smoke test of the public API with an external client against a cluster.
 
 use serde_json::json;
 use tests::{Cluster, ClusterOptions, ExternalClient};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_users_chat_across_nodes_and_every_node_has_the_history() {
-    let cluster = Cluster::start(ClusterOptions::default()).await;
+    let cluster = Cluster::start(ClusterOptions::from_env()).await;
     let alice = ExternalClient::register(cluster.plain_address(1), "alice").await;
     let bob = ExternalClient::register(cluster.plain_address(2), "bob").await;
     let mut alice_chat = alice.open_chat().await;

@@ -13,8 +13,8 @@ use std::time::Instant;
 
 use crate::{paths, subprocess};
 
-/// The name of each step, and its arguments to `cargo`.
-const STEPS: [(&str, &str); 12] = [
+/// The name of each step, and its arguments to `cargo`. These may follow one `VARIABLE=value`.
+const STEPS: [(&str, &str); 15] = [
     ("build", "build --release --locked --package synod --package jepsen"),
     ("demo", "xtask jepsen demo --runs 2 --seconds 30"),
     // `xtask jepsen` runs release builds, which are fast enough to expose races that debug builds
@@ -23,8 +23,12 @@ const STEPS: [(&str, &str); 12] = [
     ("bit-flips", "xtask jepsen run bit-flip-minority --seed 1"),
     ("snapshots", "xtask jepsen run snapshots --seed 1"),
     ("membership", "xtask jepsen run membership --seed 1"),
+    ("scale", "xtask jepsen run scale --seed 1"),
+    ("six-node-demo", "xtask jepsen demo --runs 1 --seconds 30 --nodes 6"),
     // The integration tests again, with each node in its own process instead of a task.
     ("processes", "test --workspace --test integration"),
+    // And again with more nodes than replicas.
+    ("six-nodes", "SYNOD_TEST_NODES=6 test --workspace --test integration"),
     ("seeds", "xtask sim sweep --from 1 --count 1000 --planted none"),
     ("planted-bugs", "xtask sim planted-bugs"),
     // Without `--seed`, each run tries new inputs.
@@ -35,7 +39,7 @@ const STEPS: [(&str, &str); 12] = [
 
 /// Prints each step with the command that it runs.
 pub(crate) fn list() -> bool {
-    STEPS.iter().for_each(|(name, arguments)| println!("{name:<20} cargo {arguments}"));
+    STEPS.iter().for_each(|(name, arguments)| println!("{name:<20} {}", command_line(arguments)));
     true
 }
 
@@ -62,19 +66,35 @@ fn select(names: &[String]) -> Result<Vec<(&'static str, &'static str)>, &str> {
     names.iter().map(String::as_str).map(find).collect()
 }
 
+/// Splits a step into the environment variable that it sets, if any, and the arguments to `cargo`.
+fn split_variable(step: &str) -> (Option<(&str, &str)>, &str) {
+    let (first, rest) = step.split_once(' ').unwrap_or((step, ""));
+    first.split_once('=').map_or((None, step), |variable| (Some(variable), rest))
+}
+
+/// Returns the shell command that runs a step.
+fn command_line(step: &str) -> String {
+    match split_variable(step) {
+        (Some((name, value)), arguments) => format!("{name}={value} cargo {arguments}"),
+        (None, arguments) => format!("cargo {arguments}"),
+    }
+}
+
 #[expect(clippy::disallowed_methods, reason = "reports how long real commands take")]
 fn run_steps(steps: &[(&str, &str)], logs: &Path) -> io::Result<bool> {
     fs::create_dir_all(logs)?;
     let mut report = format!("# Release check of {}\n\n", source_state()?);
     report.push_str("| Step | Command | Result | Seconds |\n| --- | --- | --- | --: |\n");
     let mut failures = 0;
-    for (name, arguments) in steps {
+    for (name, step) in steps {
+        let ((variable, arguments), command) = (split_variable(step), command_line(step));
         let path = logs.join(format!("{name}.log"));
-        println!("{name}: cargo {arguments} > {}", path.display());
+        println!("{name}: {command} > {}", path.display());
         let (log, started_at) = (File::create(&path)?, Instant::now());
         let status = subprocess::cargo()
             .args(arguments.split(' '))
             .env("SYNOD_TEST_NODE", paths::target_dir().join("debug/test_node"))
+            .envs(variable)
             .current_dir(paths::workspace_root())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -84,7 +104,7 @@ fn run_steps(steps: &[(&str, &str)], logs: &Path) -> io::Result<bool> {
         let result = if status.success() { "passed".into() } else { format!("FAILED ({status})") };
         failures += usize::from(!status.success());
         println!("{name}: {result} after {seconds} s");
-        let _ = writeln!(report, "| {name} | `cargo {arguments}` | {result} | {seconds} |");
+        let _ = writeln!(report, "| {name} | `{command}` | {result} | {seconds} |");
     }
     let _ = writeln!(report, "\n{} of {} steps ran; {failures} failed.", steps.len(), STEPS.len());
     fs::write(logs.join("report.md"), &report)?;
@@ -110,6 +130,13 @@ mod tests {
         assert_eq!(select(&[]), Ok(STEPS.to_vec()));
         assert_eq!(select(&["faults".to_owned()]), Ok(vec![STEPS[2]]));
         assert_eq!(select(&["faults".to_owned(), "fuz".to_owned()]), Err("fuz"));
+    }
+
+    #[test]
+    fn a_step_may_set_an_environment_variable() {
+        assert_eq!(split_variable("A=6 test --x=1"), (Some(("A", "6")), "test --x=1"));
+        assert_eq!(command_line("A=6 test"), "A=6 cargo test");
+        assert_eq!(command_line("test --x=1"), "cargo test --x=1");
     }
 
     #[test]
