@@ -254,15 +254,20 @@ impl ClusterConfig {
         self.shards.keys().copied().chain(splits)
     }
 
-    /// Returns the nodes that answer reads of a shard, the preferred leader first: its voters,
-    /// except those that a move is about to remove, unless it removes all. A group whose split is
-    /// unfinished has those of its parent.
+    /// Returns the nodes that answer reads of a shard, the preferred leader first: its voters.
+    /// Those that a move is about to remove come last, and are left out if the others are a
+    /// majority, so every quorum includes a node that answers. A group whose split is unfinished
+    /// has those of its parent.
     pub fn serving_replicas(&self, group: GroupId) -> Vec<NodeId> {
         let group = self.pending_split_into(group).map_or(group, |(parent, _)| parent);
         let voters = self.replicas(group);
-        let mut staying = self.target_voters(group).to_vec();
-        staying.retain(|node| voters.contains(node));
-        if staying.is_empty() { voters.to_vec() } else { staying }
+        let target = self.target_voters(group);
+        let mut serving = target.to_vec();
+        serving.retain(|node| voters.contains(node));
+        if serving.len() * 2 <= voters.len() {
+            serving.extend(voters.iter().copied().filter(|node| !target.contains(node)));
+        }
+        serving
     }
 
     /// Returns the slots that a group owned at the start of its log: its current slots plus those

@@ -66,6 +66,18 @@ fn empty_replica_starts_only_where_its_shard_is_placed_or_moving() {
 }
 
 #[test]
+fn every_quorum_of_a_moving_shard_includes_a_serving_replica() {
+    let serving = |target: [u64; 3]| -> Vec<u64> {
+        let mut config = config(&[]);
+        config.shards.get_mut(&OTHER).expect("a shard").moving = Some(target.map(NodeId).into());
+        config.serving_replicas(OTHER).iter().map(|node| node.0).collect()
+    };
+    assert_eq!(serving([4, 3, 2]), [3, 2]);
+    assert_eq!(serving([4, 2, 5]), [2, 1, 3], "nodes 1 and 3 are a quorum without node 2");
+    assert_eq!(serving([4, 5, 6]), [1, 2, 3]);
+}
+
+#[test]
 fn replica_that_may_still_vote_starts_although_it_is_not_placed() {
     let config = config(&[]);
     let expected = [plan(OTHER, 100..SLOTS, StartMode::Join, false)];

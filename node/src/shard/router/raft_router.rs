@@ -123,7 +123,13 @@ impl RaftRouter {
             if matches!(self.remote.route(&read, deadline).await?, Routed::Remote(_)) {
                 return Ok(());
             }
-            let result = self.try_local_barrier(slot, deadline).await;
+            // A replica that its group has removed gets no more entries, so its barrier would wait
+            // for a timeout.
+            let result = tokio::select! {
+                biased;
+                result = self.try_local_barrier(slot, deadline) => result,
+                () = self.wait_until_not_held(slot) => Ok(false),
+            };
             // If the replica was moved away meanwhile, later queries read another one, for which
             // neither a success nor a failure here counts.
             let is_held = !matches!(self.remote.local().holding(slot), Holding::NotHeld);
@@ -135,6 +141,16 @@ impl RaftRouter {
             }
             // The channel cannot close: its sender lives as long as the router.
             let _ = timeout(POLL_INTERVAL, owner_changes.changed()).await;
+        }
+    }
+
+    /// Resolves once this node no longer serves the shard of `slot`.
+    async fn wait_until_not_held(&self, slot: u16) {
+        let local = self.remote.local();
+        let mut changes = local.subscribe();
+        while !matches!(local.holding(slot), Holding::NotHeld) {
+            // The channel cannot close: `local` has its sender.
+            let _ = changes.changed().await;
         }
     }
 

@@ -271,11 +271,13 @@ impl StateMachine for ShardStateMachine {
         let slots = slots.unwrap_or_else(|| self.executor.slots.clone());
         self.applied = applied;
         self.executor.reset(counters, feed, slots.clone());
-        self.owners.hold(self.group, slots.clone())?;
         self.notify_outbox();
         self.listener.on_state_replaced(slots.clone());
         let index = self.applied.position.map_or(0, |position| position.index);
-        self.listener.on_started(self.group, slots, index);
+        self.listener.on_started(self.group, slots.clone(), index);
+        // After the listener has released the readers of the old slots, because the rows of any
+        // slots that the snapshot lacks may be deleted from here on.
+        self.owners.hold(self.group, slots)?;
         // The snapshot may include deletions that this replica never applied, of unknown size.
         self.tables.note_erased(1);
         Ok(())
