@@ -141,15 +141,10 @@ impl PeerServer {
                 let online = chat::UserId::parse(&query.user)
                     .is_ok_and(|user| self.sessions.is_online(&user));
                 let response = PresenceResponse { online, last_seen_ms: 0 };
-                Box::pin(async move {
-                    Ok(encode_response(forward_response::Response::Presence(response)))
-                })
+                respond(forward_response::Response::Presence(response))
             }
             forward_request::Request::Presences(queries) => {
-                let answers = self.handle_presence_batch(&queries);
-                Box::pin(async move {
-                    Ok(encode_response(forward_response::Response::Presences(answers)))
-                })
+                respond(forward_response::Response::Presences(self.handle_presence_batch(&queries)))
             }
             forward_request::Request::Typing(typing) => {
                 if let Some(event) = decode_typing(&typing) {
@@ -180,15 +175,10 @@ impl PeerServer {
             }
             forward_request::Request::NodeInfo(_) => {
                 let is_bootstrapped = self.raft.has_log_history(GroupId::META);
-                let response =
-                    forward_response::Response::NodeInfo(bootstrap_status(is_bootstrapped));
-                Box::pin(async move { Ok(encode_response(response)) })
+                respond(forward_response::Response::NodeInfo(bootstrap_status(is_bootstrapped)))
             }
             forward_request::Request::Digest(query) => {
-                let response = encode_response(forward_response::Response::Digest(
-                    self.digests.handle_query(&query),
-                ));
-                Box::pin(async move { Ok(response) })
+                respond(forward_response::Response::Digest(self.digests.handle_query(&query)))
             }
             forward_request::Request::DigestReport(compared) => {
                 self.digests.handle_report(&compared);
@@ -246,6 +236,11 @@ fn decode_partial(partial: &proto::peer::Partial) -> Option<PartialMessage> {
         message_id: chat::MessageId::parse(&partial.message_id).ok()?,
         text: partial.text.clone(),
     })
+}
+
+/// Returns a response that is ready at once.
+fn respond(response: forward_response::Response) -> BoxFuture<'static, Result<Bytes, String>> {
+    Box::pin(std::future::ready(Ok(encode_response(response))))
 }
 
 /// Returns an empty response, which acknowledges a one-way request.

@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use proto::Problem;
 
 pub(crate) use crate::auth::problems::from_token;
-pub(crate) use crate::shard::problems::{from_route, from_store};
+pub(crate) use crate::shard::problems::from_route;
 
 /// The error type of HTTP handlers: a problem that renders as an `application/problem+json`
 /// response.

@@ -4,12 +4,11 @@
 use std::collections::BTreeMap;
 
 use chat::{
-    Asset, AssetId, Blocks, ConversationHead, ConversationId, ConversationListEntry, CustomData,
-    Departure, Device, DeviceId, Fence, Member, NameClaim, PushId, PushRegistration, StorageUsage,
-    UserId,
+    Asset, AssetId, Blocks, ConversationHead, ConversationId, ConversationListEntry, Departure,
+    Device, DeviceId, Fence, Member, NameClaim, PushId, PushRegistration, StorageUsage, UserId,
 };
 use proto::Problem;
-use proto::row::{Account, GroupInfo, Settings};
+use proto::row::{Account, Settings};
 use serde::{Deserialize, Serialize};
 
 use super::{HeldShard, Query, QueryError, QueryServer, Shards};
@@ -75,8 +74,6 @@ row_queries! {
     ReadHead => head(id: copied ConversationId) -> Option<ConversationHead>;
     ReadMember => member(id: copied ConversationId, user: borrowed UserId) -> Option<Member>;
     ReadMembers => members(id: copied ConversationId) -> BTreeMap<UserId, Member>;
-    ReadGroupInfo => group_info(id: copied ConversationId) -> Option<GroupInfo>;
-    ReadGroupCustom => group_custom(id: copied ConversationId) -> Option<CustomData>;
     ReadBlocks => blocks(id: copied ConversationId) -> Blocks;
     ReadDeparture => departure(id: copied ConversationId, user: borrowed UserId) -> Departure;
     ReadFence => fence(id: copied ConversationId) -> Fence;
