@@ -96,7 +96,7 @@ impl Changefeed {
     /// mailboxes or recorded there as missed. `published` has those of the local replicas.
     pub(crate) fn checkpoints(&self, published: &AppliedIndexes) -> AppliedIndexes {
         let checkpoint = |(group, origin): (&GroupId, &Origin)| match *origin {
-            Origin::Local { .. } => Some((group.0, *published.get(&group.0)?)),
+            Origin::Local { after } => Some((group.0, after.max(*published.get(&group.0)?))),
             Origin::Remote { checkpoint } => Some((group.0, checkpoint?)),
         };
         self.0.origins.read().iter().filter_map(checkpoint).collect()
@@ -126,17 +126,21 @@ impl ShardListener for ServedEvents {
         }
     }
 
-    /// A local shard that starts again has installed a snapshot. One that is split off a local shard
-    /// is local from its first entry on, so nothing is missed.
-    fn on_started(&self, group: GroupId, slots: Range<u16>, _index: u64) {
+    /// A local shard that starts again at a later index has installed a snapshot. One that is split
+    /// off a local shard is local from its first entry on, so nothing is missed, unless the parent's
+    /// events are still being ignored. The [`FeedFollower`] then reports a gap for it.
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let served = (self.served)();
         let parent = served.iter().find(|(id, held)| *id != group && held.contains(&slots.start));
         let mut origins = self.feed.0.origins.write();
         let inherited = parent.and_then(|(parent, _)| origins.get(parent).copied());
         match (origins.get(&group).copied(), inherited) {
-            (Some(Origin::Local { .. }), _) => self.sink.on_state_replaced(slots),
-            (None, Some(origin @ Origin::Local { .. })) => {
-                origins.insert(group, origin);
+            (Some(Origin::Local { after }), _) if after < index => {
+                self.sink.on_state_replaced(slots);
+            }
+            // After the split, the parent's indexes say nothing about the new group's log.
+            (None, Some(Origin::Local { after })) if after <= index => {
+                origins.insert(group, Origin::Local { after: index });
             }
             _ => {}
         }

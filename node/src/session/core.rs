@@ -157,6 +157,17 @@ impl Session {
         })
     }
 
+    /// Like [`Self::poll_action`], if the next action is [`Action::Emit`].
+    pub(crate) fn poll_output(&mut self) -> Option<SessionOutput> {
+        match self.actions.pop_front()? {
+            Action::Emit(output) => Some(output),
+            other => {
+                self.actions.push_front(other);
+                None
+            }
+        }
+    }
+
     /// Returns when `handle_timeout` must be called next.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         match self.phase {

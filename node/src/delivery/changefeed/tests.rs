@@ -117,6 +117,21 @@ impl Fixture {
         self.replicas.iter().for_each(|replica| apply(replica, SHARD, name, indexes));
     }
 
+    /// Returns the listener of the gateway's own replicas.
+    fn local_listener(&self) -> ServedEvents {
+        let topology = Arc::clone(&self.topology);
+        ServedEvents {
+            feed: self.feed.clone(),
+            sink: Arc::new(Fanout::new(self.sessions.clone())),
+            served: Box::new(move || topology.placement().local),
+        }
+    }
+
+    fn serve_locally(&self, local: Vec<(GroupId, Range<u16>)>) {
+        *self.topology.placement.lock() = Placement { local, ..Placement::default() };
+        self.placement_changed.send_replace(());
+    }
+
     fn checkpoints(&self) -> AppliedIndexes {
         self.feed.checkpoints(&AppliedIndexes::new())
     }
@@ -224,28 +239,39 @@ async fn split_is_a_gap_only_in_the_new_shard() {
 async fn local_replica_counts_only_once_it_is_served_and_past_what_was_seen() {
     let fixture = Fixture::start().await;
     let alice = fixture.connect("alice").await;
-    let topology = Arc::clone(&fixture.topology);
-    let local = ServedEvents {
-        feed: fixture.feed.clone(),
-        sink: Arc::new(Fanout::new(fixture.sessions.clone())),
-        served: Box::new(move || topology.placement().local),
-    };
+    let local = fixture.local_listener();
     local.on_started(SHARD, SLOTS, 7);
     apply(&local, SHARD, "alice", &[8]);
     expect(&alice, &[], None).await;
     assert_eq!(fixture.feed.checkpoints(&[(1, 8)].into()), [(1, 10)].into());
 
-    *fixture.topology.placement.lock() =
-        Placement { local: vec![(SHARD, SLOTS)], ..Placement::default() };
-    fixture.placement_changed.send_replace(());
+    fixture.serve_locally(vec![(SHARD, SLOTS)]);
     expect(&alice, &[], Some(SLOTS)).await;
+    assert_eq!(fixture.feed.checkpoints(&[(1, 8)].into()), [(1, 10)].into());
     apply(&local, SHARD, "alice", &[9, 10, 11]);
     fixture.apply_on_both("alice", &[11]);
+    // The split announces the new shard, and so does its state machine when it opens.
+    local.on_started(GroupId(2), 512..1024, 11);
     local.on_started(GroupId(2), 512..1024, 11);
     apply(&local, GroupId(2), "alice", &[12]);
     expect(&alice, &[11, 12], None).await;
     local.on_started(GroupId(2), 512..1024, 50);
     expect(&alice, &[], Some(512..1024)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replayed_split_does_not_hide_the_events_of_the_new_shard() {
+    let fixture = Fixture::start().await;
+    let (alice, child) = (fixture.connect("alice").await, GroupId(2));
+    let local = fixture.local_listener();
+    fixture.serve_locally(vec![(SHARD, SLOTS)]);
+    expect(&alice, &[], Some(SLOTS)).await;
+    // The gateway has seen the parent at entry 10, and its own replica now applies entry 8.
+    local.on_started(child, 512..1024, 8);
+    fixture.serve_locally(vec![(SHARD, 0..512), (child, 512..1024)]);
+    expect(&alice, &[], Some(512..1024)).await;
+    apply(&local, child, "alice", &[9]);
+    expect(&alice, &[9], None).await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -95,6 +95,10 @@ impl Driver {
             Some(page) => self.session.handle_page(id, page),
             None => self.session.handle_unavailable(id),
         }
+        // The page carries statuses, so it must be encoded before the driver reads any later ones.
+        if let Some(output) = self.session.poll_output() {
+            self.emit(output);
+        }
     }
 
     pub(super) async fn read_changes(&mut self, id: ConversationId, after: ChangeNumber) {
