@@ -15,6 +15,7 @@
 //! A hint is a best-effort notification of something that a shard has just applied.
 
 mod changes;
+mod unread;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use chat::{ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
 use serde::{Deserialize, Serialize};
 
+use self::unread::UnreadSlots;
 use super::protocol::Watermarks;
 use crate::shard::history::DeliveryStatuses;
 
@@ -150,13 +152,16 @@ pub(crate) struct DeliveryTracker {
     catch_up_targets: BTreeMap<ConversationId, Seq>,
     /// Conversations for which hints arrived before the positions were loaded.
     early_hints: BTreeSet<ConversationId>,
-    /// The client did not ask for changes made before this connection opened.
+    /// The client did not ask for changes made before this connection opened, and the device is not
+    /// known to have confirmed one.
     skips_old_changes: bool,
     /// The first change hinted in each conversation before the positions were loaded.
     early_changes: BTreeMap<ConversationId, ChangeNumber>,
     /// The value of `next` in conversations that the user has left. Delivery continues from there
     /// if the user rejoins.
     left: BTreeMap<ConversationId, Seq>,
+    /// Boxed, because it is rare.
+    unread: Option<Box<UnreadSlots>>,
     loaded: bool,
     caught_up: bool,
 }
@@ -203,6 +208,10 @@ impl DeliveryTracker {
     }
 
     fn merge_position(&mut self, id: ConversationId, position: DevicePosition) {
+        self.skips_old_changes &= position.confirmed_change == ChangeNumber(0);
+        if let Some(unread) = &mut self.unread {
+            unread.record_position(id, &position);
+        }
         let left = self.left.remove(&id).unwrap_or_default();
         let state = self.conversations.entry(id).or_insert_with(|| ConversationState {
             kind: Arc::clone(&position.kind),

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{ConversationId, Outcome, UserId};
+use chat::{ConversationId, Outcome, Timestamp, UserId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -134,6 +134,8 @@ struct Driver {
     /// The last seq of each conversation when the connection opened, held until the positions are
     /// loaded.
     initial_heads: Option<setup::InitialHeads>,
+    /// When the client was welcomed.
+    opened_at: Timestamp,
     /// The client asked for resume tokens.
     wants_resume_tokens: bool,
     /// When the next resume token is due.
@@ -267,6 +269,7 @@ impl Driver {
             should_yield: false,
             resume_from: None,
             initial_heads: None,
+            opened_at: Timestamp(0),
             wants_resume_tokens: false,
             next_resume_token_at: None,
             status_to_resend: Vec::new(),
@@ -448,6 +451,7 @@ impl Driver {
                     mailbox,
                     resume_from,
                     initial_heads,
+                    unread_slots,
                     wants_resume_tokens,
                     expiry,
                 } = setup;
@@ -462,6 +466,8 @@ impl Driver {
                 self.mailbox = Some(mailbox);
                 (self.resume_from, self.initial_heads, self.wants_resume_tokens) =
                     (resume_from, initial_heads, wants_resume_tokens);
+                self.opened_at = self.context.clock.now();
+                self.session.record_unread(&unread_slots, self.opened_at);
                 self.init_status_tracking();
                 if !(self.binary || self.wants_resume_tokens) {
                     self.session.skip_old_changes();

@@ -3,7 +3,7 @@
 //! conversations concurrently.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,8 +58,8 @@ pub(super) async fn authenticate(
     context.changefeed.subscribe().await;
     // These may wait for other nodes, so they come first: the session check must be the last step
     // before the connection opens.
-    let initial_heads =
-        if skip_own { Some(read_initial_heads(&context, &identity).await?) } else { None };
+    let heads = if skip_own { Some(read_initial_heads(&context, &identity).await?) } else { None };
+    let (initial_heads, unread_slots) = heads.unzip();
     let presented = resume.as_deref().filter(|presented| !presented.is_empty());
     let resume_from = usable_resume_token(&context, &identity, presented).await?;
     context.authenticator.ensure_session(&claimed).await?;
@@ -83,6 +83,7 @@ pub(super) async fn authenticate(
         mailbox,
         resume_from,
         initial_heads,
+        unread_slots: unread_slots.unwrap_or_default(),
         wants_resume_tokens: resume.is_some(),
         expiry,
     })
@@ -127,19 +128,20 @@ pub(super) async fn reauthenticate(
 /// The last seq of each conversation just before the client was welcomed.
 ///
 /// The device's own messages up to there were sent on earlier connections and are skipped. Later
-/// ones may come from a concurrent connection and are delivered, as are all in a shard that was
-/// unavailable.
-pub(super) type InitialHeads = HashMap<ConversationId, Seq>;
+/// ones may come from a concurrent connection and are delivered.
+pub(super) type InitialHeads = BTreeMap<ConversationId, Seq>;
 
+/// Also returns the slots of the conversations that could not be read.
 async fn read_initial_heads(
     context: &SessionContext,
     identity: &Identity,
-) -> Result<InitialHeads, Problem> {
+) -> Result<(InitialHeads, BTreeSet<u16>), Problem> {
     let (list, _) = positions::read_list(context, identity, None).await?;
     let all = list.conversations.into_iter().map(|(id, _)| (id, ())).collect();
     // Linearizable: a just acknowledged message that the read lacks would later be delivered as new.
     let read = read_conversations(context, Recency::Linearizable, &ReadLastSeqs, all).await?;
-    Ok(read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect())
+    let heads = read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect();
+    Ok((heads, read.unavailable))
 }
 
 /// The state with which an authenticated session starts.
@@ -150,6 +152,8 @@ pub(super) struct SessionSetup {
     pub(super) resume_from: Option<ResumeToken>,
     /// Set if the device's earlier messages are not sent back to it.
     pub(super) initial_heads: Option<InitialHeads>,
+    /// The slots whose initial heads could not be read.
+    pub(super) unread_slots: BTreeSet<u16>,
     /// The client asked for resume tokens.
     pub(super) wants_resume_tokens: bool,
     /// When the token stops keeping the connection open, if it is an issuer's.

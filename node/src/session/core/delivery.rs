@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use chat::{ConversationId, DeviceId, Message, ReceiptFloors, Seq, UserId};
+use chat::{ConversationId, DeviceId, Message, ReceiptFloors, Seq, Timestamp, UserId};
 
 use super::Session;
 use crate::delivery::fanout::{CursorUpdate, Hint, MailboxLag};
@@ -52,6 +52,12 @@ impl Session {
         let deferred = self.freshness.deferred_conversations();
         self.actions.extend(deferred.filter(is_affected).map(Action::ReadFloors));
         self.emit_caught_up();
+    }
+
+    /// Records that `slots` could not be read when a JSON client connected, at `opened_at`. What it
+    /// would have skipped there is skipped once they are read.
+    pub(crate) fn record_unread(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
+        self.deliveries.record_unread(slots, opened_at);
     }
 
     /// Handles the failure of [`Action::ReadMessages`] because the shard is unavailable.
@@ -239,8 +245,10 @@ impl Session {
             self.emit_left(conversation);
         }
         let (sends, skip_own_until) = (&self.sends, self.deliveries.skip_own_until(conversation));
+        let cutoff = self.deliveries.cutoff(conversation);
         let should_skip = |message: &Message| {
-            let sent_earlier = message.device == identity.device && message.seq <= skip_own_until;
+            let is_old = message.seq <= skip_own_until || cutoff.is_old_message(message);
+            let sent_earlier = message.device == identity.device && is_old;
             sent_earlier || is_own(sends, identity.device, message)
         };
         // Another node may have sent the client a later status of an own message than this replica

@@ -82,6 +82,7 @@ impl DeliveryTracker {
             self.untrack(id);
             return Vec::new();
         };
+        let cutoff = self.cutoff(id);
         let Some(state) = self.conversations.get_mut(&id) else { return Vec::new() };
         if page.is_empty() {
             state.last_change = ChangeNumber(state.next_change.0 - 1);
@@ -97,7 +98,8 @@ impl DeliveryTracker {
                 break;
             }
             state.next_change = change.number.next();
-            if change.kind.seq().is_none_or(|seq| seq >= state.visible_from) {
+            let is_skipped = self.skips_old_changes && cutoff.is_old_change(&change);
+            if !is_skipped && change.kind.seq().is_none_or(|seq| seq >= state.visible_from) {
                 changes.push(Arc::new(change));
             }
         }

@@ -38,6 +38,20 @@ async fn only_own_messages_from_before_connecting_are_skipped() {
 }
 
 #[tokio::test]
+async fn own_old_messages_are_skipped_in_a_shard_that_was_unavailable_at_connect() {
+    let mut script = Script::authenticated();
+    // The time of a message is its seq.
+    script.session.record_unread(&all_slots(), Timestamp(6));
+    script.session.handle_positions(Vec::new(), &all_slots());
+    assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
+    script.session.handle_positions(vec![(conversation(), position_at(3, 6))], &all_slots());
+    let own = |seq| message(seq, "alice", 1, &format!("a{seq}"));
+    script.answer_read(2, &[from_bob(3), own(4), from_bob(5), own(6)]);
+    script.expect_stored(&[3, 5, 6], false);
+    script.expect_idle();
+}
+
+#[tokio::test]
 async fn hint_before_positions_load_triggers_refresh() {
     let mut script = Script::authenticated();
     script.session.handle_hint(hint(from_bob(5)));
