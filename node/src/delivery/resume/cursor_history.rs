@@ -50,7 +50,7 @@ fn hash_user(user: &UserId) -> u64 {
 
 #[derive(Debug)]
 struct HistoryEntry {
-    /// The first and last log index covered. They differ only in merged entries.
+    /// The first and last log index of the batches covered.
     indexes: (u64, u64),
     /// `None` if the entry merges the advances of several users.
     user_hash: Option<u64>,
@@ -63,13 +63,15 @@ struct HistoryEntry {
 pub(super) struct CursorHistory(Vec<HistoryEntry>);
 
 impl CursorHistory {
-    /// Records an advance at log index `index`, which must not be lower than any earlier one.
-    pub(super) fn record(&mut self, index: u64, advance: &CursorAdvance) {
+    /// Records an advance in the batch with the first and last log index `indexes`, which must not
+    /// precede any earlier one. Replicas apply different batches, so an index that a query got from
+    /// another replica may lie within it. The advance then counts on both sides of that index.
+    pub(super) fn record(&mut self, indexes: (u64, u64), advance: &CursorAdvance) {
         if self.0.len() == ENTRIES_MAX {
-            self.merge_closest_pair(index);
+            self.merge_closest_pair(indexes.1);
         }
         let CursorAdvance { user_hash, from, to, .. } = *advance;
-        self.0.push(HistoryEntry { indexes: (index, index), user_hash: Some(user_hash), from, to });
+        self.0.push(HistoryEntry { indexes, user_hash: Some(user_hash), from, to });
     }
 
     /// Merges two adjacent entries. A device that disconnected between them then receives updates
@@ -120,9 +122,9 @@ mod tests {
     #[test]
     fn between_returns_other_users_advances_in_the_index_range() {
         let mut history = CursorHistory::default();
-        history.record(10, &advance("bob", 0, 3));
-        history.record(12, &advance("alice", 0, 4));
-        history.record(14, &advance("bob", 3, 5));
+        history.record((10, 10), &advance("bob", 0, 3));
+        history.record((12, 12), &advance("alice", 0, 4));
+        history.record((14, 14), &advance("bob", 3, 5));
         let newest = |after, up_to, name| history.between((after, up_to), &user(name)).newest();
         assert_eq!(newest(9, 20, "alice"), Some((Seq(0), Seq(5))));
         assert_eq!(newest(10, 20, "alice"), Some((Seq(3), Seq(5))));
@@ -136,10 +138,20 @@ mod tests {
     }
 
     #[test]
+    fn advance_counts_on_both_sides_of_an_index_within_its_batch() {
+        let mut history = CursorHistory::default();
+        history.record((11, 14), &advance("bob", 0, 3));
+        let has_advance =
+            |after, up_to| !history.between((after, up_to), &user("alice")).is_empty();
+        assert!(has_advance(9, 12) && has_advance(12, 20));
+        assert!(!has_advance(9, 10) && !has_advance(14, 20));
+    }
+
+    #[test]
     fn merged_history_omits_nothing_and_adds_a_bounded_excess() {
         let mut history = CursorHistory::default();
         for now in 1..=2000 {
-            history.record(now, &advance("bob", now - 1, now));
+            history.record((now, now), &advance("bob", now - 1, now));
             assert!(history.0.len() <= ENTRIES_MAX);
             for gap in [1, 2, 3, 10, 50, 300, 1000, 2000].into_iter().filter(|gap| *gap <= now) {
                 let ranges = history.between((now - gap, now), &user("alice"));

@@ -181,9 +181,10 @@ impl RecentChanges {
         let advances: Vec<CursorAdvance> =
             self.pending_advances.lock().extract_if(.., is_in_batch).collect();
         conversations.iter().for_each(|id| shard.record_change(index, *id));
+        let indexes = (index.min(shard.published_index + 1), index);
         for advance in advances {
             if let Some(record) = shard.records.peek_mut(&advance.conversation) {
-                record.cursor_history.record(index, &advance);
+                record.cursor_history.record(indexes, &advance);
             }
         }
         shard.published_index = shard.published_index.max(index);
