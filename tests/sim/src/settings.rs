@@ -168,13 +168,17 @@ impl Settings {
             // A stale read is possible only until the device gives up on the stalled node.
             settings.read_interval = 10;
         }
+        settings.apply_limits(plan);
+        settings
+    }
+
+    fn apply_limits(&mut self, plan: &Plan) {
         if plan.devices > 0 {
-            settings.devices = settings.devices.min(plan.devices);
+            self.devices = self.devices.min(plan.devices);
         }
         if plan.fault_phase_ms > 0 {
-            settings.fault_phase = settings.fault_phase.min(plan.fault_phase_ms * MS);
+            self.fault_phase = self.fault_phase.min(plan.fault_phase_ms * MS);
         }
-        settings
     }
 
     /// Replaces the cluster by one of five to seven nodes with three replicas of each shard.
