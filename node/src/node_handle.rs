@@ -14,7 +14,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use raft::{Group, GroupId, NodeId, Raft};
 use tokio::sync::watch;
 
-use crate::admin::monitor::{RemoteReports, RoundTrips};
+use crate::admin::monitor::RoundTrips;
 use crate::admin::operations::{AdminBackend, ServingState};
 use crate::backup::BackupService;
 use crate::cleanup::CleanupHints;
@@ -36,7 +36,7 @@ use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
-use crate::shard::replica_status::has_quorum;
+use crate::shard::replica_status::{RemoteReports, has_quorum};
 use crate::shard::rpc::RpcHandlers;
 use crate::shard::trace::MessageTracer;
 

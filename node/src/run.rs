@@ -326,7 +326,6 @@ impl RunningNode {
             node: Arc::clone(&operations_state.node),
             peers: self.node.peers.clone(),
             round_trips: self.node.round_trips.clone(),
-            remote_reports: self.node.remote_reports.clone(),
         };
         let monitor = monitor.run(self.config.clone());
         let stop = self.stop.clone();

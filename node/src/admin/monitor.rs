@@ -1,6 +1,5 @@
-//! Periodic measurements for operators: quorum loss, round trips to peers, the leaders of remote
-//! shards, and disk usage. They feed logs, metrics and health checks; no decision of the node
-//! depends on them.
+//! Periodic measurements for operators: quorum loss, round trips to peers, and disk usage. They
+//! feed logs, metrics and health checks; no decision of the node depends on them.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::unix::fs::MetadataExt as _;
@@ -8,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join_all, join4};
+use futures::future::{join_all, join3};
 use parking_lot::Mutex;
-use raft::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::admin::operations::{AdminBackend, has_caught_up};
@@ -18,12 +16,9 @@ use crate::runtime::blocking::blocking;
 use crate::runtime::config::Config;
 use crate::runtime::disk::{JOURNAL_DIR, TABLES_DIR};
 use crate::shard::peers::PeerClient;
-use crate::shard::replica_status::{self, ReplicaStatus, best_report};
 
 /// The pause between two checks of the peers.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two checks of the remote shards while one of them has no known leader.
-const LEADERLESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A condition is logged once this many checks in a row saw it, so a reconnect stays silent.
 const CHECKS_BEFORE_LOGGING: u64 = 2;
 /// A lasting quorum loss is logged again after this many checks.
@@ -61,31 +56,17 @@ impl RoundTrips {
     }
 }
 
-/// What the replicas of remote shards last reported. Cheap to clone.
-#[derive(Clone, Default)]
-pub(crate) struct RemoteReports(Arc<Mutex<Vec<ReplicaStatus>>>);
-
-impl RemoteReports {
-    /// Returns the leader of `group` if it has a quorum, and the term.
-    pub(crate) fn leader(&self, group: GroupId) -> (Option<NodeId>, u64) {
-        let reports = self.0.lock();
-        best_report(&reports, group).map_or((None, 0), |best| (best.effective_leader(), best.term))
-    }
-}
-
 /// The task that takes the measurements.
 pub(crate) struct Monitor {
     pub(crate) node: Arc<dyn AdminBackend>,
     pub(crate) peers: PeerClient,
     pub(crate) round_trips: RoundTrips,
-    pub(crate) remote_reports: RemoteReports,
 }
 
 impl Monitor {
     /// Runs all measurements. Never returns.
     pub(crate) async fn run(self, config: Config) {
-        let remote_shards = poll_remote_shards(&self);
-        join4(log_quorum(&self), probe_peers(&self), remote_shards, measure_data(&config)).await;
+        join3(log_quorum(&self), probe_peers(&self), measure_data(&config)).await;
     }
 
     /// Returns the ids of the other nodes; empty until the cluster config is known.
@@ -144,21 +125,6 @@ async fn probe_peers(monitor: &Monitor) {
         let round = join_all(probes).await.into_iter().flatten().collect();
         monitor.round_trips.record(&round);
         sleep(CHECK_INTERVAL).await;
-    }
-}
-
-async fn poll_remote_shards(monitor: &Monitor) {
-    loop {
-        let mut replicas = Vec::new();
-        for shard in monitor.node.remote_shards() {
-            let others = shard.replicas.iter().filter(|node| **node != monitor.node.node_id());
-            replicas.extend(others.map(|node| (NodeId(*node), GroupId(shard.group))));
-        }
-        let reports = replica_status::fetch_all(&monitor.peers, replicas).await;
-        *monitor.remote_reports.0.lock() = reports;
-        let is_settled = monitor.node.expected_groups().is_some()
-            && monitor.node.remote_shards().iter().all(|shard| shard.leader.is_some());
-        sleep(if is_settled { CHECK_INTERVAL } else { LEADERLESS_CHECK_INTERVAL }).await;
     }
 }
 

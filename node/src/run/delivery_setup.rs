@@ -1,9 +1,14 @@
 //! Connects the events of all shards, local and remote, to this node's sessions.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use raft::{GroupId, NodeId};
+use tokio::time::sleep;
 
 use super::RunningNode;
 use super::shard_access::ShardAccess;
+use crate::admin::operations::AdminBackend as _;
 use crate::delivery::changefeed::{
     ClusterTopology, EventBuffer, FeedFollower, FeedSource, ServedEvents, Topology,
 };
@@ -11,7 +16,13 @@ use crate::delivery::fanout::Fanout;
 use crate::node_handle::NodeHandle;
 use crate::session;
 use crate::shard::config_watch::ClusterConfigWatch;
+use crate::shard::replica_status;
 use crate::shard::state::ShardListener;
+
+/// The pause between two polls of the status of remote shards.
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+/// The same while one of them has no known leader.
+const LEADERLESS_STATUS_INTERVAL: Duration = Duration::from_millis(250);
 
 impl RunningNode {
     /// Starts both sides of the changefeed. Returns the listener for this node's replicas.
@@ -28,8 +39,13 @@ impl RunningNode {
             vec![Box::new(self.node.watches.clone()), Box::new(Fanout::new(sessions.clone()))];
         let sink: Arc<dyn ShardListener> = Arc::new(listeners);
         let (remote, local) = (access.remote.clone(), access.remote.local().clone());
+        let (statuses, stop) = (poll_remote_shards(self.node.clone()), self.stop.clone());
+        self.tasks.spawn_critical("remote shard status", async move {
+            stop.run_until_cancelled(statuses).await;
+        });
+        let reports = self.node.remote_reports.clone();
         let topology: Arc<dyn Topology> =
-            Arc::new(ClusterTopology { node, raft, peers, remote, config });
+            Arc::new(ClusterTopology { node, raft, peers, remote, config, reports });
         let buffer = EventBuffer::default();
         FeedSource::new(buffer.clone(), Arc::clone(&topology)).register(&self.node.handlers);
         let follower = FeedFollower {
@@ -48,5 +64,21 @@ impl RunningNode {
         let listeners: Vec<Box<dyn ShardListener>> =
             vec![Box::new(ServedEvents { feed: changefeed, sink, served }), Box::new(buffer)];
         Box::new(listeners)
+    }
+}
+
+/// Keeps [`NodeHandle::remote_reports`] current, for the changefeed and for health checks. Never
+/// returns.
+async fn poll_remote_shards(node: NodeHandle) {
+    loop {
+        let mut replicas = Vec::new();
+        for shard in node.remote_shards() {
+            let others = shard.replicas.iter().filter(|id| **id != node.id.0);
+            replicas.extend(others.map(|id| (NodeId(*id), GroupId(shard.group))));
+        }
+        let reports = replica_status::fetch_all(&node.peers, replicas).await;
+        node.remote_reports.record(reports);
+        let is_settled = node.remote_shards().iter().all(|shard| shard.leader.is_some());
+        sleep(if is_settled { STATUS_INTERVAL } else { LEADERLESS_STATUS_INTERVAL }).await;
     }
 }

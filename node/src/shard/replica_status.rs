@@ -1,11 +1,14 @@
 //! Asks other nodes for the Raft status of their replicas. Routing finds the leader of a remote
-//! shard this way, and the admin API and the operations port report on such shards.
+//! shard this way, the changefeed notices a source that lags, and the admin API and the operations
+//! port report on such shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use raft::{Group, GroupId, NodeId, Raft};
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +56,47 @@ impl ReplicaStatus {
     /// of a newer one.
     pub(crate) fn effective_leader(&self) -> Option<NodeId> {
         self.leader.filter(|_| self.has_quorum)
+    }
+}
+
+/// What the replicas of remote shards reported in the last two rounds of polling. Cheap to clone.
+#[derive(Clone, Default)]
+pub(crate) struct RemoteReports(Arc<Mutex<Rounds>>);
+
+#[derive(Default)]
+struct Rounds {
+    previous: Vec<ReplicaStatus>,
+    latest: Vec<ReplicaStatus>,
+}
+
+impl RemoteReports {
+    /// Adds a round.
+    pub(crate) fn record(&self, reports: Vec<ReplicaStatus>) {
+        let mut rounds = self.0.lock();
+        rounds.previous = std::mem::replace(&mut rounds.latest, reports);
+    }
+
+    /// Returns the leader of `group` if it has a quorum, and the term.
+    pub(crate) fn leader(&self, group: GroupId) -> (Option<NodeId>, u64) {
+        let rounds = self.0.lock();
+        let best = best_report(&rounds.latest, group);
+        best.map_or((None, 0), |best| (best.effective_leader(), best.term))
+    }
+
+    /// If the first of `candidates` lags, returns one that does not. A replica lags if it has not
+    /// applied what another had applied a round earlier.
+    pub(crate) fn replacement(&self, group: GroupId, candidates: &[NodeId]) -> Option<NodeId> {
+        let rounds = self.0.lock();
+        let earlier = rounds.previous.iter().filter(|report| report.group == group);
+        let target = earlier.filter_map(|report| report.applied_index).max()?;
+        let lags = |node: NodeId| {
+            let report = rounds.latest.iter().find(|it| it.group == group && it.node == node);
+            report.map(|report| report.applied_index < Some(target))
+        };
+        if !lags(*candidates.first()?)? {
+            return None;
+        }
+        candidates.iter().copied().find(|node| lags(*node) == Some(false))
     }
 }
 
@@ -127,6 +171,28 @@ mod tests {
         };
         assert!(is_majority(3, &[1, 3]) && is_majority(1, &[1]));
         assert!(!is_majority(3, &[1, 9]) && !is_majority(4, &[1, 2]));
+    }
+
+    #[test]
+    fn source_that_stops_applying_is_replaced_by_an_up_to_date_replica() {
+        let (reports, group) = (RemoteReports::default(), GroupId(1));
+        let candidates = [1, 2, 3].map(NodeId);
+        let replacement_after = |indexes: [u64; 3]| {
+            let report = |(node, index): (NodeId, u64)| ReplicaStatus {
+                group,
+                node,
+                applied_index: Some(index),
+                ..ReplicaStatus::default()
+            };
+            reports.record(candidates.into_iter().zip(indexes).map(report).collect());
+            reports.replacement(group, &candidates)
+        };
+        assert_eq!(replacement_after([10, 10, 12]), None);
+        assert_eq!(replacement_after([12, 12, 13]), None, "less than a round behind");
+        assert_eq!(replacement_after([12, 12, 13]), Some(NodeId(3)));
+        assert_eq!(reports.replacement(group, &candidates[..2]), None, "the other one lags too");
+        assert_eq!(reports.replacement(GroupId(2), &candidates), None);
+        assert_eq!(replacement_after([13, 12, 13]), None);
     }
 
     #[test]

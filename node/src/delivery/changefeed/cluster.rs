@@ -11,6 +11,7 @@ use super::protocol::{Poll, ShardUpdate};
 use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::peers::PeerClient;
 use crate::shard::remote_shards::RemoteShards;
+use crate::shard::replica_status::RemoteReports;
 
 /// Resolves to the response to a poll, or to `None` if it failed.
 pub(crate) type PollFuture = BoxFuture<'static, Option<Vec<ShardUpdate>>>;
@@ -30,7 +31,7 @@ pub(crate) trait Topology: Send + Sync + 'static {
     fn placement(&self) -> Placement;
     /// Returns whether this node's replica of `group` can reach a leader and a quorum.
     fn is_connected(&self, group: GroupId) -> bool;
-    /// Returns the node to poll for `group`, if any is reachable.
+    /// Returns the node to poll for `group`, if any is reachable. Replaces a source that lags.
     fn source(&self, group: GroupId) -> Option<NodeId>;
     /// Prefers another source of `group` to `node` from now on.
     fn skip_source(&self, group: GroupId, node: NodeId);
@@ -48,6 +49,7 @@ pub(crate) struct ClusterTopology {
     pub(crate) peers: PeerClient,
     pub(crate) remote: RemoteShards,
     pub(crate) config: ClusterConfigWatch,
+    pub(crate) reports: RemoteReports,
 }
 
 impl Topology for ClusterTopology {
@@ -77,7 +79,14 @@ impl Topology for ClusterTopology {
     }
 
     fn source(&self, group: GroupId) -> Option<NodeId> {
-        self.remote.candidates(group).first().copied()
+        let candidates = self.remote.candidates(group);
+        // A replica that has stopped applying cannot tell that from an idle shard.
+        let replacement = self.reports.replacement(group, &candidates);
+        if let Some(node) = replacement {
+            tracing::debug!(%group, %node, "replacing a changefeed source that lags");
+            self.remote.set_source(group, node);
+        }
+        replacement.or(candidates.first().copied())
     }
 
     fn skip_source(&self, group: GroupId, node: NodeId) {
