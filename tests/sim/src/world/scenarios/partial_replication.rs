@@ -182,7 +182,8 @@ fn sends_and_receipts_in_a_known_conversation_make_no_shard_query() {
 
 #[test]
 fn a_shard_returns_to_a_node_that_deleted_it_and_restarted() {
-    assert_passes(five_nodes(), |world| {
+    let balance_after = std::time::Duration::from_millis(500);
+    assert_passes(Settings { balance_after, ..five_nodes() }, |world| {
         let shard = GroupId(SHARD);
         world.place_all_on_first_nodes()?;
         world.connect(0, 2)?;

@@ -163,7 +163,7 @@ async fn remote_message_is_pushed_and_causes_no_check_of_its_sender() {
     let mut node = TestNode::start().await;
     node.send(false);
     assert_eq!(node.pushes().await, 1);
-    let ben = Identity { user: user("ben"), device: chat::DeviceId(1) };
+    let ben = Identity { user: user("ben"), device: chat::DeviceId(2) };
     let seq = node.fake.send_direct(&ben, "anna", "reply");
     node.record(Some(seq));
     node.fake.lists_read.store(0, Ordering::Relaxed);
