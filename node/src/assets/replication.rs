@@ -126,7 +126,8 @@ impl AssetService {
                 proposals.push(assets.add_holder(id, node));
             }
             while proposals.next().await.is_some() {}
-            if !is_holder {
+            // The shard may have moved to this node while the copies were in flight.
+            if !is_holder && !assets.is_replica(id.slot()) {
                 assets.remove_local_copy(id).await;
             }
         });
