@@ -114,6 +114,11 @@ impl Indexer {
         let mut committed = false;
         if self.scan.is_some() && !was_scanning {
             let not_served = search.0.coverage.lock().start_scan();
+            // The first round lacks the slots of a shard that has arrived since `served` was read.
+            let served_now = shards.all_held();
+            if served.iter().map(HeldShard::slots).ne(served_now.iter().map(HeldShard::slots)) {
+                search.rescan(0..SLOTS_MAX);
+            }
             committed = index.delete_slots(&not_served)?;
         }
         let round = self.round.insert(round);
