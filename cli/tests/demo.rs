@@ -116,7 +116,7 @@ fn paused_nodes_do_not_fail_a_demo_without_chaos() {
     // The demo reads back only from nodes that report ready, which happens later.
     let is_ready = |port: u16| {
         let operations = SocketAddr::from(([127, 0, 0, 1], port));
-        http_request(operations, "GET", "/readyz").contains(" 200 ")
+        http_request(operations, "GET", "/readyz?shards=all").contains(" 200 ")
     };
     eventually("both nodes are ready", || is_ready(19_302) && is_ready(19_322));
     demo.signal("INT");

@@ -217,6 +217,7 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
         ("digest", forward_request::Request::Digest(wire::DigestRequest::default())),
         ("digest_report", forward_request::Request::DigestReport(wire::DigestReport::default())),
         ("release_reserve", forward_request::Request::ReleaseReserve(wire::Empty {})),
+        ("typed", forward_request::Request::Typed(typed_request())),
         ("fault", forward_request::Request::Fault(wire::FaultSwitch { cut: vec![2] })),
     ];
     let names = |names: &[&str]| -> BTreeSet<String> {
@@ -239,6 +240,11 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
         (Lane::Forward, name.to_owned(), Bytes::from(request.encode_to_vec()))
     });
     raft.chain(forward).collect()
+}
+
+/// Returns a shard request for slot 0 of group 1, at any index and without a read barrier.
+fn typed_request() -> wire::TypedRequest {
+    wire::TypedRequest { name: "read_barrier".to_owned(), body: Bytes::from_static(&[0, 1, 0, 0]) }
 }
 
 /// Checks what a node's certificate permits, and what it does not.
