@@ -125,12 +125,6 @@ bugs! {
         "A replica is deleted as soon as the local cluster config shows a move away from its node";
     RemovedReplicaKept, "removed_replica_kept", "node", "placement", "shard moves",
         "A replica is never deleted after its shard has moved away";
-    ReadBeforeSubscribe, "read_before_subscribe", "node", "delivery", "more nodes than replicas, reconnects",
-        "A new connection reads its positions before the changefeed's sources know its user";
-    ChangefeedGapIgnored, "changefeed_gap_ignored", "node", "delivery", "more nodes than replicas, kill, shard moves",
-        "Sessions are not told that the changefeed has skipped events";
-    MinIndexIgnored, "min_index_ignored", "node", "reads", "more nodes than replicas, a lagging replica",
-        "A query to another node does not carry the highest index that its sender has seen";
     EditNotStored, "edit_not_stored", "node", "changes", "none",
         "An edit is acknowledged and published, but the message keeps its old text";
     DeletedContentRetained, "deleted_content_retained", "node", "changes", "none",

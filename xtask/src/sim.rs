@@ -73,7 +73,7 @@ fn simulator_path() -> PathBuf {
 /// Optimizes the workspace crates enough for hundreds of seeds, with all assertions on.
 /// Dependencies use the same settings as in tests.
 const PROFILE: [&str; 3] = [
-    "profile.dev.opt-level=2",
+    "profile.dev.opt-level=1",
     "profile.dev.package.'*'.opt-level=0",
     "profile.dev.package.validit.debug-assertions=true",
 ];

@@ -85,11 +85,9 @@ impl Changefeed {
             *requested += 1;
             number = *requested;
         });
-        if !planted::bug(planted::Bug::ReadBeforeSubscribe) {
-            let mut confirmed = self.0.confirmed.subscribe();
-            // The channel cannot close, because `self` has its sender.
-            let _ = confirmed.wait_for(|confirmed| *confirmed >= number).await;
-        }
+        let mut confirmed = self.0.confirmed.subscribe();
+        // The channel cannot close, because `self` has its sender.
+        let _ = confirmed.wait_for(|confirmed| *confirmed >= number).await;
     }
 
     /// Returns, for each shard, an index up to which every event is already in the sessions'

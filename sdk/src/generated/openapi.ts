@@ -3417,7 +3417,9 @@ export interface components {
              * @description The node's wall clock time, in Unix milliseconds; 0 if its release does not report it.
              */
             nowMs?: number;
-            /** @description The Raft groups that run on this node. */
+            /** @description The shards that only other nodes serve. */
+            remoteShards?: components["schemas"]["RemoteShardStatus"][];
+            /** @description The Raft groups that are assigned to this node and run on it. */
             shards: components["schemas"]["ShardStatus"][];
             /** @description The number of shards that have a single voter although they should have more. */
             singleVoters?: number;
@@ -3729,6 +3731,26 @@ export interface components {
             /** @description The id of the new user. */
             userId: components["schemas"]["Name"];
         };
+        /** @description A shard that the reporting node does not serve, as its replicas described it about a second ago. */
+        RemoteShardStatus: {
+            /**
+             * Format: int32
+             * @description The group id.
+             */
+            group: number;
+            /**
+             * Format: int64
+             * @description The leader, if it has a quorum and the reporting node reaches it.
+             */
+            leader?: number | null;
+            /** @description The voters in the cluster config. */
+            replicas: number[];
+            /**
+             * Format: int64
+             * @description The current term; 0 if no replica responded.
+             */
+            term: number;
+        };
         /** @description A request for new node certificates. */
         RenewCertificatesRequest: {
             /**
@@ -3757,6 +3779,19 @@ export interface components {
              * @description The number of the first notification to resend.
              */
             from: number;
+        };
+        /** @description How far one replica is behind its leader. */
+        ReplicaLag: {
+            /**
+             * Format: int64
+             * @description The number of log entries that it lacks.
+             */
+            entries: number;
+            /**
+             * Format: int64
+             * @description The replica's node.
+             */
+            node: number;
         };
         /**
          * @description A node's role in a Raft group.
@@ -4020,7 +4055,7 @@ export interface components {
         ShardExplanation: {
             /**
              * Format: int64
-             * @description The node that responded.
+             * @description The node that made the diagnosis: the responding node, or a replica that it asked.
              */
             answeredBy: number;
             /** @description The observations that support the verdict, one sentence each. */
@@ -4037,11 +4072,12 @@ export interface components {
             /** @description A stable code for the most serious finding, such as `no_quorum` or `healthy`. */
             verdict: string;
         };
-        /** @description A Raft group, as the cluster config and the responding node describe it. */
+        /** @description A Raft group, as the cluster config and one of its replicas describe it. */
         ShardInfo: {
             /**
              * Format: int64
-             * @description The index of the last entry that the responding node applied.
+             * @description The index of the last entry that the responding node applied or, if it does not hold the
+             *     shard, the replica that it asked.
              */
             applied?: number | null;
             /** @description Whether the planner skips the shard. */
@@ -4051,6 +4087,8 @@ export interface components {
              * @description The group id; 0 is the metadata group.
              */
             group: number;
+            /** @description How far each replica is behind the leader; empty if the leader did not respond. */
+            lag?: components["schemas"]["ReplicaLag"][];
             /**
              * Format: int64
              * @description The leader, if known.

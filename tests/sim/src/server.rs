@@ -403,7 +403,10 @@ impl Server {
             NodeEvent::Call { from, lane, request, call } => {
                 let mut response = process.handler.call(from as u64 + 1, lane, request);
                 let lane_number = if lane == Lane::Raft { 0 } else { 1 };
-                if let Some(result) = response.as_mut().now_or_never() {
+                // Only within `block_on` does tokio use the runtime's seeded random numbers, which
+                // `select!` and watch channels draw.
+                let ready = process.runtime.block_on(async { response.as_mut().now_or_never() });
+                if let Some(result) = ready {
                     network.respond(
                         (index, from),
                         lane_number,

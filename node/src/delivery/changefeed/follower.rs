@@ -223,9 +223,7 @@ impl FeedFollower {
             // Sessions are about to read at least this, so older events would only mislead them.
             index = self.topology.min_index(group);
             metrics::counter!("synod_changefeed_gaps_total").increment(u64::from(after.is_some()));
-            if !planted::bug(planted::Bug::ChangefeedGapIgnored) {
-                self.sink.on_state_replaced(slots);
-            }
+            self.sink.on_state_replaced(slots);
         }
         let checkpoint = after.max(Some(index));
         self.feed.0.origins.write().insert(group, Origin::Remote { checkpoint });
