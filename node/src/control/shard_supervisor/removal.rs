@@ -8,7 +8,7 @@
 //! ```text
 //! 1. The group and its tasks stop.
 //! 2. The proof is checked again, because the node may have been added back meanwhile.
-//! 3. The listeners are told.
+//! 3. The supervisor calls `on_removed` on the shard listeners.
 //! 4. The applied state is deleted and flushed. From here on, the replica's rows are garbage.
 //! 5. The log is discarded up to the proven position. The vote stays.
 //! 6. The slots are released, and `row_collector` deletes the rows.
