@@ -35,7 +35,7 @@ const USER_CHANGES_MAX: usize = 4096;
 pub(crate) struct FeedFollower {
     pub(crate) feed: Changefeed,
     pub(crate) topology: Arc<dyn Topology>,
-    /// This node's own buffer. The follower enables it for shards that other nodes may poll.
+    /// This node's own buffer. The follower enables it while some node lacks a shard.
     pub(crate) buffer: EventBuffer,
     /// Receives the events and the gaps.
     pub(crate) sink: Arc<dyn ShardListener>,
