@@ -72,6 +72,24 @@ pub struct Conversation {
     pub expired_up_to: u64,
 }
 
+/// A conversation of the caller that cannot be read right now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UnavailableConversation {
+    /// The conversation.
+    pub conversation_id: ConversationId,
+    /// The other user; direct conversations only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub user_id: Option<Name>,
+    /// Groups and channels only.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub group_id: Option<Name>,
+    /// True if the caller gets no push notifications for this conversation.
+    pub muted: bool,
+}
+
 /// Where a page of conversations starts.
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -88,6 +106,11 @@ pub struct ConversationPage {
     /// The conversations.
     #[schema(max_items = 100)]
     pub conversations: Vec<Conversation>,
+    /// Conversations that may be missing from this page because their shard is unavailable; absent
+    /// if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 10000)]
+    pub unavailable: Vec<UnavailableConversation>,
     /// The `after` of the next page; null at the end.
     #[schema(pattern = "^[0-9]{1,19}-[0-3][0-9a-f]{31}$", required)]
     pub next_after: Option<String>,

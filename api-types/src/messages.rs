@@ -197,11 +197,16 @@ pub struct SearchPage {
     #[serde(rename = "next_before")]
     #[schema(pattern = "^[0-9]{1,19}-[0-3][0-9a-f]{31}-[1-9][0-9]{0,18}$", required)]
     pub next_before: Option<String>,
-    /// The index covers all messages applied on this node up to this time; null until the initial
-    /// indexing is complete.
+    /// The replicas that were searched have indexed all messages that they applied up to this time;
+    /// null if one of them has not finished its initial indexing.
     #[schema(required)]
     pub indexed_through: Option<DateTime>,
     /// Conversations that were not searched because they are end-to-end encrypted.
     #[schema(max_items = 10000)]
     pub left_out: Vec<ConversationId>,
+    /// Conversations that were not searched because their shard or its index is unavailable; absent
+    /// if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schema(max_items = 10000)]
+    pub unavailable: Vec<ConversationId>,
 }

@@ -135,7 +135,8 @@ pub struct Device {
     /// The digest of the currently valid refresh token.
     pub refresh_digest: Digest,
     /// The last seq of each conversation when the session was opened. Delivery starts after it, and
-    /// the device pages back for older messages.
+    /// the device pages back for older messages. If the conversation could not be read then, the
+    /// value is [`Self::START_AT_SIGN_IN`] or [`Self::START_AT_UNDELIVERED`].
     pub start_seqs: BTreeMap<ConversationId, Seq>,
     /// The MLS key package with which other members add the device to an encrypted conversation;
     /// empty if it has none.
@@ -146,6 +147,16 @@ pub struct Device {
 }
 
 impl Device {
+    /// In [`Self::start_seqs`]: the device starts with the first message since its creation.
+    pub const START_AT_SIGN_IN: Seq = Seq(u64::MAX);
+    /// Likewise, but earlier if there are messages that no device of the user has received.
+    pub const START_AT_UNDELIVERED: Seq = Seq(u64::MAX - 1);
+
+    /// Returns whether a value of [`Self::start_seqs`] is one of these two and not a position.
+    pub fn is_deferred_start(start: Seq) -> bool {
+        start >= Self::START_AT_UNDELIVERED
+    }
+
     fn new(
         name: &str,
         created_at: Timestamp,

@@ -76,6 +76,8 @@ fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
     steps.run("backend API and event feed", Box::pin(backend(ben, &key, &bot)));
     steps.run("sign-out", Box::pin(sign_out(ann, ben)));
     steps.run("source failure", Box::pin(source_failure(ann, ben, &mut cluster, &replicas)));
+    let outage = unavailable_shard(ben, &mut cluster, &shards, direct_slot(&ann.name));
+    steps.run("unavailable shard", Box::pin(outage));
 
     if !steps.failures.is_empty() {
         for (number, node) in (1..).zip(&cluster.nodes) {
@@ -253,6 +255,52 @@ async fn source_failure(ann: &User, ben: &User, cluster: &mut TestCluster<'_>, r
         ann_chat.send_message(ben.message(&text)).await;
         ben_chat.receive(&text).await;
     }
+}
+
+/// The shard of `slot` loses its leader and then its last replica. [`source_failure`] has already
+/// killed one of the three. The user and their other group are in shards that keep a majority.
+async fn unavailable_shard(
+    gateway: &User,
+    cluster: &mut TestCluster<'_>,
+    shards: &[ShardInfo],
+    slot: u16,
+) {
+    let failing = shard_of(shards, slot);
+    let survives = |slot: u16| {
+        shard_of(shards, slot).voters.iter().filter(|id| failing.voters.contains(id)).count() <= 1
+    };
+    let find_name = |prefix: &str, is_wanted: &dyn Fn(u16) -> bool| {
+        let mut names = (0..10_000).map(|number| format!("{prefix}{number}"));
+        names.find(|name| is_wanted(chat::slot_of(name.as_bytes()))).expect("such a shard exists")
+    };
+    let [name, near] = ["cat", "near"].map(|prefix| find_name(prefix, &survives));
+    let far = find_name("far", &|slot: u16| owns(failing, slot));
+    let cat = User::sign_up(&name, gateway.api, gateway.config.clone()).await;
+    let message = |group: &str, text: &str| json!({ "groupId": group, "messageId": text, "messageText": text });
+    for group in [&near, &far] {
+        cat.ok("POST /v1/groups", json!({ "groupId": group, "members": [] })).await;
+        cat.ok("POST /v1/messages", message(group, "hazel")).await;
+    }
+    cat.poll("GET /v1/conversations", |list| elements(&list["conversations"]).count() == 2).await;
+    let far_id = ConversationId::group(&GroupId::parse(&far).expect("a valid name")).to_string();
+    for replica in &failing.voters[..2] {
+        cluster.kill(*replica as usize);
+        cat.poll("GET /v1/conversations", |list| {
+            list["conversations"][0]["groupId"] == near.as_str()
+                && list["unavailable"][0]["groupId"] == far.as_str()
+        })
+        .await;
+        cat.poll("GET /v1/search?q=hazel", |page| {
+            has_message(page, "hazel") && page["unavailable"] == json!([far_id])
+        })
+        .await;
+    }
+    let phone = User::sign_in(&name, gateway.api, gateway.config.clone()).await;
+    for replica in &failing.voters[..2] {
+        cluster.restart(*replica as usize);
+    }
+    cat.ok("POST /v1/messages", message(&far, "after-sign-in")).await;
+    phone.connect("").await.receive("after-sign-in").await;
 }
 
 /// Runs the steps and collects their failures.

@@ -37,11 +37,13 @@ mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use chat::{AssetId, UserId};
 use parking_lot::Mutex;
 use proto::Problem;
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use delete::DeletedAssetListener;
@@ -69,6 +71,10 @@ const UPLOADS_MAX: usize = 64;
 const CHECKSUMMED_MAX: usize = 8;
 /// Maximum number of locally unreadable assets remembered for the sweep.
 const SUSPECTS_MAX: usize = 1024;
+/// Most ids whose shard is checked for a leader before an upload.
+const ID_CHECKS_MAX: usize = 4;
+/// Timeout of each of those checks.
+const ID_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Size of the chunks in which asset data is read, written and sent.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 /// Largest chunk that one node may request from another.
@@ -219,11 +225,41 @@ impl AssetService {
         AssetId::new(id)
     }
 
+    /// Returns a new id, if possible in a shard that has a leader. The id decides the shard, so one
+    /// without a leader would otherwise fail a share of every user's uploads.
+    async fn new_available_id(&self) -> AssetId {
+        for _ in 0..ID_CHECKS_MAX {
+            let id = self.new_id();
+            let barrier = self.deps.shards.router().linearize(id.slot());
+            if matches!(timeout(ID_CHECK_TIMEOUT, barrier).await, Ok(Ok(()))) {
+                return id;
+            }
+        }
+        self.new_id()
+    }
+
     /// Spawns a task that is cancelled when the node shuts down.
     fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let stop = self.deps.stop.clone();
         tokio::spawn(async move {
             stop.run_until_cancelled(work).await;
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::fake::{Outage, assets_with_object_store, fake_node};
+
+    #[tokio::test]
+    async fn new_id_avoids_a_shard_without_a_leader() {
+        let fake = fake_node().0;
+        // Both services draw the same ids.
+        let first = assets_with_object_store(&fake, None).new_available_id().await;
+        let mut assets = assets_with_object_store(&fake, None);
+        let deps = Arc::get_mut(&mut assets.deps).expect("the dependencies are not shared");
+        deps.shards = fake.shards_during(Outage::NoLeader, first.slot());
+        assert_ne!(assets.new_available_id().await.slot(), first.slot());
     }
 }

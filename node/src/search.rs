@@ -4,7 +4,7 @@
 //! shard that it involves: see [`coordinator`]. The index is derived from the tables and is rebuilt
 //! if it is missing or corrupt. Invariants:
 //! * A shard that is not indexed never counts as having no matches: the search uses another
-//!   replica, reports that the index is incomplete, or fails.
+//!   replica, reports that the index is incomplete, or names the conversations that it left out.
 //! * Every hit is verified against the tables: the caller may read the message now, and its current
 //!   text matches. A stale index can therefore neither leak messages nor resurrect deleted ones.
 //! * The cursor and the length of a page depend only on verified hits, never on raw index hits.

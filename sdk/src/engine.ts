@@ -313,7 +313,7 @@ export class Engine {
   async #syncList(): Promise<void> {
     clearTimeout(this.#listTimer)
     try {
-      const { all, complete } = await this.rest.conversations(this.me)
+      const { all, complete, unavailable } = await this.rest.conversations(this.me)
       if (this.#stopped) return
       const updates = await this.store.mergeList(all, complete, Date.now())
       this.#encrypted = all.filter((row) => row.encrypted)
@@ -325,10 +325,15 @@ export class Engine {
         const seq = local.get(id) ?? 0
         if (seq > read) this.dispatch({ kind: 'read', conversation: id, seq })
       }
+      if (unavailable) this.#retryList()
     } catch {
-      clearTimeout(this.#listTimer)
-      if (this.#conn) this.#listTimer = setTimeout(() => void this.#syncList(), LIST_RETRY_DELAY_MS)
+      this.#retryList()
     }
+  }
+
+  #retryList(): void {
+    clearTimeout(this.#listTimer)
+    if (this.#conn && !this.#stopped) this.#listTimer = setTimeout(() => void this.#syncList(), LIST_RETRY_DELAY_MS)
   }
 
   async #upload(message: OutgoingMessage): Promise<void> {

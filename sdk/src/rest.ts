@@ -177,15 +177,17 @@ export class RestClient {
     }
   }
 
-  async conversations(me: string): Promise<{ all: Conversation[]; complete: boolean }> {
+  async conversations(me: string): Promise<{ all: Conversation[]; complete: boolean; unavailable: boolean }> {
     const all: Conversation[] = []
+    let unavailable = false
     let after: string | null = ''
     while (after !== null && all.length < LISTED_MAX) {
       const page: ListPage = await this.call('GET', `/v1/conversations?limit=100${after && `&after=${after}`}`)
       all.push(...page.conversations.map((entry) => toConversation(entry, me)))
+      if (page.unavailable?.length) unavailable = true
       after = page.next_after
     }
-    return { all, complete: after === null }
+    return { all, complete: after === null && !unavailable, unavailable }
   }
 
   async search(query: string, me: string): Promise<Message[]> {
@@ -394,7 +396,7 @@ interface JsonConversation {
   conversationId: string; kind: 'direct' | 'group'; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
   encrypted?: boolean; lastSequence: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
 }
-interface ListPage { conversations: JsonConversation[]; next_after: string | null }
+interface ListPage { conversations: JsonConversation[]; unavailable?: unknown[]; next_after: string | null }
 
 function toMessage(from: JsonMessage, me: string): Message {
   return withOwnPeer({

@@ -170,7 +170,8 @@ pub async fn json_with_retry(
 ) -> (u16, Value, bool) {
     let (status, response) = json(address, method, path, bearer, body).await;
     let is_retryable = matches!(status, 503 | 504) && response["retryable"] == true;
-    if !is_retryable {
+    // A list or a search that could not read a shard is incomplete.
+    if !is_retryable && response["unavailable"].is_null() {
         return (status, response, false);
     }
     let (status, response) = json(address, method, path, bearer, body).await;

@@ -38,6 +38,11 @@ pub(crate) async fn run(args: SearchArgs) -> CommandResult {
     if page.indexed_through.is_none() {
         eprintln!("synod: the node is still building its search index: results may be incomplete");
     }
+    if !page.unavailable.is_empty() {
+        eprintln!(
+            "synod: some conversations are unavailable and were not searched: try again later"
+        );
+    }
     if !page.left_out.is_empty() {
         eprintln!("synod: encrypted conversations cannot be searched: read them with `synod chat`");
     }

@@ -131,12 +131,17 @@ impl RestClient {
             let path = format!("/v1/conversations?limit=100{after}");
             let page: ConversationPage = self.fetch_json(&credentials.access_token, &path).await?;
             let wanted = scalars::ConversationId::from(id);
-            if let Some(item) =
-                page.conversations.iter().find(|item| item.conversation_id == wanted)
-            {
-                let recipient = match &item.group_id {
+            let listed = page
+                .conversations
+                .iter()
+                .map(|it| (&it.conversation_id, &it.user_id, &it.group_id));
+            let unavailable =
+                page.unavailable.iter().map(|it| (&it.conversation_id, &it.user_id, &it.group_id));
+            let found = listed.chain(unavailable).find(|entry| *entry.0 == wanted);
+            if let Some((_, user_id, group_id)) = found {
+                let recipient = match group_id {
                     Some(group) => GroupId::parse(group).map(SendTarget::Group),
-                    None => UserId::parse(item.user_id.as_deref().unwrap_or_default())
+                    None => UserId::parse(user_id.as_deref().unwrap_or_default())
                         .map(SendTarget::Receiver),
                 };
                 return recipient.map_err(invalid_response);

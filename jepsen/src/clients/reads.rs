@@ -271,6 +271,9 @@ pub(crate) async fn read_inbox(
         let RestResult::Success(page) = http_get(shared, node, actor, &path).await else {
             return None;
         };
+        if !page["unavailable"].is_null() {
+            return None;
+        }
         for entry in page["conversations"].as_array()? {
             let id: ConversationId = entry["conversationId"].as_str()?.parse().ok()?;
             let Some(chat) = shared.chat_index(id.as_bytes()) else { continue };

@@ -6,7 +6,7 @@ use api_types::conversations::{self as api, ConversationCursorQuery, Conversatio
 use api_types::reads::{ConsistencyQuery, LimitQuery};
 use axum::Json;
 use axum::extract::State;
-use chat::{ConversationKind, Timestamp, UserId};
+use chat::{ConversationKind, LinkTarget, Timestamp, UserId};
 use proto::spec_json::MessageView;
 use proto::{Destination, Problem};
 
@@ -15,7 +15,7 @@ use super::caller::Caller;
 use super::extract::{ApiQuery, invalid_field};
 use super::messages::{message_response, parse_consistency, parse_limit};
 use super::problems::ApiError;
-use crate::shard::conversation_lists::{ConversationSummary, LastMessage, SortKey};
+use crate::shard::conversation_lists::{ConversationSummary, LastMessage, ListEntry, SortKey};
 use crate::shard::history::Consistency;
 use crate::shard::query::Recency;
 
@@ -55,7 +55,21 @@ pub(super) async fn list(
         tokio::task::yield_now().await;
     }
     let next_after = page.next_after.map(|(at, id)| format!("{at}-{id}"));
-    Ok(Json(ConversationPage { conversations, next_after }))
+    let unavailable = page.unavailable.iter().map(unavailable_entry).collect();
+    Ok(Json(ConversationPage { conversations, unavailable, next_after }))
+}
+
+fn unavailable_entry(entry: &ListEntry) -> api::UnavailableConversation {
+    let (user_id, group_id) = match &entry.to {
+        LinkTarget::Peer(peer) => (Some(peer.into()), None),
+        LinkTarget::Group(group) => (None, Some(group.into())),
+    };
+    api::UnavailableConversation {
+        conversation_id: entry.id.into(),
+        user_id,
+        group_id,
+        muted: entry.muted,
+    }
 }
 
 fn parse_cursor(text: &str) -> Result<SortKey, Problem> {

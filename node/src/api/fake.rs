@@ -10,6 +10,7 @@ mod feed;
 mod fixtures;
 mod meta;
 mod moderation;
+mod outage;
 mod replica;
 mod routing;
 
@@ -33,6 +34,7 @@ use tokio_util::sync::CancellationToken;
 use transport::BrowserIdentity;
 
 pub(crate) use meta::bootstrapped;
+pub(crate) use outage::Outage;
 pub(crate) use routing::InjectedFault;
 
 use super::ApiState;

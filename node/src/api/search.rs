@@ -4,6 +4,7 @@
 //! may read now and whose current text matches.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_types::messages::{Message, MessageBatch, SearchPage, SearchParams};
 use api_types::reads::{ConsistencyQuery, LimitQuery};
@@ -25,6 +26,8 @@ use crate::shard::query::Recency;
 
 /// Counted in characters, so that the limit does not depend on the script.
 const QUERY_CHARS_MAX: usize = 256;
+/// Retry delay suggested to the client when no replica of its conversation can be searched.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Search all your conversations.
 ///
@@ -93,7 +96,13 @@ pub(super) async fn search_conversation(
     let visible = state.history.visible_history(&caller.user, id, request.consistency).await?;
     visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
     let _permit = search.local.admit(&caller.user)?;
-    state.search_page(&caller.user, vec![id], Recency::Monotonic, request).await
+    let page = state.search_page(&caller.user, vec![id], Recency::Monotonic, request).await?;
+    if !page.unavailable.is_empty() {
+        let detail = "no reachable node has a search index of this conversation";
+        let problem = Problem::new(ProblemCode::Unavailable, detail);
+        return Err(problem.with_retry_after(RETRY_AFTER).into());
+    }
+    Ok(page)
 }
 
 fn parse_request(
@@ -152,6 +161,7 @@ impl ApiState {
             next_before: next,
             indexed_through: page.indexed_through.map(Into::into),
             left_out: scope.encrypted.into_iter().map(scalars::ConversationId::from).collect(),
+            unavailable: page.unavailable.into_iter().map(scalars::ConversationId::from).collect(),
         }))
     }
 }

@@ -22,6 +22,7 @@ mod names;
 mod overload;
 mod policies;
 mod removed_member;
+mod unavailable_shard;
 
 struct TestResponse {
     status: StatusCode,

@@ -53,7 +53,7 @@ impl AssetService {
         let _permit = self.state.uploads.try_acquire(&request.owner)?;
         self.check_upload_allowed(&request).await?;
         media_type::validate(&request.media_type)?;
-        let id = self.new_id();
+        let id = self.new_available_id().await;
         let info = self.receive_body(id, body).await?;
         let published = self.publish(id, &request, info).await;
         if let Err(problem) = &published

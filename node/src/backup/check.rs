@@ -372,6 +372,9 @@ impl StateChecker<'_> {
         };
         let mut is_ahead = false;
         for (id, start) in &mut device.start_seqs {
+            if chat::Device::is_deferred_start(*start) {
+                continue;
+            }
             let last = self.last_seq(*id)?;
             is_ahead |= *start > last;
             *start = last.min(*start);

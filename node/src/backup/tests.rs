@@ -273,6 +273,22 @@ async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
 }
 
 #[test]
+fn deferred_device_start_is_kept() {
+    let tables = valid_tables();
+    let device = Device {
+        name: "laptop".into(),
+        created_at: Timestamp(1),
+        refresh_digest: Digest([0; 32]),
+        start_seqs: [(direct(), Device::START_AT_UNDELIVERED)].into(),
+        key_package: Vec::new(),
+        tokens_revoked_at: Timestamp(0),
+    };
+    put(&*tables, keys::device(&user("anna"), DEVICE), row::encode_device(&device));
+    let report = run_check(&*tables);
+    assert_eq!((report.problems.len(), report.reconciled), (0, 0));
+}
+
+#[test]
 fn device_start_beyond_the_last_message_is_lowered() {
     let tables = valid_tables();
     let starts = [(direct(), Seq(9)), (ConversationId::direct(&user("a"), &user("b")), Seq(3))];

@@ -5,7 +5,7 @@
 //!
 //! For each shard the coordinator asks this node first and then the other replicas, until one has a
 //! complete index. If none has, it takes an incomplete one, and the page says so. If no replica
-//! answers, the search fails.
+//! answers, the page names that shard's conversations as unavailable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use chat::{ConversationId, Timestamp, UserId};
 use futures::future::join_all;
-use proto::{Problem, ProblemCode};
+use proto::Problem;
 use raft::NodeId;
 use tokio::task::yield_now;
 
@@ -21,14 +21,12 @@ use super::queries::{ReadScope, SearchMatch, VerifyHits};
 use super::source::{FindHits, FoundHits, Freshness, HITS_PER_QUERY};
 use super::{INDEX_LAG_MAX, Search, SearchHit, SearchQuery, SearchScope};
 use crate::shard::history::Consistency;
-use crate::shard::history::batch::read_keys;
+use crate::shard::history::batch::{read_available, read_keys};
 use crate::shard::peers::PeerClient;
 use crate::shard::query::{Recency, Shards};
 
 /// How long another node may take for its read barriers, its wait for the index and its query.
 const REMOTE_TIMEOUT: Duration = INDEX_LAG_MAX.saturating_add(Duration::from_secs(2));
-/// Retry delay suggested to the client when no replica of a shard can be searched.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Returns the other nodes that serve the shard of a slot.
 pub(crate) type OtherReplicas = Arc<dyn Fn(u16) -> Vec<NodeId> + Send + Sync>;
@@ -57,6 +55,8 @@ pub(crate) struct UserScope {
     visible: SearchScope,
     /// Those that are end-to-end encrypted, ascending.
     pub(crate) encrypted: Vec<ConversationId>,
+    /// Those whose shards could not be read.
+    unavailable: BTreeSet<ConversationId>,
 }
 
 /// One page of a search.
@@ -66,6 +66,8 @@ pub(crate) struct MatchPage {
     pub(crate) has_next: bool,
     /// The time up to which all indexes that were used are complete.
     pub(crate) indexed_through: Option<Timestamp>,
+    /// The conversations that could not be searched.
+    pub(crate) unavailable: BTreeSet<ConversationId>,
 }
 
 /// One way to get the hits of a shard.
@@ -80,7 +82,7 @@ impl SearchCoordinator {
     /// Reads what `user` may search in `conversations`.
     ///
     /// # Errors
-    /// If any of their shards is unavailable.
+    /// On a storage error.
     pub(crate) async fn scope(
         &self,
         user: &UserId,
@@ -88,9 +90,10 @@ impl SearchCoordinator {
         recency: Recency,
     ) -> Result<UserScope, Problem> {
         let (mut scope, query) = (UserScope::default(), ReadScope { user: user.clone() });
-        let scopes = read_keys(&self.shards, recency, &query, &conversations).await?;
+        let scopes = read_available(&self.shards, recency, &query, &conversations).await?;
         for (id, found) in conversations.into_iter().zip(scopes) {
-            if let Some(found) = found {
+            scope.unavailable.extend(found.is_none().then_some(id));
+            if let Some(found) = found.flatten() {
                 scope.visible.insert(id, found.visible_from);
                 scope.encrypted.extend(found.is_encrypted.then_some(id));
             }
@@ -103,7 +106,7 @@ impl SearchCoordinator {
     /// been read at that consistency.
     ///
     /// # Errors
-    /// `unavailable` if no replica of one of the shards can be searched.
+    /// `unavailable` if a shard fails between supplying hits and verifying them.
     pub(crate) async fn page(
         &self,
         user: &UserId,
@@ -128,9 +131,9 @@ impl SearchCoordinator {
         // Only a verified match beyond the page proves that a next page exists. Stopping earlier
         // would reveal hits on deleted or edited text. The loop repeats only for such stale hits
         // and for texts that have all terms of a word but in another order.
-        let mut has_more = true;
+        let (mut has_more, mut unavailable) = (true, scope.unavailable.clone());
         while has_more && matches.len() <= limit {
-            let answers = self.ask_sources(&find, &scope.visible).await?;
+            let answers = self.ask_sources(&find, &scope.visible, &mut unavailable).await?;
             let times = answers.iter().map(|answer| answer.indexed_through);
             indexed_through = times.fold(indexed_through, Ord::min);
             let mut hits;
@@ -149,21 +152,27 @@ impl SearchCoordinator {
         }
         let has_next = matches.len() > limit;
         matches.truncate(limit);
-        Ok(MatchPage { matches, has_next, indexed_through })
+        Ok(MatchPage { matches, has_next, indexed_through, unavailable })
     }
 
-    /// Sends `find` with parts of `scope` to as many nodes as it takes to cover all of it.
+    /// Sends `find` with parts of `scope` to as many nodes as it takes to cover all of it. Skips the
+    /// `unavailable` conversations, and adds those for which no node answers.
     async fn ask_sources(
         &self,
         find: &FindHits,
         scope: &SearchScope,
+        unavailable: &mut BTreeSet<ConversationId>,
     ) -> Result<Vec<FoundHits>, Problem> {
         let (mut answers, mut pending) = (Vec::new(), scope.clone());
+        pending.retain(|id, _| !unavailable.contains(id));
         let (mut tried, mut failed_nodes) = (BTreeSet::new(), BTreeSet::new());
         while !pending.is_empty() {
             let mut plan: BTreeMap<Attempt, SearchScope> = BTreeMap::new();
             for (id, from) in std::mem::take(&mut pending) {
-                let attempt = self.next_attempt(id.slot(), &tried, &failed_nodes)?;
+                let Some(attempt) = self.next_attempt(id.slot(), &tried, &failed_nodes) else {
+                    unavailable.insert(id);
+                    continue;
+                };
                 plan.entry(attempt).or_default().insert(id, from);
             }
             let mut requests = Vec::new();
@@ -196,22 +205,21 @@ impl SearchCoordinator {
         slot: u16,
         tried: &BTreeSet<(u16, Attempt)>,
         failed_nodes: &BTreeSet<NodeId>,
-    ) -> Result<Attempt, Problem> {
+    ) -> Option<Attempt> {
         let is_held = self.shards.held(slot).is_some();
         for allow_incomplete in [false, true] {
             let is_new = |node| !tried.contains(&(slot, Attempt { node, allow_incomplete }));
             if is_held && is_new(None) {
-                return Ok(Attempt { node: None, allow_incomplete });
+                return Some(Attempt { node: None, allow_incomplete });
             }
             let node = (self.other_replicas)(slot).into_iter().find(|node| {
                 is_new(Some(*node)) && !failed_nodes.contains(node) && self.peers.is_alive(node.0)
             });
             if node.is_some() {
-                return Ok(Attempt { node, allow_incomplete });
+                return Some(Attempt { node, allow_incomplete });
             }
         }
-        let detail = "no reachable node has a search index of one of these conversations";
-        Err(Problem::new(ProblemCode::Unavailable, detail).with_retry_after(RETRY_AFTER))
+        None
     }
 
     /// Returns the answer of `node`, or `None` if that is another node and it gave none.

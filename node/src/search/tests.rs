@@ -504,7 +504,7 @@ fn shard_is_deleted_from_the_index_when_it_leaves_and_indexed_again_when_it_retu
 }
 
 #[tokio::test(start_paused = true)]
-async fn search_reports_an_incomplete_index_and_fails_without_any() {
+async fn search_reports_an_incomplete_index_and_names_conversations_without_any() {
     let fixture = with_messages(&["red one", "red two"]);
     let alice = &fixture.alice.user;
     let complete = SearchCoordinator::for_test(fixture.search.clone(), fixture.shards.clone());
@@ -525,8 +525,8 @@ async fn search_reports_an_incomplete_index_and_fails_without_any() {
     assert!(page.matches.is_empty() && page.indexed_through.is_none());
 
     let elsewhere = SearchCoordinator::for_test(fixture.search.clone(), fixture.other_shards());
-    let problem = elsewhere.page(alice, &scope, request()).await.err();
-    assert_eq!(problem.map(|problem| problem.code), Some(ProblemCode::Unavailable));
+    let page = elsewhere.page(alice, &scope, request()).await.expect("searched");
+    assert_eq!(Vec::from_iter(page.unavailable), [fixture.id]);
 }
 
 impl SearchCoordinator {

@@ -18,7 +18,7 @@ use super::Proposal;
 use super::queries::{AreBothMembers, HasReacted};
 use crate::auth::tokens::Identity;
 use crate::shard::config_watch::SettingsSource;
-use crate::shard::history::batch::read_keys;
+use crate::shard::history::batch::read_each;
 use crate::shard::problems::from_route;
 use crate::shard::profiles::Profiles;
 use crate::shard::query::{Recency, Shards};
@@ -200,13 +200,18 @@ impl Policies {
         let read = AreBothMembers(one.clone(), other.clone());
         // The first one usually decides, so the other groups' shards are not needed.
         let (first, rest) = shared.split_at(shared.len().min(1));
+        // A shard that does not answer is an error only if no other has a shared group.
+        let mut result = Ok(false);
         for groups in [first, rest] {
-            if read_keys(&self.shards, Recency::Linearizable, &read, groups).await?.contains(&true)
-            {
-                return Ok(true);
+            for answer in read_each(&self.shards, Recency::Linearizable, &read, groups).await {
+                match answer {
+                    Ok(true) => return Ok(true),
+                    Ok(false) => {}
+                    Err(problem) => result = Err(problem),
+                }
             }
         }
-        Ok(false)
+        result
     }
 
     async fn groups_of(&self, user: &UserId) -> Result<BTreeSet<ConversationId>, Problem> {

@@ -152,8 +152,7 @@ pub(crate) struct DeliveryTracker {
     catch_up_targets: BTreeMap<ConversationId, Seq>,
     /// Conversations for which hints arrived before the positions were loaded.
     early_hints: BTreeSet<ConversationId>,
-    /// The client did not ask for changes made before this connection opened, and the device is not
-    /// known to have confirmed one.
+    /// The client did not ask for changes made before this connection opened.
     skips_old_changes: bool,
     /// The first change hinted in each conversation before the positions were loaded.
     early_changes: BTreeMap<ConversationId, ChangeNumber>,
@@ -178,8 +177,10 @@ impl DeliveryTracker {
     ) -> Vec<ConversationId> {
         let is_reload = self.loaded;
         let listed: BTreeSet<ConversationId> = positions.iter().map(|(id, _)| *id).collect();
+        // The device may have confirmed a change in a shard that could not be read.
+        let is_complete = !is_reload && self.unread.is_none();
         let skip_changes =
-            !is_reload && self.skips_old_changes && changes::never_confirmed_changes(&positions);
+            is_complete && self.skips_old_changes && changes::never_confirmed_changes(&positions);
         for (id, position) in positions {
             self.merge_position(id, position);
             if skip_changes {
@@ -208,7 +209,6 @@ impl DeliveryTracker {
     }
 
     fn merge_position(&mut self, id: ConversationId, position: DevicePosition) {
-        self.skips_old_changes &= position.confirmed_change == ChangeNumber(0);
         if let Some(unread) = &mut self.unread {
             unread.record_position(id, &position);
         }

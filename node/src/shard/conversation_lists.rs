@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use chat::limits::CONVERSATIONS_MAX;
 use chat::{
-    ChangeNumber, ConversationId, DeviceId, GroupId, LinkTarget, Seq, Timestamp, UserCommand,
-    UserId,
+    ChangeNumber, ConversationId, Device, DeviceId, GroupId, LinkTarget, Seq, Timestamp,
+    UserCommand, UserId,
 };
 use futures::future::join_all;
 use lru::LruCache;
@@ -29,9 +29,9 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::{Instant, timeout};
 
-pub(crate) use listing::{ConversationSummary, LastMessage, SortKey};
+pub(crate) use listing::{ConversationSummary, LastMessage, ListEntry, SortKey};
 
-use super::history::batch::{Batch, KeyRead, read_keys};
+use super::history::batch::{Batch, KeyRead, read_available, read_keys};
 use super::history::{self, Replica};
 use super::problems;
 use super::query::{QueryServer, Recency, Shards};
@@ -56,6 +56,8 @@ const CACHE_ENTRIES_MAX: usize = 16_384;
 /// How long a response waits for list updates: enough for a commit on a busy disk, without stalling
 /// the client on a shard that has no leader.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a sign-in waits for any replica of the shards whose read barriers have failed.
+const STALE_START_TIMEOUT: Duration = Duration::from_millis(500);
 /// Lists that are updated concurrently.
 const UPDATE_CONCURRENCY: usize = 64;
 /// Most direct conversations in other nodes' shards that are remembered to exist, at about 60 bytes
@@ -287,7 +289,8 @@ impl ConversationLists {
     /// an earlier device received.
     ///
     /// In a shard without a leader the position is what a replica has applied, so the device may
-    /// receive a few earlier messages. That shard must not keep the user from signing in.
+    /// receive a few earlier messages. If no replica answers, the position is left to the device's
+    /// connections: see [`history::DeviceStart`].
     pub(crate) async fn initial_cursors(
         &self,
         user: &UserId,
@@ -297,14 +300,18 @@ impl ConversationLists {
         let (is_only_device, devices) = (!list.has_session, list.devices);
         let read = ReadInitialCursor { user: user.clone(), is_only_device, devices };
         let _scan = self.scan_locks.lock(user).await;
-        let starts = match read_keys(&self.shards, Recency::Linearizable, &read, &ids).await {
-            // The read barriers that succeeded still hold for this read.
-            Err(problem) if problem.code == ProblemCode::Unavailable => {
-                read_keys(&self.shards, Recency::Monotonic, &read, &ids).await?
-            }
-            result => result?,
-        };
-        Ok(ids.into_iter().zip(starts).collect())
+        let found = read_available(&self.shards, Recency::Linearizable, &read, &ids).await?;
+        let deferred =
+            if is_only_device { Device::START_AT_UNDELIVERED } else { Device::START_AT_SIGN_IN };
+        let (mut starts, mut unread) = (BTreeMap::new(), Vec::new());
+        for (id, start) in ids.into_iter().zip(found) {
+            starts.insert(id, start.unwrap_or(deferred));
+            unread.extend(start.is_none().then_some(id));
+        }
+        let stale = read_available(&self.shards, Recency::Monotonic, &read, &unread);
+        let stale = timeout(STALE_START_TIMEOUT, stale).await.unwrap_or_else(|_| Ok(Vec::new()))?;
+        starts.extend(unread.into_iter().zip(stale).filter_map(|(id, start)| Some((id, start?))));
+        Ok(starts)
     }
 
     /// Checks that `id` fits on the lists of `users`, and counts it there. `reason` applies to all of

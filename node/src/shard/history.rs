@@ -10,6 +10,7 @@
 pub(crate) mod batch;
 pub(crate) mod contacts;
 mod delivery_status;
+mod device_start;
 mod lookup;
 mod moderation;
 mod page;
@@ -39,6 +40,7 @@ pub(crate) use replica::{
 };
 
 pub(crate) use delivery_status::DeliveryStatuses;
+pub(crate) use device_start::DeviceStart;
 pub(crate) use lookup::{
     QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, SESSION_STALENESS_MAX, catch_up, find_account,
     resolve_name,

@@ -188,9 +188,11 @@ impl LocalShards {
         for group in config.shard_groups() {
             let is_placed = config.serving_replicas(group).contains(&self.0.node);
             let was_placed = state.placed.insert(group, is_placed) == Some(true);
-            let applied = state.replicas.get(&group).map(HeldShard::applied_index);
-            if let Some(applied) = applied.filter(|_| was_placed && !is_placed) {
-                state.raise_min_index(group, applied);
+            if let Some(shard) = state.replicas.get(&group).filter(|_| was_placed && !is_placed) {
+                // The rows, which queries have read, may be one batch ahead of the published index.
+                let stored = shard.reader().applied_index(group).unwrap_or(0);
+                let seen = stored.max(shard.applied_index());
+                state.raise_min_index(group, seen);
             }
         }
         drop(state);
@@ -321,5 +323,30 @@ impl ShardListener for LocalShards {
 
     fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
         self.release(group);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::{keys, row, rows};
+    use store::tables::{Batch, MemoryTables};
+
+    use super::*;
+    use crate::api::fake::bootstrapped;
+
+    #[test]
+    fn shard_that_moves_away_keeps_the_index_of_its_rows_as_the_minimum() {
+        let group = GroupId(1);
+        let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
+        let mut batch = Batch::new();
+        let applied = rows::AppliedState { index: 7, ..Default::default() };
+        batch.put(keys::applied(group), row::encode_applied(&applied));
+        tables.write(batch).expect("in memory");
+        // The config places the shard on another node.
+        let local = LocalShards::new(NodeId(9), tables, SlotOwners::default());
+        local.on_started(group, 0..chat::SLOTS, 5);
+        local.0.state.write().placed.insert(group, true);
+        local.apply_config(&bootstrapped().expect("a config"));
+        assert_eq!(local.min_index(group), 7);
     }
 }

@@ -2703,6 +2703,11 @@ export interface components {
             conversations: components["schemas"]["Conversation"][];
             /** @description The `after` of the next page; null at the end. */
             next_after: string | null;
+            /**
+             * @description Conversations that may be missing from this page because their shard is unavailable; absent
+             *     if there are none.
+             */
+            unavailable?: components["schemas"]["UnavailableConversation"][];
         };
         /** @description A request for an API key. */
         CreateApiKeyRequest: {
@@ -3923,6 +3928,11 @@ export interface components {
             messages: components["schemas"]["MessageBatch"][];
             /** @description The `before` of the next page; null at the end. */
             next_before: string | null;
+            /**
+             * @description Conversations that were not searched because their shard or its index is unavailable; absent
+             *     if there are none.
+             */
+            unavailable?: components["schemas"]["ConversationId"][];
         };
         /** @description The acknowledgement of a stored message. */
         SentMessage: {
@@ -4309,6 +4319,14 @@ export interface components {
              *     `acknowledged`.
              */
             stage: string;
+        };
+        /** @description A conversation of the caller that cannot be read right now. */
+        UnavailableConversation: {
+            conversationId: components["schemas"]["ConversationId"];
+            groupId?: components["schemas"]["Name"];
+            /** @description True if the caller gets no push notifications for this conversation. */
+            muted: boolean;
+            userId?: components["schemas"]["Name"];
         };
         /** @description Changes a group. At least one field is required. */
         UpdateGroupRequest: {

@@ -81,7 +81,18 @@ pub(super) fn from_cluster(
         },
         at_ms: parse_rfc3339(&item.last_activity).unwrap_or_default().0,
     };
-    response.conversations.iter().map(summarize).collect()
+    let unavailable = response.unavailable.iter().map(|item| ConversationSummary {
+        id: item.user_id.as_deref().or(item.group_id.as_deref()).unwrap_or_default().to_owned(),
+        last_text: "(unavailable)".to_owned(),
+        ..ConversationSummary::default()
+    });
+    response
+        .conversations
+        .iter()
+        .map(summarize)
+        .chain(unavailable)
+        .take(LISTED_MAX as usize)
+        .collect()
 }
 
 /// Returns the text of the conversation's last message, if the local store has that message.
@@ -185,6 +196,7 @@ mod tests {
         let conversations = conversations.as_array().expect("an array");
         ConversationPage {
             conversations: conversations.iter().map(complete).collect(),
+            unavailable: Vec::new(),
             next_after: None,
         }
     }

@@ -216,8 +216,9 @@ impl FeedFollower {
         }
         let Progress { slots, mut index, events } = progress;
         self.topology.observe(group, &slots, index);
-        if let Some(events) = events {
+        if let Some(mut events) = events {
             metrics::counter!("synod_changefeed_events_total").increment(events.len() as u64);
+            super::protocol::remove_lifted_suspensions(&mut events);
             events.into_iter().for_each(|event| event.post(&*self.sink, &self.sessions));
         } else {
             // Sessions are about to read at least this, so older events would only mislead them.

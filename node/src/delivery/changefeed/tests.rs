@@ -315,3 +315,18 @@ fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
     let Some(FeedEvent::Message(_, audience)) = selected else { panic!("{selected:?}") };
     assert_eq!(Vec::from_iter(audience.members.into_keys()), [bob.user]);
 }
+
+#[test]
+fn only_suspensions_that_are_lifted_later_are_removed() {
+    use chat::AccountState::{Active, Suspended};
+
+    use super::protocol::{FeedEvent, remove_lifted_suspensions};
+
+    let event = |(name, state): (&str, chat::AccountState)| {
+        FeedEvent::User(crate::api::fake::user(name), chat::UserEvent::StateChanged { state })
+    };
+    let all = [("ann", Suspended), ("ben", Suspended), ("ann", Active), ("ann", Suspended)];
+    let mut events = Vec::from(all.map(event));
+    remove_lifted_suspensions(&mut events);
+    assert_eq!(format!("{events:?}"), format!("{:?}", &all.map(event)[1..]));
+}

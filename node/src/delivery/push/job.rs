@@ -9,8 +9,8 @@ use chat::UserCommand;
 use chat::limits::REASON_BYTES_MAX;
 use chat::{AccountState, Outcome, PushCommand, PushId, PushRegistration, PushTarget, UserId};
 use futures::future::join_all;
-use proto::Problem;
 use proto::row::Account;
+use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use super::pending::{CheckNotification, PendingBatch, PendingScan};
@@ -214,7 +214,8 @@ impl PushJob {
         (id, retry, self.next_or_retry(recorded, Some(NextRun { at, grace_elapsed: false })))
     }
 
-    /// Fails without an attempt if the conversation's shard cannot be read.
+    /// If the conversation's shard is unavailable, sends the notification with an unread count of 1.
+    /// Fails without an attempt on a storage error.
     async fn send_unless_obsolete(
         &self,
         delivery: &PushDelivery<'_>,
@@ -227,9 +228,12 @@ impl PushJob {
             conversation: delivery.notification.conversation,
             while_pending: (!is_webhook).then_some(delivery.notification.seq),
         };
-        let Some(unread) = self.context.shards.query(query).await? else {
-            return Ok(PushResult::Accepted);
+        let unread = match self.context.shards.query(query).await {
+            // Notifications are sent in order, so waiting would delay those of other shards.
+            Err(problem) if problem.code == ProblemCode::Unavailable => Some(1),
+            checked => checked?,
         };
+        let Some(unread) = unread else { return Ok(PushResult::Accepted) };
         Ok(self.context.sender.send(delivery, unread).await)
     }
 

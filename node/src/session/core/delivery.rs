@@ -54,8 +54,8 @@ impl Session {
         self.emit_caught_up();
     }
 
-    /// Records that `slots` could not be read when a JSON client connected, at `opened_at`. What it
-    /// would have skipped there is skipped once they are read.
+    /// Records that `slots` could not be read when a JSON client connected, at `opened_at`. The
+    /// messages that it would have skipped there are skipped once they are read.
     pub(crate) fn record_unread(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
         self.deliveries.record_unread(slots, opened_at);
     }

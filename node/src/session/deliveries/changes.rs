@@ -15,7 +15,7 @@ pub(super) fn never_confirmed_changes(positions: &[(ConversationId, DevicePositi
 
 impl DeliveryTracker {
     /// Records that the client did not ask for changes made before this connection opened. They are
-    /// still sent if the device has ever confirmed a change.
+    /// still sent if the device has ever confirmed a change, or if a shard cannot say.
     pub(crate) fn skip_old_changes(&mut self) {
         self.skips_old_changes = true;
     }
@@ -82,7 +82,6 @@ impl DeliveryTracker {
             self.untrack(id);
             return Vec::new();
         };
-        let cutoff = self.cutoff(id);
         let Some(state) = self.conversations.get_mut(&id) else { return Vec::new() };
         if page.is_empty() {
             state.last_change = ChangeNumber(state.next_change.0 - 1);
@@ -98,8 +97,7 @@ impl DeliveryTracker {
                 break;
             }
             state.next_change = change.number.next();
-            let is_skipped = self.skips_old_changes && cutoff.is_old_change(&change);
-            if !is_skipped && change.kind.seq().is_none_or(|seq| seq >= state.visible_from) {
+            if change.kind.seq().is_none_or(|seq| seq >= state.visible_from) {
                 changes.push(Arc::new(change));
             }
         }

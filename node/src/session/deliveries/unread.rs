@@ -1,12 +1,12 @@
 //! Decides what is older than the connection in a shard that could not be read when it opened.
 //!
 //! Elsewhere the conversation's head at that moment decides. Here it is unknown, so the time of a
-//! message or change decides. That comes from another node's clock, so it counts only for what was
+//! message decides. That comes from another node's clock, so it counts only for what was
 //! already stored when the conversation was first read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chat::{Change, ChangeNumber, ConversationId, Message, Seq, Timestamp};
+use chat::{ConversationId, Message, Seq, Timestamp};
 
 use super::{DeliveryTracker, DevicePosition};
 
@@ -23,8 +23,7 @@ impl UnreadSlots {
     /// Sets the conversation's cutoff, if it is in these slots and this is its first position.
     pub(super) fn record_position(&mut self, id: ConversationId, position: &DevicePosition) {
         if self.slots.contains(&id.slot()) {
-            let (last, last_change) = (position.last, position.last_change);
-            let cutoff = Cutoff { last, last_change, opened_at: self.opened_at };
+            let cutoff = Cutoff { last: position.last, opened_at: self.opened_at };
             self.cutoffs.entry(id).or_insert(cutoff);
         }
     }
@@ -34,17 +33,12 @@ impl UnreadSlots {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cutoff {
     last: Seq,
-    last_change: ChangeNumber,
     opened_at: Timestamp,
 }
 
 impl Cutoff {
     pub(crate) fn is_old_message(self, message: &Message) -> bool {
         message.seq <= self.last && message.at < self.opened_at
-    }
-
-    pub(super) fn is_old_change(self, change: &Change) -> bool {
-        change.number <= self.last_change && change.at < self.opened_at
     }
 }
 

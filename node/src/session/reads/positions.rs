@@ -17,7 +17,7 @@ use crate::delivery::resume::{AppliedIndexes, RecentChanges};
 use crate::session::SessionContext;
 use crate::session::deliveries::DevicePosition;
 use crate::session::protocol::Watermarks;
-use crate::shard::history::{self, MessageRange, Replica};
+use crate::shard::history::{self, DeviceStart, MessageRange, Replica};
 use crate::shard::query::{
     HeldShard, Query, QueryError, QueryServer, Recency, ShardRequest, Shards,
 };
@@ -38,8 +38,8 @@ pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
 pub(in crate::session) struct ConversationList {
     /// Each conversation, and whether it may have joined the list after the resume token.
     pub(in crate::session) conversations: Vec<(ConversationId, bool)>,
-    /// The last seq of each conversation when the device signed in.
-    pub(in crate::session) starts: BTreeMap<ConversationId, Seq>,
+    /// Where the device starts in each conversation that existed when it signed in.
+    pub(in crate::session) starts: BTreeMap<ConversationId, DeviceStart>,
     /// Whether there is a resume token and the shard knows everything that has changed since.
     pub(in crate::session) is_tracked: bool,
 }
@@ -69,9 +69,13 @@ impl ReadList {
         let may_be_new =
             |id| since.and_then(|it| recent.has_changed(shard.group(), it, id)) != Some(false);
         let links = shard.links(user)?.into_iter();
+        let mut starts = BTreeMap::new();
+        if let Some(device) = shard.device(user, *device)? {
+            starts.extend(device.start_seqs.keys().map(|id| (*id, DeviceStart::new(&device, *id))));
+        }
         Ok(ConversationList {
             conversations: links.map(|(id, _)| (id, may_be_new(id))).collect(),
-            starts: shard.device(user, *device)?.map(|it| it.start_seqs).unwrap_or_default(),
+            starts,
             is_tracked: since.is_some_and(|since| recent.covers(shard.group(), since)),
         })
     }
@@ -163,7 +167,7 @@ pub(in crate::session) struct PositionRequest {
     /// Whether the position is needed even if the conversation has not changed.
     pub(in crate::session) is_required: bool,
     /// See [`ConversationList::starts`].
-    pub(in crate::session) start: Seq,
+    pub(in crate::session) start: DeviceStart,
     /// See [`DevicePosition::skip_own_until`].
     pub(in crate::session) skip_own_until: Seq,
 }
@@ -217,7 +221,7 @@ pub(in crate::session) async fn read_position(
     has_position: bool,
 ) -> Result<Option<DevicePosition>, Problem> {
     let start = match has_position {
-        true => Seq(0),
+        true => DeviceStart::default(),
         false => shards.query(ReadStart { identity: identity.clone(), id }).await?,
     };
     shards.query(ReadPosition { identity, id, start }).await
@@ -232,15 +236,15 @@ struct ReadStart {
 
 impl Query for ReadStart {
     const NAME: &'static str = "session_start_seq";
-    type Output = Seq;
+    type Output = DeviceStart;
 
     fn slot(&self) -> u16 {
         self.identity.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Seq, QueryError> {
+    fn run(&self, shard: &HeldShard) -> Result<DeviceStart, QueryError> {
         let device = shard.device(&self.identity.user, self.identity.device)?;
-        Ok(device.and_then(|device| device.start_seqs.get(&self.id).copied()).unwrap_or_default())
+        Ok(device.map(|device| DeviceStart::new(&device, self.id)).unwrap_or_default())
     }
 }
 
@@ -248,7 +252,7 @@ impl Query for ReadStart {
 struct ReadPosition {
     identity: Identity,
     id: ConversationId,
-    start: Seq,
+    start: DeviceStart,
 }
 
 impl Query for ReadPosition {
@@ -265,16 +269,17 @@ impl Query for ReadPosition {
 }
 
 /// Reads the device's position and the time of the last activity. Returns `None` if the user is not
-/// a member. `start` is the last seq when the device signed in.
+/// a member.
 fn position(
     replica: &dyn Replica,
     identity: &Identity,
     id: ConversationId,
-    start: Seq,
+    start: DeviceStart,
 ) -> Result<Option<(DevicePosition, Timestamp)>, StoreError> {
     let Some(member) = replica.member(id, &identity.user)? else { return Ok(None) };
     let Some(head) = replica.head(id)? else { return Ok(None) };
     let visible_from = history::visible_from(&head, &member);
+    let start = start.resolve(replica, id, &identity.user, head.last_seq)?;
     let cursor = replica.cursor(id, identity.device)?;
     let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
     let next_change = match planted::bug(planted::Bug::OfflineChangesSkipped) {

@@ -7,7 +7,9 @@ use raft::GroupId;
 use tokio::time::sleep;
 
 use super::*;
+use crate::api::fake::Outage;
 use crate::delivery::fanout::Fanout;
+use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::query::{HeldShard, Shards, TestPlacement};
 use crate::shard::router::Router;
 use crate::shard::state::ShardListener as _;
@@ -135,4 +137,36 @@ async fn changefeed_gap_reloads_only_the_conversations_in_its_slots() {
     assert_eq!(client.until_pong().await, []);
     fanout.on_state_replaced(fixture.slots[0].clone());
     assert_eq!(client.expect_texts(1).await, ["near2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn device_that_signed_in_during_an_outage_gets_later_messages_but_no_history() {
+    let cases: [(bool, &[&str]); 2] = [(false, &["new"]), (true, &["undelivered", "new"])];
+    for (is_only_device, expected) in cases {
+        let (fake, context, alice, bob) = setup();
+        let (user, device) = (bob.user.clone(), bob.device);
+        let seq = fake.send_direct(&alice, "bob", "delivered");
+        fake.apply(
+            direct(),
+            &chat::Command::Confirm { user, device, seq, read: false, hidden: false },
+        );
+        fake.send_direct(&alice, "bob", "undelivered");
+        if is_only_device {
+            fake.apply_user(&bob.user, &UserCommand::EndSession { device });
+        }
+        fake.clock.advance(60_000);
+        let shards = fake.shards_during(Outage::NoReplica, direct().slot());
+        let lists = ConversationLists::new(shards, Arc::clone(&context.clock));
+        let phone = Identity { user: bob.user.clone(), device: DeviceId(8) };
+        let open = UserCommand::MintSession {
+            device: phone.device,
+            name: String::new(),
+            refresh_digest: chat::Digest([0; 32]),
+            start_seqs: lists.initial_cursors(&bob.user).await.expect("his own shard works"),
+        };
+        fake.apply_user(&bob.user, &open);
+        fake.send_direct(&alice, "bob", "new");
+        fake.clock.advance(60_000);
+        assert_eq!(connect_caught_up(&context, &phone).await.1, expected);
+    }
 }

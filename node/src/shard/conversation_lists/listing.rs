@@ -1,8 +1,9 @@
 //! Reads a page of a user's conversations, most recently active first.
 //!
 //! The user's shard supplies the list. The shards of its conversations then supply, concurrently,
-//! the times by which it is sorted and the summaries of one page. If any of them cannot be read, the
-//! whole page fails: its order and its counts would otherwise be wrong without a sign of it.
+//! the times by which it is sorted and the summaries of one page. A conversation whose shard is
+//! unavailable has neither, so the page names it separately. Whenever a shard fails or returns, the
+//! pages together list or name every conversation.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 use chat::{
     ConversationId, ConversationKind, ConversationView, CustomData, DeviceId, EncryptedPayload,
-    Handshake, Message, MlsContent, Overlay, Seq, Timestamp, UserId,
+    Handshake, LinkTarget, Message, MlsContent, Overlay, Seq, Timestamp, UserId,
 };
 use proto::Problem;
 use proto::spec_json::DeliveryStatus;
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use super::ConversationLists;
-use crate::shard::history::batch::{Batch, KeyRead, read_keys};
+use crate::shard::history::batch::{Batch, KeyRead, read_available};
 use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange, Replica};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency};
 
@@ -30,6 +31,8 @@ pub(crate) type SortKey = (Timestamp, ConversationId);
 pub(crate) struct ListPage {
     /// Each conversation, and whether the user has muted it.
     pub(crate) entries: Vec<(ConversationSummary, bool)>,
+    /// The conversations that may belong on this page, but whose shards are unavailable.
+    pub(crate) unavailable: Vec<ListEntry>,
     /// The cursor for the following page, if there is one.
     pub(crate) next_after: Option<SortKey>,
 }
@@ -45,7 +48,7 @@ impl ConversationLists {
     /// the list and to the summaries; the order comes from monotonic reads.
     ///
     /// # Errors
-    /// `unavailable` if a shard that the page depends on cannot be read.
+    /// `unavailable` if the user's shard cannot be read.
     pub(crate) async fn page(
         &self,
         user: &UserId,
@@ -58,8 +61,9 @@ impl ConversationLists {
             self.shards.query_with(recency, ReadUserList(user.clone())).await?;
         // A list that fits one page is sorted by its summaries, which saves a round trip.
         let is_whole_list = after.is_none() && entries.len() <= limit;
+        let mut unavailable = Vec::new();
         if !is_whole_list {
-            self.sort_by_activity(&mut entries).await?;
+            unavailable = self.sort_by_activity(&mut entries).await?;
             entries.retain(|entry| after.is_none_or(|after| entry.sort_key() < after));
         }
         let has_more = entries.len() > limit;
@@ -67,24 +71,39 @@ impl ConversationLists {
         let next_after = entries.last().filter(|_| has_more).map(ListEntry::sort_key);
         let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
         let read = ReadSummary { user: user.clone(), devices };
-        let summaries = read_keys(&self.shards, recency, &read, &ids).await?;
-        let listed = summaries.into_iter().zip(entries);
-        let mut entries: Vec<(ConversationSummary, bool)> =
-            listed.filter_map(|(summary, entry)| Some((summary?, entry.muted))).collect();
-        if is_whole_list {
-            entries.sort_by_key(|(summary, _)| Reverse((summary.view.head.last_at, summary.id)));
+        let summaries = read_available(&self.shards, recency, &read, &ids).await?;
+        let mut listed: Vec<(ConversationSummary, bool)> = Vec::new();
+        for (entry, summary) in entries.into_iter().zip(summaries) {
+            match summary {
+                Some(summary) => listed.extend(summary.map(|summary| (summary, entry.muted))),
+                None => unavailable.push(entry),
+            }
         }
-        Ok(ListPage { entries, next_after })
+        if is_whole_list {
+            listed.sort_by_key(|(summary, _)| Reverse((summary.view.head.last_at, summary.id)));
+        }
+        Ok(ListPage { entries: listed, unavailable, next_after })
     }
 
-    async fn sort_by_activity(&self, entries: &mut [ListEntry]) -> Result<(), Problem> {
+    /// Sorts `entries`. Removes and returns those whose shards are unavailable.
+    async fn sort_by_activity(
+        &self,
+        entries: &mut Vec<ListEntry>,
+    ) -> Result<Vec<ListEntry>, Problem> {
         let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
-        let times = read_keys(&self.shards, Recency::Monotonic, &ReadLastActivity, &ids).await?;
-        for (entry, last_at) in entries.iter_mut().zip(times) {
-            entry.at = last_at.unwrap_or(entry.at);
+        let times =
+            read_available(&self.shards, Recency::Monotonic, &ReadLastActivity, &ids).await?;
+        let mut unavailable = Vec::new();
+        for (entry, time) in std::mem::take(entries).into_iter().zip(times) {
+            match time {
+                Some(last_at) => {
+                    entries.push(ListEntry { at: last_at.unwrap_or(entry.at), ..entry })
+                }
+                None => unavailable.push(entry),
+            }
         }
         entries.sort_unstable_by_key(|entry| Reverse(entry.sort_key()));
-        Ok(())
+        Ok(unavailable)
     }
 }
 
@@ -101,12 +120,14 @@ pub(super) struct UserList {
     pub(super) has_session: bool,
 }
 
+/// What a user's own shard knows of one of their conversations.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ListEntry {
-    pub(super) id: ConversationId,
+pub(crate) struct ListEntry {
+    pub(crate) id: ConversationId,
+    pub(crate) to: LinkTarget,
     /// When the entry was added or, once the list is sorted, the conversation's last activity.
     at: Timestamp,
-    muted: bool,
+    pub(crate) muted: bool,
 }
 
 impl ListEntry {
@@ -127,7 +148,7 @@ impl Query for ReadUserList {
         let links = shard.links(&self.0)?.into_iter();
         Ok(UserList {
             entries: links
-                .map(|(id, link)| ListEntry { id, at: link.at, muted: link.muted })
+                .map(|(id, link)| ListEntry { id, to: link.to, at: link.at, muted: link.muted })
                 .collect(),
             devices: history::device_ids(&**shard, &self.0)?,
             has_session: !shard.devices(&self.0)?.is_empty(),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use proto::Problem;
+use proto::{Problem, ProblemCode};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
@@ -98,6 +98,24 @@ pub(crate) async fn read_keys<R: KeyRead>(
     keys: &[R::Key],
 ) -> Result<Vec<R::Value>, Problem> {
     read_each(shards, recency, read, keys).await.into_iter().collect()
+}
+
+/// Like [`read_keys`], with `None` for each key whose shard is unavailable at `recency`.
+///
+/// # Errors
+/// On a storage error.
+pub(crate) async fn read_available<R: KeyRead>(
+    shards: &Shards,
+    recency: Recency,
+    read: &R,
+    keys: &[R::Key],
+) -> Result<Vec<Option<R::Value>>, Problem> {
+    let results = read_each(shards, recency, read, keys).await.into_iter();
+    let values = results.map(|result| match result {
+        Err(problem) if problem.code == ProblemCode::Unavailable => Ok(None),
+        result => result.map(Some),
+    });
+    values.collect()
 }
 
 /// Like [`read_keys`], but a shard that fails affects only the results of its own keys.

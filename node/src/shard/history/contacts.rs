@@ -6,6 +6,7 @@
 //!
 //! Memberships are in the shards of the shared conversations, blocks in the shard of the direct
 //! conversation, and the setting in the contact's shard. Each is read for all candidates at once.
+//! A shard that cannot be read leaves open only the results that depend on it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -18,7 +19,7 @@ use store::StoreError;
 use tokio::time::timeout;
 
 use super::Replica;
-use super::batch::{Batch, KeyRead, read_keys};
+use super::batch::{Batch, KeyRead, read_each};
 use crate::runtime::pool::AccountLocks;
 use crate::shard::problems;
 use crate::shard::query::{QueryServer, Recency, Shards};
@@ -62,7 +63,7 @@ pub(crate) async fn is_contact(
     let (_, blocks) = join(settings, router.linearize(direct.slot())).await;
     blocks.map_err(|error| problems::from_route(&error))?;
     let mut search = ContactSearch::new([other.clone()].into());
-    if !search.visit_direct(shards, user).await?.is_empty() {
+    if !search.visit_direct(shards, user).await.is_empty() {
         return Ok(true);
     }
     let linearized = router.linearize(user.slot()).await;
@@ -73,15 +74,18 @@ pub(crate) async fn is_contact(
     linearized.map_err(|error| problems::from_route(&error))?;
     // `other` may just have written in a shared group through another node.
     let groups = std::mem::take(&mut search.groups_to_recheck);
-    let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await?;
-    Ok(!found.is_empty())
+    let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await;
+    match search.failure {
+        Some(problem) if found.is_empty() => Err(problem),
+        _ => Ok(!found.is_empty()),
+    }
 }
 
 /// A resumable search for the candidates who are contacts of one user. It visits each of that user's
 /// groups once, however many candidates there are.
 #[derive(Debug)]
 pub(crate) struct ContactSearch {
-    /// The candidates who have not been found yet.
+    /// The candidates who have not been found yet, except those whose result a failed read left open.
     candidates: BTreeSet<UserId>,
     /// Those of them who are not known to hide their presence or to have blocked the user.
     undecided: BTreeSet<UserId>,
@@ -90,6 +94,10 @@ pub(crate) struct ContactSearch {
     cursor: Option<ConversationId>,
     /// Some of the shared groups in which a candidate was passive.
     groups_to_recheck: Vec<ConversationId>,
+    /// Whether a group could not be read. Any undecided candidate may be a contact through it.
+    has_skipped_group: bool,
+    /// Why the latest failed read failed.
+    failure: Option<Problem>,
     is_complete: bool,
 }
 
@@ -102,11 +110,13 @@ impl ContactSearch {
             has_visited_direct: false,
             cursor: None,
             groups_to_recheck: Vec::new(),
+            has_skipped_group: false,
+            failure: None,
             is_complete: false,
         }
     }
 
-    /// Returns the candidates who are not contacts; `None` until the search is complete.
+    /// Returns the candidates who are certainly not contacts; `None` until the search is complete.
     pub(crate) fn non_contacts(&self) -> Option<&BTreeSet<UserId>> {
         self.is_complete.then_some(&self.candidates)
     }
@@ -115,7 +125,7 @@ impl ContactSearch {
     /// contacts that this step found. All reads are monotonic.
     ///
     /// # Errors
-    /// If a shard cannot be read. The search must then be discarded.
+    /// If the shard of `user` cannot be read. The search must then be discarded.
     pub(crate) async fn advance(
         &mut self,
         shards: &Shards,
@@ -124,7 +134,7 @@ impl ContactSearch {
     ) -> Result<Vec<UserId>, Problem> {
         let mut found = Vec::new();
         if !self.has_visited_direct {
-            found = self.visit_direct(shards, user).await?;
+            found = self.visit_direct(shards, user).await;
         }
         let mut groups = self.remaining_groups(shards, user).await?;
         let mut rows = 0;
@@ -138,11 +148,14 @@ impl ContactSearch {
             };
             let round: Vec<ConversationId> = groups.drain(..count.min(groups.len())).collect();
             let (contacts, read) =
-                self.visit_groups(shards, Recency::Monotonic, user, &round).await?;
+                self.visit_groups(shards, Recency::Monotonic, user, &round).await;
             found.extend(contacts);
             rows += read;
             self.cursor = round.last().copied();
             tokio::task::yield_now().await;
+        }
+        if self.has_skipped_group {
+            self.candidates = &self.candidates - &self.undecided;
         }
         self.is_complete = true;
         Ok(found)
@@ -165,27 +178,25 @@ impl ContactSearch {
 
     /// Rules out the candidates who have blocked `user`, and returns those who are contacts through
     /// their direct conversation.
-    async fn visit_direct(
-        &mut self,
-        shards: &Shards,
-        user: &UserId,
-    ) -> Result<Vec<UserId>, Problem> {
+    async fn visit_direct(&mut self, shards: &Shards, user: &UserId) -> Vec<UserId> {
         self.has_visited_direct = true;
         self.undecided.remove(user);
         let mut found = Vec::from_iter(self.candidates.take(user));
         let others: Vec<UserId> = self.undecided.iter().cloned().collect();
         let read = ReadDirectRelation { viewer: user.clone() };
-        let relations = read_keys(shards, Recency::Monotonic, &read, &others).await?;
+        let relations = read_each(shards, Recency::Monotonic, &read, &others).await;
         let mut active = Vec::new();
         for (other, relation) in others.into_iter().zip(relations) {
-            if relation.has_blocked {
-                self.undecided.remove(&other);
-            } else if relation.is_active {
-                active.push(other);
+            match relation {
+                Ok(relation) if relation.has_blocked => {
+                    self.undecided.remove(&other);
+                }
+                Ok(relation) => active.extend(relation.is_active.then_some(other)),
+                Err(problem) => self.leave_open(&other, problem),
             }
         }
-        found.extend(self.decide(shards, active).await?);
-        Ok(found)
+        found.extend(self.decide(shards, active).await);
+        found
     }
 
     /// Returns the candidates who are contacts through `groups`, and the number of rows read.
@@ -195,11 +206,20 @@ impl ContactSearch {
         recency: Recency,
         user: &UserId,
         groups: &[ConversationId],
-    ) -> Result<(Vec<UserId>, usize), Problem> {
+    ) -> (Vec<UserId>, usize) {
         let read = ReadSharedMembers { viewer: user.clone(), candidates: self.undecided.clone() };
-        let results = read_keys(shards, recency, &read, groups).await?;
+        let results = read_each(shards, recency, &read, groups).await;
         let (mut active, mut rows) = (BTreeSet::new(), 0);
         for (group, shared) in groups.iter().zip(results) {
+            let shared = match shared {
+                Ok(shared) => shared,
+                Err(problem) => {
+                    (self.has_skipped_group, self.failure) = (true, Some(problem));
+                    // Counted, so that failed reads end a step too.
+                    rows += 1;
+                    continue;
+                }
+            };
             rows += shared.rows_read;
             active.extend(shared.active);
             if shared.has_passive && self.groups_to_recheck.len() < CATCH_UP_GROUPS_MAX {
@@ -207,24 +227,33 @@ impl ContactSearch {
             }
         }
         let active: Vec<UserId> = active.into_iter().collect();
-        Ok((self.decide(shards, active).await?, rows))
+        (self.decide(shards, active).await, rows)
     }
 
     /// Returns those of the `active` members of shared conversations who show their presence.
-    async fn decide(
-        &mut self,
-        shards: &Shards,
-        active: Vec<UserId>,
-    ) -> Result<Vec<UserId>, Problem> {
-        let hidden = read_keys(shards, Recency::Monotonic, &ReadHidesPresence, &active).await?;
+    async fn decide(&mut self, shards: &Shards, active: Vec<UserId>) -> Vec<UserId> {
+        let hidden = read_each(shards, Recency::Monotonic, &ReadHidesPresence, &active).await;
         let mut contacts = Vec::new();
         for (user, is_hidden) in active.into_iter().zip(hidden) {
-            if self.undecided.remove(&user) && !is_hidden {
-                self.candidates.remove(&user);
-                contacts.push(user);
+            match is_hidden {
+                Ok(is_hidden) => {
+                    if self.undecided.remove(&user) && !is_hidden {
+                        self.candidates.remove(&user);
+                        contacts.push(user);
+                    }
+                }
+                Err(problem) => self.leave_open(&user, problem),
             }
         }
-        Ok(contacts)
+        contacts
+    }
+
+    /// Reports `user` neither as a contact nor as a non-contact, because their block or their setting
+    /// could not be read.
+    fn leave_open(&mut self, user: &UserId, problem: Problem) {
+        self.undecided.remove(user);
+        self.candidates.remove(user);
+        self.failure = Some(problem);
     }
 }
 

@@ -180,8 +180,8 @@ impl PresencePoller {
         }
     }
 
-    /// Advances the check of which users on a watch list are contacts. If a shard cannot be read,
-    /// they stay unverified and a later round starts again.
+    /// Advances the check of which users on a watch list are contacts. Those who depend on a shard
+    /// that cannot be read stay unverified, and a later round checks them again.
     async fn verify_contacts(&self, watch: &WatchState) {
         let (version, check) = {
             let mut list = watch.list.lock();

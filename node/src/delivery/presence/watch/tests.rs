@@ -11,7 +11,7 @@ use super::poller::{
     ACCOUNT_CHECKS_PER_ROUND_MAX, ACCOUNT_WATCHED_MAX, PollerState, ROWS_PER_ROUND,
 };
 use super::*;
-use crate::api::fake::{FakeCluster, fake_node, user};
+use crate::api::fake::{FakeCluster, Outage, fake_node, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{SessionRegistry, TypingEvent};
 use crate::delivery::presence::RemotePresence;
@@ -243,6 +243,26 @@ async fn passive_member_is_refused_once_however_often_it_is_checked() {
     create_group(&fixture.fake, "own", "carol", [user("alice")].into());
     watches.schedule_check(&watches.0.gained, &[user("carol")], false);
     assert_eq!(fixture.run_round().await, [status("carol", false)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unavailable_shard_leaves_only_its_own_contacts_unverified() {
+    let team = ConversationId::group(&GroupId::parse("team").expect("valid"));
+    let blocks = ConversationId::direct(&user("alice"), &user("carol"));
+    for slot in [team.slot(), blocks.slot(), user("carol").slot()] {
+        let mut fixture = Fixture::new();
+        create_group(&fixture.fake, "team", "carol", [user("alice")].into());
+        create_group(&fixture.fake, "club", "dave", [user("alice")].into());
+        let degraded = fixture.fake.shards_during(Outage::NoReplica, slot);
+        let healthy = std::mem::replace(&mut fixture.poller.shards, degraded);
+        fixture.set(&["bob", "carol", "dave"]);
+        assert_eq!(fixture.run_round().await, [status("bob", false), status("dave", false)]);
+        for _ in 0..3 {
+            assert_eq!(fixture.run_round().await, [], "carol is neither shown nor refused");
+        }
+        fixture.poller.shards = healthy;
+        assert_eq!(fixture.run_round().await, [status("carol", false)]);
+    }
 }
 
 fn create_group(fake: &FakeCluster, name: &str, owner: &str, members: BTreeSet<UserId>) {

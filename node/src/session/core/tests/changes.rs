@@ -122,26 +122,18 @@ fn old_changes_are_skipped_unless_requested_or_ever_confirmed() {
 }
 
 #[test]
-fn old_changes_are_skipped_in_a_shard_that_was_unavailable_at_connect() {
-    let cases: [(u64, &[u64]); 2] = [(0, &[3, 4]), (1, &[2, 3, 4])];
-    for (confirmed, expected) in cases {
-        let mut script = Script::authenticated();
-        script.session.skip_old_changes();
-        script.session.record_unread(&all_slots(), Timestamp(100));
-        script.session.handle_positions(Vec::new(), &all_slots());
-        assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
-        let confirmed_change = ChangeNumber(confirmed);
-        let (next_change, last_change) = (confirmed_change.next(), ChangeNumber(3));
-        let position =
-            DevicePosition { next_change, last_change, confirmed_change, ..position_at(3, 2) };
-        script.session.handle_positions(vec![(conversation(), position)], &all_slots());
-        // Change 3 was made after the connection opened, and change 4 after the reload.
-        let new = Change { at: Timestamp(100), ..change(3, 2, 1) };
-        let page = [change(1, 2, 1), change(2, 2, 1), new, change(4, 2, 1)];
-        script.answer_read_changes(confirmed, &page);
-        script.expect_changes(expected);
-        script.expect_idle();
-    }
+fn old_changes_are_sent_if_an_unavailable_shard_may_have_a_confirmation() {
+    let mut script = Script::authenticated();
+    script.session.skip_old_changes();
+    let other_slot = (conversation().slot() + 1) % chat::SLOTS;
+    script.session.record_unread(&[other_slot].into(), Timestamp(100));
+    let (next_change, last_change) = (ChangeNumber(1), ChangeNumber(2));
+    let position = DevicePosition { next_change, last_change, ..position_at(3, 2) };
+    script.session.handle_positions(vec![(conversation(), position)], &all_slots());
+    assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
+    script.answer_read_changes(0, &[change(1, 2, 1), change(2, 2, 1)]);
+    script.expect_changes(&[1, 2]);
+    script.expect_idle();
 }
 
 #[test]

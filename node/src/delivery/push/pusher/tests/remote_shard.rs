@@ -143,6 +143,16 @@ impl TestNode {
         self.feed_tables.write(batch).expect("in memory");
     }
 
+    /// Creates a user whose conversation with Ben is in the local shard, and returns their name.
+    fn create_local_peer(&self) -> String {
+        let mut names = (0..100_000).map(|number| format!("carl{number}"));
+        let is_local =
+            |name: &String| !self.remote.slots().contains(&conversation_with(name).slot());
+        let carl = names.find(is_local).expect("some conversation is in the local shard");
+        self.fake.create_user(&carl, 1);
+        carl
+    }
+
     fn set_reachable(&self, is_reachable: bool) {
         self.placement.write().remote = Vec::from_iter(is_reachable.then(|| self.remote.clone()));
     }
@@ -199,14 +209,25 @@ async fn remote_messages_are_pushed_across_partitions_trims_leader_changes_and_m
 #[tokio::test(start_paused = true)]
 async fn unreachable_shard_delays_only_its_own_conversations() {
     let mut node = TestNode::start().await;
-    let mut names = (0..100_000).map(|number| format!("carl{number}"));
-    let is_local = |name: &String| !node.remote.slots().contains(&conversation_with(name).slot());
-    let carl = names.find(is_local).expect("some conversation is in the local shard");
-    node.fake.create_user(&carl, 1);
+    let carl = node.create_local_peer();
     node.send(true);
     node.set_reachable(false);
     send_with_hint(&node.fake, &node.hints, &carl, "ben", "hello");
     assert_eq!(node.pushes().await, 1);
     node.set_reachable(true);
     assert_eq!(node.pushes().await, 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn outstanding_notification_of_an_unreachable_shard_does_not_delay_later_ones() {
+    let node = TestNode::start().await;
+    let carl = node.create_local_peer();
+    node.set_reachable(false);
+    let items = vec![(conversation_with("anna"), node.fake.send_direct(&node.anna, "ben", "far"))];
+    let (push, command) = (chat::PushId(1), chat::PushCommand::Notify { after: 0, items });
+    node.fake.apply_user(&user("ben"), &chat::UserCommand::Push { push, command });
+    send_with_hint(&node.fake, &node.hints, &carl, "ben", "hello");
+    assert_eq!(node.pushes().await, 2);
+    node.set_reachable(true);
+    assert_eq!(node.pushes().await, 2, "neither is repeated");
 }

@@ -1,0 +1,66 @@
+//! A view of the fake cluster in which one shard is unavailable.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::SLOTS;
+use futures::future::BoxFuture;
+use parking_lot::RwLock;
+use store::tables::MemoryTables;
+
+use super::FakeCluster;
+use crate::shard::query::{HeldShard, Shards, TestPlacement};
+use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend, UNAVAILABLE};
+
+/// What the unavailable shard lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    /// Read barriers fail, but one replica answers.
+    NoLeader,
+    /// Every read fails.
+    NoReplica,
+}
+
+/// Routes to a cluster in which `slot` is a shard of its own, without a leader.
+struct LeaderlessSlot {
+    fake: Arc<FakeCluster>,
+    slot: u16,
+}
+
+impl RouterBackend for LeaderlessSlot {
+    fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
+        if slot == self.slot {
+            return Box::pin(async { Err(UNAVAILABLE) });
+        }
+        RouterBackend::submit(&*self.fake, slot, command)
+    }
+
+    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        if slot == self.slot {
+            return Box::pin(async { Err(UNAVAILABLE) });
+        }
+        RouterBackend::linearize(&*self.fake, slot)
+    }
+
+    fn shard_end(&self, slot: u16) -> u16 {
+        [self.slot, self.slot + 1].into_iter().find(|end| slot < *end).unwrap_or(SLOTS)
+    }
+}
+
+impl FakeCluster {
+    /// Returns the shards of this cluster while the one that consists of `slot` has an `outage`.
+    pub(crate) fn shards_during(self: &Arc<Self>, outage: Outage, slot: u16) -> Shards {
+        let shard = |group: u32, slots: Range<u16>| {
+            let (group, tables) = (raft::GroupId(group), Arc::new(MemoryTables::new()));
+            HeldShard::for_test_slots(group, slots, tables, Some(Arc::clone(self) as _))
+        };
+        let mut held = vec![shard(1, 0..slot), shard(2, slot + 1..SLOTS)];
+        if outage == Outage::NoLeader {
+            held.push(shard(3, slot..slot + 1));
+        }
+        let placement = Arc::new(RwLock::new(TestPlacement { held, remote: Vec::new() }));
+        let router = Router::new(Arc::new(LeaderlessSlot { fake: Arc::clone(self), slot }));
+        Shards::with_test_placement(placement, router)
+    }
+}
