@@ -149,6 +149,10 @@ pub(super) async fn send_partial(
     if head.encryption.is_some() {
         return Err(Problem::from_code(ProblemCode::EncryptedOnly).into());
     }
+    if head.is_channel() {
+        let detail = "a channel has no partial messages; send the finished message";
+        return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+    }
     if let ConversationKind::Direct { low, high } = &head.kind {
         let peer = if *low == caller.user { high } else { low };
         if state.shards.blocks(conversation).await?.has_blocked(peer, &caller.user) {

@@ -4,8 +4,9 @@
 //! Every replica keeps its recent events in an [`EventBuffer`]. A gateway's [`FeedFollower`]
 //! long-polls one replica of each remote shard, its *source*, for the events after a *checkpoint*:
 //! the log index up to which it has posted that shard's events. The [`FeedSource`] there returns
-//! one copy of each event that concerns a user of the gateway. A checkpoint means the same on every
-//! replica, so after a lost response or a change of source the gateway just asks again.
+//! one copy of each event that concerns a user of the gateway, and of each post in a channel. A
+//! checkpoint means the same on every replica, so after a lost response or a change of source the
+//! gateway just asks again.
 //!
 //! Invariants:
 //! * Loss is explicit. A checkpoint passes an event only after the event was posted, or after its

@@ -4,7 +4,11 @@
 //! [changefeed](super::changefeed) for all other shards. This code never blocks. If a session's
 //! mailbox is full, the hint is dropped and its conversation is marked as lagging. The session then
 //! catches up from history, because the log is the source of truth.
+//!
+//! The hints of a direct conversation or a group go to its members' sessions, and those of a
+//! channel to the sessions that have [subscribed](channels) to it.
 
+mod channels;
 mod cursor_update;
 mod delivery;
 mod mailbox;
@@ -14,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::LazyLock;
 
-use chat::{Change, ConversationId, MessageId, UserEvent, UserId};
+use chat::{Change, ConversationId, DeviceId, MessageId, Seq, UserEvent, UserId};
 use metrics::{Counter, counter};
 use proto::ProblemCode;
 
@@ -41,6 +45,8 @@ pub(crate) enum Hint {
     Partial(Arc<PartialMessage>),
     /// A member's delivered or read cursor advanced.
     Cursor(Arc<CursorUpdate>),
+    /// The user's read marker in a channel advanced.
+    ChannelRead(Arc<ReadMarker>),
     /// The user's membership in this conversation may have changed: they were added, or their
     /// conversation list changed.
     MembershipChanged(ConversationId),
@@ -57,11 +63,20 @@ impl Hint {
             // These are not stored, so there is nothing to recover.
             Self::Typing(_) | Self::Partial(_) => None,
             Self::Cursor(update) => Some(update.conversation),
+            Self::ChannelRead(marker) => Some(marker.conversation),
             Self::MembershipChanged(conversation) | Self::Removed(conversation) => {
                 Some(*conversation)
             }
         }
     }
+}
+
+/// How far a user has read a channel, and on which device.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct ReadMarker {
+    pub(crate) conversation: ConversationId,
+    pub(crate) device: DeviceId,
+    pub(crate) read: Seq,
 }
 
 /// A user started or stopped typing in a conversation.
@@ -100,10 +115,19 @@ impl Fanout {
                     Arc::clone(message),
                     Arc::clone(audience),
                 )));
-                self.registry.post_all(&audience.members, &hint);
+                self.post_to_audience(message.conversation, audience, &hint);
             }
             ShardEvent::Change { change, audience } => {
-                self.registry.post_all(&audience.members, &Hint::Change(Arc::clone(change)));
+                self.post_to_audience(
+                    change.conversation,
+                    audience,
+                    &Hint::Change(Arc::clone(change)),
+                );
+            }
+            ShardEvent::ChannelRead { conversation, user, device, read } => {
+                let marker =
+                    ReadMarker { conversation: *conversation, device: *device, read: *read };
+                self.registry.post(user, &Hint::ChannelRead(Arc::new(marker)));
             }
             ShardEvent::Cursors { audience, .. } => {
                 if let Some(update) = CursorUpdate::from_event(event) {
@@ -117,14 +141,21 @@ impl Fanout {
                 for user in
                     removed.iter().filter(|_| !planted::bug(planted::Bug::FanoutToRemovedMember))
                 {
-                    self.registry.post(user, &Hint::Removed(*conversation));
+                    self.registry.remove_member(*conversation, user);
                 }
             }
-            ShardEvent::GroupDeleted(_)
-            | ShardEvent::AssetDeleted(_)
+            ShardEvent::GroupDeleted(id) => self.registry.remove_subscribers(*id),
+            ShardEvent::AssetDeleted(_)
             | ShardEvent::FirstUnexpiredMessage(_)
             | ShardEvent::PushStateChanged(_) => {}
             ShardEvent::User { user, event } => self.publish_user_event(user, event),
+        }
+    }
+
+    fn post_to_audience(&self, conversation: ConversationId, audience: &Audience, hint: &Hint) {
+        match audience.is_channel {
+            true => self.registry.post_to_subscribers(conversation, hint),
+            false => self.registry.post_all(&audience.members, hint),
         }
     }
 
@@ -198,7 +229,7 @@ fn fanout_counter(event: &ShardEvent) -> Option<&'static Counter> {
     let index = match event {
         ShardEvent::Message { .. } => 0,
         ShardEvent::Change { .. } => 1,
-        ShardEvent::Cursors { .. } => 2,
+        ShardEvent::Cursors { .. } | ShardEvent::ChannelRead { .. } => 2,
         ShardEvent::Members { .. } | ShardEvent::GroupDeleted(_) => 3,
         ShardEvent::User { .. } => 4,
         ShardEvent::AssetDeleted(_)

@@ -10,6 +10,9 @@
 //! of the user's conversations in that shard are checked. If that is the user's own shard, or the
 //! token is invalid, the connection starts as if it had no token, and the client is informed.
 //!
+//! A connection needs all of the user's channels, changed or not. If the token says that there are
+//! any, the head of each unchanged conversation is read to find them.
+//!
 //! For a shard that the node does not serve, the index is the [changefeed's](super::changefeed)
 //! checkpoint, and another node's replica says what has changed.
 //!

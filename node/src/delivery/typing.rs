@@ -19,7 +19,8 @@ pub(crate) fn register_queries(server: &QueryServer) {
 }
 
 /// Reads the members without a blocked user, who neither sends nor receives indicators: those of
-/// the blocker would reveal their presence. Returns nobody unless `from` is among them.
+/// the blocker would reveal their presence. Returns nobody unless `from` is among them, and nobody
+/// in a channel.
 #[derive(Serialize, Deserialize)]
 struct ReadRecipients {
     conversation: ConversationId,
@@ -37,6 +38,9 @@ impl Query for ReadRecipients {
     fn run(&self, shard: &HeldShard) -> Result<Vec<UserId>, QueryError> {
         // A non-member must not cause a read of all members.
         if shard.member(self.conversation, &self.from)?.is_none() {
+            return Ok(Vec::new());
+        }
+        if shard.head(self.conversation)?.is_none_or(|head| head.is_channel()) {
             return Ok(Vec::new());
         }
         let mut members = shard.members(self.conversation)?;

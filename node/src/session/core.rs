@@ -7,6 +7,7 @@
 //! A hint is a best-effort notification of something that a shard has just applied.
 
 mod changes;
+mod channels;
 mod delivery;
 mod expiry;
 mod requests;
@@ -148,6 +149,7 @@ impl Session {
             return None;
         }
         Some(match self.deliveries.poll_read()? {
+            PendingRead::Channels(channels) => Action::CheckChannels(channels),
             PendingRead::Messages(conversation, after) => {
                 Action::ReadMessages { conversation, after }
             }
@@ -166,6 +168,11 @@ impl Session {
                 None
             }
         }
+    }
+
+    /// Frees the unused capacity of the action queue.
+    pub(crate) fn shrink_buffers(&mut self) {
+        self.actions.shrink_to_fit();
     }
 
     /// Returns when `handle_timeout` must be called next.

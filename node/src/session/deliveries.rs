@@ -15,6 +15,7 @@
 //! A hint is a best-effort notification of something that a shard has just applied.
 
 mod changes;
+pub(super) mod channels;
 mod unread;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -28,9 +29,13 @@ use super::protocol::Watermarks;
 use crate::shard::history::DeliveryStatuses;
 
 /// A device's position in a conversation, as read from the shard.
+///
+/// A channel has no cursors. There `next` and `next_change` are the first that the user may see,
+/// and `cursor` is the user's read marker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DevicePosition {
     pub(crate) kind: Arc<ConversationKind>,
+    pub(crate) is_channel: bool,
     /// The first seq that the user may see.
     pub(crate) visible_from: Seq,
     /// The first seq that the device does not have.
@@ -53,6 +58,9 @@ pub(crate) struct DevicePosition {
 #[derive(Debug)]
 struct ConversationState {
     kind: Arc<ConversationKind>,
+    is_channel: bool,
+    /// Whether a hint may be delivered without a read; see [`DeliveryTracker::distrust_hints`].
+    trusts_hints: bool,
     /// The first seq that was not sent on this connection.
     next: Seq,
     /// The highest seq known to exist.
@@ -103,8 +111,10 @@ pub(crate) enum HintAction {
 }
 
 /// A read that is needed from the shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PendingRead {
+    /// A check of these [`channels`].
+    Channels(BTreeSet<ConversationId>),
     /// The messages after this seq.
     Messages(ConversationId, Seq),
     /// The changes after this number.
@@ -141,7 +151,9 @@ pub(crate) struct DeliveryBatch {
 /// The delivery state of all conversations of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct DeliveryTracker {
-    conversations: BTreeMap<ConversationId, ConversationState>,
+    /// Boxed, because the map allocates room for eleven values at once.
+    conversations: BTreeMap<ConversationId, Box<ConversationState>>,
+    channels_to_check: BTreeSet<ConversationId>,
     /// Seqs of messages sent on this connection that `next` has not passed yet.
     own: BTreeMap<ConversationId, BTreeSet<Seq>>,
     /// Conversations with messages to read, in FIFO order.
@@ -203,6 +215,7 @@ impl DeliveryTracker {
     /// Updates the position of one conversation. `None` means that the user is not a member.
     pub(crate) fn update_position(&mut self, id: ConversationId, position: Option<DevicePosition>) {
         match position {
+            Some(position) if position.is_channel => self.request_channel_check(id),
             Some(position) => self.merge_position(id, position),
             None => self.untrack(id),
         }
@@ -213,24 +226,28 @@ impl DeliveryTracker {
             unread.record_position(id, &position);
         }
         let left = self.left.remove(&id).unwrap_or_default();
-        let state = self.conversations.entry(id).or_insert_with(|| ConversationState {
-            kind: Arc::clone(&position.kind),
-            next: position.next.max(left),
-            // Messages already sent on this connection exist, even if this replica does not have
-            // them yet.
-            last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
-            skip_own_until: position.skip_own_until,
-            queued: false,
-            paused: false,
-            visible_from: position.visible_from,
-            next_change: position.next_change,
-            last_change: position.last_change,
-            skipped_before: ChangeNumber(0),
-            change_queued: false,
-            first_unconfirmed: (position.next, position.next_change),
-            cursor: position.cursor,
-            floors: Watermarks::default(),
-            floors_read: false,
+        let state = self.conversations.entry(id).or_insert_with(|| {
+            Box::new(ConversationState {
+                kind: Arc::clone(&position.kind),
+                is_channel: position.is_channel,
+                trusts_hints: true,
+                next: position.next.max(left),
+                // Messages already sent on this connection exist, even if this replica does not
+                // have them yet.
+                last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
+                skip_own_until: position.skip_own_until,
+                queued: false,
+                paused: false,
+                visible_from: position.visible_from,
+                next_change: position.next_change,
+                last_change: position.last_change,
+                skipped_before: ChangeNumber(0),
+                change_queued: false,
+                first_unconfirmed: (position.next, position.next_change),
+                cursor: position.cursor,
+                floors: Watermarks::default(),
+                floors_read: false,
+            })
         });
         state.next = state.next.max(position.visible_from);
         state.last_seq = state.last_seq.max(position.last);
@@ -300,7 +317,7 @@ impl DeliveryTracker {
             return HintAction::Nothing;
         }
         let gap = seq > state.next && !planted::bug(planted::Bug::HintWithoutGapCheck);
-        if gap || !self.caught_up {
+        if gap || !self.caught_up || !state.trusts_hints {
             self.queue_read(id);
             return HintAction::Nothing;
         }
@@ -319,11 +336,17 @@ impl DeliveryTracker {
         HintAction::Nothing
     }
 
-    /// Returns the next read that is needed. Messages come before changes.
+    /// Returns the next read that is needed: checks of channels, then messages, then changes.
     pub(crate) fn poll_read(&mut self) -> Option<PendingRead> {
+        if let Some(channels) = self.take_channels_to_check() {
+            return Some(PendingRead::Channels(channels));
+        }
         while let Some(id) = self.read_queue.pop_front() {
             let Some(state) = self.conversations.get_mut(&id) else { continue };
             state.queued = false;
+            if state.must_skip() {
+                return Some(PendingRead::Channels([id].into()));
+            }
             if state.next <= state.last_seq {
                 return Some(PendingRead::Messages(id, Seq(state.next.0 - 1)));
             }
@@ -431,7 +454,8 @@ impl DeliveryTracker {
 
     /// Returns `true` once, when everything stored before the connection opened has been delivered.
     pub(crate) fn take_caught_up(&mut self) -> bool {
-        let just_caught_up = self.loaded && !self.caught_up && self.catch_up_targets.is_empty();
+        let is_done = self.catch_up_targets.is_empty() && self.channels_to_check.is_empty();
+        let just_caught_up = self.loaded && !self.caught_up && is_done;
         self.caught_up |= just_caught_up;
         just_caught_up
     }
@@ -456,12 +480,13 @@ impl DeliveryTracker {
         }
     }
 
-    /// Returns the conversations in which a new connection of this device would be sent something.
+    /// Returns the conversations in which a new connection of this device would be sent messages
+    /// or changes.
     /// `None` until catch-up has finished.
     pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
         let is_unconfirmed = |state: &ConversationState| {
-            state.first_unconfirmed.0 <= state.last_seq
-                || state.first_unconfirmed.1 <= state.last_change
+            let (seq, change) = state.first_unconfirmed;
+            !state.is_channel && (seq <= state.last_seq || change <= state.last_change)
         };
         let unconfirmed = self.conversations.iter().filter(|(_, state)| is_unconfirmed(state));
         let complete = self.caught_up && self.early_hints.is_empty();

@@ -56,6 +56,8 @@ use crate::shard::router::{CommandOrder, RouteError};
 
 /// Maximum number of hints taken from the mailbox at once.
 const HINTS_PER_ITERATION: usize = 256;
+/// The number of hints, and of frames, for which an idle connection keeps room.
+const IDLE_CAPACITY: usize = 8;
 /// Buffered output is written once it reaches this size, so that a long catch-up does not
 /// accumulate in memory.
 const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
@@ -130,7 +132,7 @@ struct Driver {
     /// A read has waited for another node, so output and input come before the next action.
     should_yield: bool,
     /// The client's resume token, held until the first position load starts.
-    resume_from: Option<ResumeToken>,
+    resume_from: Option<Box<ResumeToken>>,
     /// The last seq of each conversation when the connection opened, held until the positions are
     /// loaded.
     initial_heads: Option<setup::InitialHeads>,
@@ -326,6 +328,9 @@ impl Driver {
             if let Some(reason) = close {
                 return Disconnect::Close(reason);
             }
+            if !more && self.outcomes.is_empty() {
+                self.shrink_buffers();
+            }
             let event = self.next_event(reader, more).await;
             let end = match event {
                 DriverEvent::Frame(Ok(None)) => Some(Disconnect::ByClient),
@@ -354,6 +359,14 @@ impl Driver {
             }
             self.handle_ready(more);
         }
+    }
+
+    /// Frees what the connection's last burst has allocated, because it may now be idle for hours.
+    fn shrink_buffers(&mut self) {
+        self.session.shrink_buffers();
+        self.requests.shrink_to_fit();
+        self.hints.shrink_to(IDLE_CAPACITY);
+        self.out.frames.shrink_to(IDLE_CAPACITY);
     }
 
     /// Makes presence treat the client as disconnected for as long as it is silent.
@@ -465,7 +478,7 @@ impl Driver {
                 }
                 self.mailbox = Some(mailbox);
                 (self.resume_from, self.initial_heads, self.wants_resume_tokens) =
-                    (resume_from, initial_heads, wants_resume_tokens);
+                    (resume_from.map(Box::new), initial_heads, wants_resume_tokens);
                 self.opened_at = self.context.clock.now();
                 self.session.record_unread(&unread_slots, self.opened_at);
                 self.init_status_tracking();
@@ -531,6 +544,7 @@ impl Driver {
                 Action::RefreshPosition(conversation) => {
                     Box::pin(self.refresh_position(conversation)).await
                 }
+                Action::CheckChannels(channels) => Box::pin(self.check_channels(channels)).await,
                 Action::ReadFloors(conversation) => Box::pin(self.read_floors(conversation)).await,
                 Action::Linearize(slot) => {
                     let fresh = setup::wait_until_fresh(Arc::clone(&self.context), slot);

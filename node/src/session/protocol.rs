@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::{
-    Change, ChangeNumber, ConversationId, ConversationKind, Message, MessageId, Order, Overlay,
-    Seq, Timestamp, UserId,
+    Change, ChangeNumber, ConversationId, ConversationKind, GroupId, Message, MessageId, Order,
+    Overlay, Seq, Timestamp, UserId,
 };
 use proto::Problem;
 use proto::frame::ChangeRequest;
@@ -108,6 +108,8 @@ pub(crate) enum SessionOutput {
     WatchRejected { tag: u64, problem: Problem },
     /// The user is no longer a member of this conversation.
     Left(ConversationId),
+    /// Where the delivery of some channels starts.
+    ChannelHeads(Vec<ChannelStart>),
     /// All messages stored before the connection opened have been sent.
     CaughtUp,
     /// The delivery status of the user's own messages changed.
@@ -130,6 +132,17 @@ pub(crate) enum SessionOutput {
     GoAway { addresses: Vec<String>, resume: Option<String> },
     /// The other nodes' addresses changed. Sent only to clients that asked for them.
     NodesChanged,
+}
+
+/// The head of a channel, after which a connection is sent its messages and changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ChannelStart {
+    pub(crate) conversation: ConversationId,
+    pub(crate) group: GroupId,
+    pub(crate) last_seq: Seq,
+    pub(crate) last_change: ChangeNumber,
+    /// The user's read marker.
+    pub(crate) read: Seq,
 }
 
 /// The acknowledgement of a committed message.
@@ -216,6 +229,9 @@ pub(crate) enum Action {
     Watch(BTreeSet<UserId>),
     /// Reload the device's position in one conversation, then call `handle_position`.
     RefreshPosition(ConversationId),
+    /// Subscribe to these channels, read the device's position in them, then call
+    /// `handle_channels`. No hint may be handled in between.
+    CheckChannels(BTreeSet<ConversationId>),
     /// Read how far the other members have received and read, then call `handle_floors`.
     ReadFloors(ConversationId),
     /// Wait, without a timeout, until a read barrier on this slot succeeds, then call

@@ -125,7 +125,8 @@ impl Query for ReadChanges {
     }
 }
 
-/// Reads how far all members have received and read a conversation, if it exists.
+/// Reads how far all members have received and read a conversation, if it exists and is not a
+/// channel.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadFloors(pub(super) ConversationId);
 
@@ -138,7 +139,8 @@ impl Query for ReadFloors {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Option<ReceiptFloors>, QueryError> {
-        Ok(shard.view(self.0, &[])?.map(|view| view.floors()))
+        let view = shard.view(self.0, &[])?.filter(|view| !view.head.is_channel());
+        Ok(view.map(|view| view.floors()))
     }
 }
 

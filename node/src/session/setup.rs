@@ -71,7 +71,8 @@ pub(super) async fn authenticate(
         // The presented token stays valid until a newer one is issued.
         (Some(_), Some(presented)) => presented.to_owned(),
         _ => {
-            let empty = ResumeToken { indexes: AppliedIndexes::new(), unacked: None };
+            let empty =
+                ResumeToken { indexes: AppliedIndexes::new(), unacked: None, has_channels: false };
             empty.encode(&identity, &context.tokens).unwrap_or_default()
         }
     };
@@ -179,7 +180,10 @@ pub(super) struct LoadedPositions {
     pub(super) fresh: BTreeSet<u16>,
     /// The slots of the conversations that could not be read.
     pub(super) unavailable: BTreeSet<u16>,
+    /// The positions in all but the channels.
     pub(super) positions: Vec<(ConversationId, DevicePosition)>,
+    /// The channels that were found. The session must subscribe to them and read them again.
+    pub(super) channels: Vec<ConversationId>,
     /// The conversations with the newest messages, newest first.
     pub(super) recent: Vec<ConversationId>,
     pub(super) mode: LoadMode,
@@ -200,6 +204,7 @@ pub(super) async fn load_positions(
     resume_from: Option<ResumeToken>,
     initial_heads: Option<InitialHeads>,
 ) -> Result<LoadedPositions, Problem> {
+    let with_channels = resume_from.as_ref().is_some_and(|token| token.has_channels);
     let (since, unacked) = resume_from.map(|it| (Arc::new(it.indexes), it.unacked)).unzip();
     let (mut list, is_fresh) = wait_for_list(&context, &identity, since.clone()).await?;
     let is_reset = since.is_some() && !list.is_tracked;
@@ -208,7 +213,7 @@ pub(super) async fn load_positions(
         list.conversations.extend(unacked.flatten().into_iter().flatten().map(|id| (id, true)));
     }
     let user_slot = identity.user.slot();
-    let read = ReadPositions { identity, since };
+    let read = ReadPositions { identity, since, with_channels };
     let mut loaded = read_positions(&context, &read, list, initial_heads.as_ref()).await?;
     loaded.fresh.extend(is_fresh.then_some(user_slot));
     if is_reset {
@@ -241,7 +246,7 @@ pub(super) async fn reload_positions(
 ) -> Result<LoadedPositions, Problem> {
     let (mut list, _) = wait_for_list(&context, &identity, None).await?;
     list.conversations.retain(|(id, _)| scope.includes(*id));
-    let read = ReadPositions { identity, since: None };
+    let read = ReadPositions { identity, since: None, with_channels: true };
     read_positions(&context, &read, list, initial_heads.as_ref()).await
 }
 
@@ -281,14 +286,22 @@ async fn read_positions(
         Some(_) => LoadMode::PartlyResumed,
     };
     let found = result.outputs.into_iter().filter_map(|(id, it)| Some((id, it.position?)));
-    let mut found = Vec::from_iter(found);
+    let (channels, mut found): (Vec<_>, Vec<_>) = found.partition(|(_, (it, _))| it.is_channel);
+    let channels = channels.into_iter().map(|(id, _)| id).collect();
     found.sort_unstable_by_key(|(id, (_, last_at))| Reverse((*last_at, *id)));
     let positions = Vec::from_iter(found.into_iter().map(|(id, (position, _))| (id, position)));
     let loaded_ids = || positions.iter().map(|(id, _)| *id);
     let fresh =
         loaded_ids().map(|id| id.slot()).filter(|slot| result.fresh.contains(slot)).collect();
     let recent = loaded_ids().take(RECENT_CONVERSATIONS_MAX).collect();
-    Ok(LoadedPositions { fresh, unavailable: result.unavailable, positions, recent, mode })
+    Ok(LoadedPositions {
+        fresh,
+        unavailable: result.unavailable,
+        positions,
+        channels,
+        recent,
+        mode,
+    })
 }
 
 /// Waits until a read barrier on `slot` succeeds, retrying until the future is dropped.

@@ -26,6 +26,7 @@ use crate::runtime::wake_batcher::WakeBatcher;
 use crate::shard::router::{OutcomeFuture, RouteError, RouterBackend};
 
 mod assets;
+mod channels;
 mod membership;
 mod overload;
 mod resume;

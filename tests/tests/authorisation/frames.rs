@@ -318,6 +318,7 @@ impl BinaryConnection {
                 | server_frame::Frame::Status(_)
                 | server_frame::Frame::GoAway(_)
                 | server_frame::Frame::Left(_)
+                | server_frame::Frame::ChannelHeads(_)
                 | server_frame::Frame::Nodes(_)
                 | server_frame::Frame::Changes(_)
                 | server_frame::Frame::Typing(_)

@@ -54,8 +54,9 @@ const IDLE_READ_BYTES: usize = 512;
 const BUSY_READ_BYTES: usize = 4 << 10;
 /// The buffer is grown before a read if it has less spare capacity than this.
 const READ_BYTES_MIN: usize = 256;
-/// A write buffer that grew beyond this is freed once it is empty.
-const RETAINED_BUFFER_BYTES_MAX: usize = 8 << 10;
+/// A write buffer that grew beyond this is freed once it is empty. Otherwise one long post in a
+/// channel would leave a buffer of its size with every idle subscriber.
+const RETAINED_BUFFER_BYTES_MAX: usize = 2 << 10;
 /// Maximum incoming bytes discarded while closing.
 const DRAIN_BYTES_MAX: usize = 4 << 20;
 /// Reading ahead stops once this much memory is queued.

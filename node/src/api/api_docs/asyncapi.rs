@@ -48,6 +48,7 @@ fn server_frames() -> Vec<FrameSpec> {
         FrameSpec::of::<frames::TypingFrame>("typing"),
         FrameSpec::of::<frames::PartialFrame>("partial"),
         FrameSpec::of::<frames::ReadFrame>("read"),
+        FrameSpec::of::<frames::ChannelsFrame>("channels"),
         FrameSpec::of::<frames::PresenceFrame>("presence"),
         FrameSpec::of::<frames::ErrorFrame>("error"),
         FrameSpec::of::<frames::GoAwayFrame>("goAway"),

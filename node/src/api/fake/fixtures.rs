@@ -51,6 +51,30 @@ impl FakeCluster {
         id
     }
 
+    /// Creates the channel `news` with an owner and one member.
+    pub(crate) fn create_news(
+        &self,
+        owner: &Identity,
+        member: &Identity,
+        history: HistoryVisibility,
+    ) -> ConversationId {
+        let group = GroupId::parse("news").expect("valid");
+        let id = ConversationId::group(&group);
+        let create = Command::CreateGroup {
+            group,
+            name: String::new(),
+            owner: owner.user.clone(),
+            members: [member.user.clone()].into(),
+            history,
+            passive: false,
+            custom: None,
+            channel: true,
+        };
+        let outcome = self.apply(id, &create);
+        assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
+        id
+    }
+
     /// Arms a race: right after the next membership lookup, `by` removes `member` from the group,
     /// renames it to `secret` and sends the message `secret`.
     pub(crate) fn remove_during_read(&self, id: ConversationId, by: &Identity, member: &Identity) {

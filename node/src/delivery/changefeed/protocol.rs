@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use chat::{Change, ChangeKind, ConversationId, Member, Message, UserEvent, UserId};
+use chat::{Change, ChangeKind, ConversationId, DeviceId, Member, Message, Seq, UserEvent, UserId};
 use serde::{Deserialize, Serialize};
 
 use crate::delivery::fanout::{CursorUpdate, Hint, SessionRegistry};
@@ -67,7 +67,8 @@ pub(super) struct Progress {
     pub(super) events: Option<Vec<FeedEvent>>,
 }
 
-/// A [`ShardEvent`] that names only the recipients on one gateway.
+/// A [`ShardEvent`] that names only the recipients on one gateway. The messages and changes of a
+/// channel name none, because the gateway knows its subscribers.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum FeedEvent {
     Message(Arc<Message>, Audience),
@@ -75,13 +76,16 @@ pub(super) enum FeedEvent {
     Cursor(CursorUpdate, Vec<UserId>),
     Members { conversation: ConversationId, added: Vec<UserId>, removed: Vec<UserId> },
     User(UserId, UserEvent),
+    ChannelRead { conversation: ConversationId, user: UserId, device: DeviceId, read: Seq },
+    GroupDeleted(ConversationId),
 }
 
 impl FeedEvent {
     /// Returns the form of `event` for a gateway with `users`, if that gateway needs it.
     ///
     /// Every gateway with users gets the changes of membership and visibility, because they decide
-    /// whose presence its users may watch.
+    /// whose presence its users may watch. It also gets the messages, changes and deletion of every
+    /// channel, so subscribing to one needs no request to the source.
     pub(super) fn select(event: &ShardEvent, users: &BTreeSet<UserId>) -> Option<Self> {
         match event {
             _ if users.is_empty() => None,
@@ -106,6 +110,13 @@ impl FeedEvent {
                 let (added, removed) = (added.clone(), removed.clone());
                 Some(Self::Members { conversation: *conversation, added, removed })
             }
+            ShardEvent::ChannelRead { conversation, user, device, read }
+                if users.contains(user) =>
+            {
+                let (conversation, user) = (*conversation, user.clone());
+                Some(Self::ChannelRead { conversation, user, device: *device, read: *read })
+            }
+            ShardEvent::GroupDeleted(id) => Some(Self::GroupDeleted(*id)),
             ShardEvent::User { user, event }
                 if users.contains(user) || *event == UserEvent::VisibilityChanged =>
             {
@@ -131,6 +142,10 @@ impl FeedEvent {
                 ShardEvent::Members { conversation, added, removed }
             }
             Self::User(user, event) => ShardEvent::User { user, event },
+            Self::ChannelRead { conversation, user, device, read } => {
+                ShardEvent::ChannelRead { conversation, user, device, read }
+            }
+            Self::GroupDeleted(id) => ShardEvent::GroupDeleted(id),
         };
         sink.on_events(&[event]);
     }
@@ -151,10 +166,16 @@ pub(super) fn remove_lifted_suspensions(events: &mut Vec<FeedEvent>) {
     events.reverse();
 }
 
-/// Returns the part of `audience` that is among `users`, unless it is empty.
+/// Returns the part of `audience` that is among `users`, unless it is empty. That of a channel is
+/// always returned, without members.
 fn narrow(audience: &Audience, users: &BTreeSet<UserId>) -> Option<Audience> {
-    let members = members_among(audience, users);
-    (!members.is_empty()).then(|| Audience { kind: audience.kind.clone(), members })
+    let is_channel = audience.is_channel;
+    let members = if is_channel { BTreeMap::new() } else { members_among(audience, users) };
+    (is_channel || !members.is_empty()).then(|| Audience {
+        kind: audience.kind.clone(),
+        members,
+        is_channel,
+    })
 }
 
 /// Iterates over the members or the users, whichever are fewer.
@@ -179,7 +200,10 @@ pub(super) fn estimated_bytes(event: &ShardEvent) -> Option<usize> {
             _ => encoded_len(&**change),
         },
         ShardEvent::Members { added, removed, .. } => (added.len() + removed.len()) * USER_BYTES,
-        ShardEvent::Cursors { .. } | ShardEvent::User { .. } => 0,
+        ShardEvent::Cursors { .. }
+        | ShardEvent::ChannelRead { .. }
+        | ShardEvent::GroupDeleted(_)
+        | ShardEvent::User { .. } => 0,
         _ => return None,
     };
     Some(EVENT_BYTES + content)

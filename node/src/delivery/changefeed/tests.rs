@@ -330,3 +330,46 @@ fn only_suspensions_that_are_lifted_later_are_removed() {
     remove_lifted_suspensions(&mut events);
     assert_eq!(format!("{events:?}"), format!("{:?}", &all.map(event)[1..]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn channel_events_reach_the_subscribers_of_a_gateway_that_has_no_admin() {
+    let (fake, _) = fake_node();
+    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let id = fake.create_news(&alice, &bob, chat::HistoryVisibility::All);
+    fake.send_in(id, &alice, None, "post");
+    let message = fake.messages(id, MessageRange::single(Seq(1))).expect("memory").remove(0);
+    let kind = fake.head(id).expect("memory").expect("it exists").kind;
+    let audience = Audience { kind, members: fake.members(id).expect("memory"), is_channel: true };
+    let post = ShardEvent::Message { message: Arc::new(message), audience: Arc::new(audience) };
+    let selected = FeedEvent::select(&post, &[user("alice")].into());
+    assert!(matches!(selected, Some(FeedEvent::Message(_, it)) if it.members.is_empty()));
+    let read = ShardEvent::ChannelRead {
+        conversation: id,
+        user: bob.user,
+        device: bob.device,
+        read: Seq(1),
+    };
+    assert!(FeedEvent::select(&read, &[alice.user].into()).is_none());
+
+    let fixture = Fixture::start().await;
+    let (staying, leaving) = (fixture.connect("bob").await, fixture.connect("carol").await);
+    staying.subscribe(id);
+    leaving.subscribe(id);
+    let removed = vec![user("carol")];
+    let removal = ShardEvent::Members { conversation: id, added: Vec::new(), removed };
+    let events = [removal, post, read, ShardEvent::GroupDeleted(id)];
+    let batch = EventBatch { group: SHARD, events: &events, indexes: &[11, 12, 13, 14] };
+    fixture.replicas[0].on_batch(&batch);
+    fixture.replicas[0].on_applied(SHARD, 14, &[].into());
+    sleep(SETTLE).await;
+    let [staying, leaving] = [staying, leaving].map(|mailbox| {
+        let mut hints = Vec::new();
+        mailbox.take_all(&mut hints);
+        hints
+    });
+    assert!(
+        matches!(staying[..], [Hint::Message(_), Hint::ChannelRead(_), Hint::Removed(_)]),
+        "{staying:?}"
+    );
+    assert!(matches!(leaving[..], [Hint::Removed(_)]), "{leaving:?}");
+}

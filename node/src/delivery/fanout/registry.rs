@@ -1,7 +1,7 @@
 //! The registry of sessions connected to this node: maps each user to the mailboxes of their
-//! sessions.
+//! sessions, and each channel to those of its [subscribers](super::channels).
 //!
-//! The map is partitioned by user, with one lock per partition, so that groups can publish
+//! The map of users is partitioned, with one lock per partition, so that groups can publish
 //! concurrently. A lock is held only for a lookup and a few non-blocking sends.
 
 use std::collections::{BTreeMap, HashMap};
@@ -14,6 +14,7 @@ use parking_lot::{Mutex, RwLock};
 use proto::ProblemCode;
 
 use super::Hint;
+use super::channels::ChannelSubscriptions;
 use super::mailbox::{HintQueue, MailboxLag};
 use crate::auth::tokens::Identity;
 use crate::shard::profiles::ProfileCache;
@@ -43,6 +44,8 @@ type ChangedUsers = Mutex<BTreeMap<UserId, bool>>;
 struct RegistryState {
     profile_cache: ProfileCache,
     partitions: Vec<Partition>,
+    /// No other lock is taken while this one is held.
+    channels: Mutex<ChannelSubscriptions>,
     /// Updated under the lock of the user's partition, so that changes are recorded in order.
     trackers: RwLock<Vec<Weak<ChangedUsers>>>,
     user_count: AtomicUsize,
@@ -66,6 +69,7 @@ impl SessionRegistry {
     pub(crate) fn new(mailbox_config: MailboxConfig) -> Self {
         Self(Arc::new(RegistryState {
             partitions: (0..PARTITIONS).map(|_| Partition::default()).collect(),
+            channels: Mutex::default(),
             profile_cache: ProfileCache::default(),
             trackers: RwLock::default(),
             user_count: AtomicUsize::new(0),
@@ -180,8 +184,33 @@ impl SessionRegistry {
         }
     }
 
-    /// Makes every session recheck its conversations in `slots`.
+    /// Posts `hint` to every subscriber of `channel`.
+    pub(super) fn post_to_subscribers(&self, channel: ConversationId, hint: &Hint) {
+        let Some(subscribers) = self.0.channels.lock().subscribers(channel) else { return };
+        subscribers.values().for_each(|queue| queue.send(hint));
+    }
+
+    /// Tells the local sessions of `user` that they were removed from a conversation. If it is a
+    /// channel, ends their subscriptions first.
+    pub(super) fn remove_member(&self, conversation: ConversationId, user: &UserId) {
+        if let Some(queues) = self.partition(user).read().get(user) {
+            for queue in queues {
+                self.0.channels.lock().remove(conversation, queue.session_id);
+                queue.send(&Hint::Removed(conversation));
+            }
+        }
+    }
+
+    /// Like [`Self::remove_member`], for all subscribers of `channel`.
+    pub(super) fn remove_subscribers(&self, channel: ConversationId) {
+        let Some(subscribers) = self.0.channels.lock().remove_channel(channel) else { return };
+        subscribers.values().for_each(|queue| queue.send(&Hint::Removed(channel)));
+    }
+
+    /// Makes every session recheck its conversations in `slots`. A removal may have been missed, so
+    /// the subscriptions there end, before any session can react and subscribe again.
     pub(super) fn mark_slots_lagging(&self, slots: &Range<u16>) {
+        self.0.channels.lock().remove_slots(slots);
         for partition in &self.0.partitions {
             // The iteration order does not matter.
             partition.read().values().flatten().for_each(|queue| queue.mark_slots_lagging(slots));
@@ -210,6 +239,7 @@ impl SessionRegistry {
     }
 
     fn unregister(&self, user: &UserId, session_id: u64) {
+        self.0.channels.lock().remove_session(session_id);
         let mut partition = self.partition(user).write();
         let queues = partition
             .get_mut(user)
@@ -251,6 +281,17 @@ impl Mailbox {
 
     pub(crate) fn is_silent(&self) -> bool {
         self.queue.is_silent()
+    }
+
+    /// Subscribes to the messages and changes of a channel. The caller must then read whether the
+    /// user is a member, before it delivers any of them.
+    pub(crate) fn subscribe(&self, channel: ConversationId) {
+        self.registry.0.channels.lock().insert(channel, &self.queue);
+    }
+
+    /// Ends a subscription. Hints that are already queued stay.
+    pub(crate) fn unsubscribe(&self, channel: ConversationId) {
+        self.registry.0.channels.lock().remove(channel, self.queue.session_id);
     }
 
     /// Waits for a hint or another signal, and moves up to `limit` hints into `buffer`.

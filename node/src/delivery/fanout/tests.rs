@@ -234,3 +234,69 @@ fn partial_messages_are_coalesced_and_bounded() {
     assert!(hints.iter().all(|hint| matches!(hint, Hint::Partial(one) if one.text == "new")));
     assert_eq!(session.take_lag(), None, "a dropped one needs no catch-up");
 }
+
+#[test]
+fn channel_post_is_shared_by_the_subscribers_and_reaches_no_other_session() {
+    let (fake, state) = fake_node();
+    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
+    let [one, other, former] = [(); 3].map(|()| state.session_registry.register(&bob));
+    let owner = state.session_registry.register(&alice);
+    for mailbox in [&one, &one, &other, &former] {
+        mailbox.subscribe(id);
+    }
+    former.unsubscribe(id);
+    fake.send_in(id, &alice, None, "post");
+    let [first, second] = [&one, &other].map(|mailbox| match try_receive(mailbox).as_deref() {
+        Some([Hint::Message(shared)]) => Arc::clone(shared),
+        hints => panic!("{hints:?}"),
+    });
+    assert!(Arc::ptr_eq(&first, &second), "they share its encodings");
+    assert!(try_receive(&former).is_none() && try_receive(&owner).is_none());
+
+    // A closed session's queue must be freed with its hints.
+    fake.send_in(id, &alice, None, "unread");
+    let hints = try_receive(&one).expect("a hint");
+    let Hint::Message(unread) = &hints[0] else { panic!("{hints:?}") };
+    assert_eq!(Arc::strong_count(unread), 2);
+    drop(other);
+    assert_eq!(Arc::strong_count(unread), 1);
+}
+
+#[test]
+fn subscription_ends_with_a_removal_a_deletion_or_a_gap_even_if_the_mailbox_is_full() {
+    for cause in ["removal", "deletion", "gap", "gap elsewhere"] {
+        let (fake, state) = fake_node();
+        let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+        let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
+        let fanout = Fanout::new(state.session_registry.clone());
+        let mailbox = state.session_registry.register_with_capacity(&bob, 1);
+        mailbox.subscribe(id);
+        fake.send_in(id, &alice, None, "fills the mailbox");
+        match cause {
+            "removal" => {
+                let (added, removed) = (Vec::new(), vec![bob.user.clone()]);
+                fanout.on_events(&[ShardEvent::Members { conversation: id, added, removed }]);
+            }
+            "deletion" => fanout.on_events(&[ShardEvent::GroupDeleted(id)]),
+            "gap" => fanout.on_state_replaced(id.slot()..id.slot() + 1),
+            _ => fanout.on_state_replaced(0..id.slot()),
+        }
+        assert!(matches!(try_receive(&mailbox).as_deref(), Some([Hint::Message(_)])));
+        assert!(mailbox.take_lag().is_some() || !mailbox.take_lagging_slots().is_empty());
+        fake.send_in(id, &alice, None, "later");
+        assert_eq!(try_receive(&mailbox).is_some(), cause == "gap elsewhere", "{cause}");
+    }
+}
+
+#[tokio::test]
+async fn typing_in_a_channel_has_no_recipients() {
+    let (fake, state) = fake_node();
+    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
+    let notifier = crate::delivery::typing::TypingNotifier::new(
+        state.session_registry.clone(),
+        state.shards.clone(),
+    );
+    assert!(notifier.recipients(id, &alice.user).await.expect("memory").is_empty());
+}

@@ -4,7 +4,7 @@
 //! ```text
 //! token = base64url( version u8 | device u64 | length u8, user
 //!                    | groups u16 ( group u32 | index u64 )*
-//!                    | unacked u16 ( conversation 16 )* | mac 32 )
+//!                    | unacked u16 ( conversation 16 )* | has channels u8 | mac 32 )
 //! ```
 //! `unacked` is 0xFFFF if the conversations with unacknowledged messages are not known.
 
@@ -20,7 +20,7 @@ use crate::auth::tokens::{Identity, TokenService};
 pub(crate) type AppliedIndexes = BTreeMap<u32, u64>;
 
 /// The format version. Tokens of any other version are ignored.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 /// Maximum number of unacknowledged conversations in a token. With more, no token is issued; an
 /// older one works as well.
 const UNACKED_MAX: usize = 64;
@@ -41,6 +41,7 @@ const _: () = assert!(
             + 4
             + GROUPS_MAX * 12
             + UNACKED_MAX * 16
+            + 1
             + MAC_BYTES
 );
 
@@ -52,6 +53,9 @@ pub(crate) struct ResumeToken {
     /// The conversations with messages that the device had not acknowledged, or `None` if not
     /// known.
     pub(crate) unacked: Option<BTreeSet<ConversationId>>,
+    /// Whether the user was in any channel. The next connection must subscribe to those even if
+    /// they have not changed.
+    pub(crate) has_channels: bool,
 }
 
 impl ResumeToken {
@@ -77,6 +81,7 @@ impl ResumeToken {
         }
         bytes.extend(unacked.map_or(UNACKED_UNKNOWN.to_be_bytes(), |unacked| count(unacked.len())));
         unacked.into_iter().flatten().for_each(|id| bytes.extend(id.as_bytes()));
+        bytes.push(u8::from(self.has_channels));
         let mac = tokens.resume_mac(&bytes)?;
         bytes.extend(mac.as_ref());
         Some(BASE64.encode(bytes))
@@ -121,7 +126,8 @@ impl ResumeToken {
                 Some((0..count).map(|_| id(&mut reader)).collect::<Option<BTreeSet<_>>>()?)
             }
         };
-        reader.0.is_empty().then_some(Self { indexes, unacked })
+        let has_channels = reader.read_array::<1>()? != [0];
+        reader.0.is_empty().then_some(Self { indexes, unacked, has_channels })
     }
 }
 
@@ -153,7 +159,11 @@ mod tests {
     fn sample_token(unacked: usize) -> ResumeToken {
         let id = |n: usize| ConversationId::direct(&user("alice"), &user(&format!("u{n}")));
         let indexes = (1..=16).map(|group| (group, u64::from(group) * 1000)).collect();
-        ResumeToken { indexes, unacked: Some((0..unacked).map(id).collect()) }
+        ResumeToken {
+            indexes,
+            unacked: Some((0..unacked).map(id).collect()),
+            has_channels: unacked > 0,
+        }
     }
 
     #[test]

@@ -17,7 +17,9 @@ use crate::delivery::presence::PresenceUpdate;
 use crate::runtime::clock::Clock;
 use crate::send::SubmittedMessage;
 use crate::session::AddressProvider;
-use crate::session::protocol::{ChangeAck, ClientRequest, SendAck, SessionOutput, Watermarks};
+use crate::session::protocol::{
+    ChangeAck, ChannelStart, ClientRequest, SendAck, SessionOutput, Watermarks,
+};
 use crate::shard::history::{
     Consistency, HistoryPage, HistoryQuery, HistoryScope, MessageRef, PagePosition,
 };
@@ -151,6 +153,7 @@ impl BinaryCodec {
             SessionOutput::Left(id) => {
                 ServerFrame::Left(frames::Left { conversation: id_bytes(id) })
             }
+            SessionOutput::ChannelHeads(heads) => channel_heads_frame(&heads),
             SessionOutput::CaughtUp => ServerFrame::CaughtUp(frames::CaughtUp {}),
             SessionOutput::Confirmed { tag, conversation, result } => {
                 confirmed_frame(tag, conversation, result)
@@ -305,6 +308,17 @@ fn presence_frame(updates: Vec<(chat::UserId, PresenceUpdate)>) -> ServerFrame {
         }
     });
     ServerFrame::Presence(frames::Presence { users: seen.collect(), tag: 0, problem: None })
+}
+
+fn channel_heads_frame(heads: &[ChannelStart]) -> ServerFrame {
+    let heads = heads.iter().map(|head| frames::ChannelHead {
+        conversation: id_bytes(head.conversation),
+        group: head.group.as_str().to_owned(),
+        last_seq: head.last_seq.0,
+        last_change: head.last_change.0,
+        read: head.read.0,
+    });
+    ServerFrame::ChannelHeads(frames::ChannelHeads { heads: heads.collect() })
 }
 
 fn changed_frame(

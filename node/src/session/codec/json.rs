@@ -28,7 +28,7 @@ use self::statuses::StatusQueue;
 use super::{BATCH_BYTES_MAX, FrameBuffer, check_watch_limit};
 use crate::delivery::fanout::{PartialMessage, SharedMessage};
 use crate::send::SubmittedMessage;
-use crate::session::protocol::{ClientRequest, SendAck, SessionOutput};
+use crate::session::protocol::{ChannelStart, ClientRequest, SendAck, SessionOutput};
 use crate::shard::history::DeliveryStatuses;
 use crate::shard::state::Audience;
 
@@ -205,6 +205,7 @@ impl JsonCodec {
             SessionOutput::ReadElsewhere { conversation, seq } => {
                 out.push(self.read_elsewhere_frame(conversation, seq).into());
             }
+            SessionOutput::ChannelHeads(heads) => out.push(self.channels_frame(&heads).into()),
             SessionOutput::Failed(problem) => {
                 let frame = json!({
                     "connection_id": self.connection_id,
@@ -235,6 +236,24 @@ impl JsonCodec {
             "connection_id": self.connection_id,
             "payload": [],
             "read": { "conversationId": conversation.to_string(), "sequence": seq.0 },
+        });
+        frame.to_string()
+    }
+
+    fn channels_frame(&self, heads: &[ChannelStart]) -> String {
+        let channels = heads.iter().map(|head| {
+            json!({
+                "conversationId": head.conversation.to_string(),
+                "groupId": head.group.as_str(),
+                "lastSequence": head.last_seq.0,
+                "lastChange": head.last_change.0,
+                "readSequence": head.read.0,
+            })
+        });
+        let frame = json!({
+            "connection_id": self.connection_id,
+            "payload": [],
+            "channels": Vec::from_iter(channels),
         });
         frame.to_string()
     }

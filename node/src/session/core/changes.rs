@@ -47,6 +47,14 @@ impl Session {
         pending: PendingChange,
         change: ChangeNumber,
     ) {
+        if self.deliveries.is_channel(pending.conversation) {
+            let (tag, conversation) = (pending.tag, Some(pending.conversation));
+            return self.emit(SessionOutput::ChangesConfirmed {
+                tag,
+                conversation,
+                result: Ok(change),
+            });
+        }
         let (user, device) = (identity.user.clone(), identity.device);
         self.propose_change(pending, Command::ConfirmChanges { user, device, change });
     }
@@ -105,7 +113,7 @@ impl Session {
     }
 
     /// Broadcasts that the user started or stopped typing, unless the same state was just
-    /// broadcast.
+    /// broadcast or the conversation is a channel.
     pub(super) fn set_typing(
         &mut self,
         now: Instant,
@@ -113,7 +121,7 @@ impl Session {
         conversation: ConversationId,
         on: bool,
     ) {
-        if self.typing.try_broadcast(now, conversation, on) {
+        if !self.is_channel(conversation) && self.typing.try_broadcast(now, conversation, on) {
             let typing = TypingEvent { conversation, user: identity.user.clone(), is_typing: on };
             self.actions.push_back(Action::BroadcastTyping(typing));
         }

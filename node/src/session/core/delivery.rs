@@ -164,22 +164,21 @@ impl Session {
                 let (id, seq) = (message.conversation, message.seq);
                 let is_own_send = is_own(&self.sends, identity.device, message);
                 // The client may already have seen a later status of the user's message elsewhere,
-                // so read it from the replica.
-                if self.with_status && !is_own_send && message.sender == identity.user {
+                // so read it from the replica. In a channel the status never changes.
+                let needs_status =
+                    self.with_status && !is_own_send && message.sender == identity.user;
+                if needs_status && !self.deliveries.is_channel(id) {
                     self.deliveries.offer_for_read(id, seq)
                 } else {
                     self.deliveries.offer_message(id, seq, is_own_send)
                 }
             }
             Hint::Cursor(moved) if moved.user == identity.user => {
-                let read_elsewhere = moved.read_on.filter(|(device, _)| *device != identity.device);
-                if let Some((_, seq)) = read_elsewhere {
-                    self.emit(SessionOutput::ReadElsewhere {
-                        conversation: moved.conversation,
-                        seq,
-                    });
-                }
-                return;
+                return self.report_own_read(moved.conversation, moved.read_on);
+            }
+            Hint::ChannelRead(marker) => {
+                return self
+                    .report_own_read(marker.conversation, Some((marker.device, marker.read)));
             }
             Hint::Cursor(moved) => {
                 let user = identity.user.clone();
@@ -221,6 +220,14 @@ impl Session {
         }
     }
 
+    /// Tells the client how far the user has read, if that was on another device.
+    fn report_own_read(&mut self, conversation: ConversationId, read_on: Option<(DeviceId, Seq)>) {
+        let own_device = self.identity().map(|identity| identity.device);
+        if let Some((_, seq)) = read_on.filter(|(device, _)| Some(*device) != own_device) {
+            self.emit(SessionOutput::ReadElsewhere { conversation, seq });
+        }
+    }
+
     /// Recovers from dropped hints by reading the affected conversations from the shard.
     pub(crate) fn handle_lag(&mut self, lag: MailboxLag) {
         if self.identity().is_none() {
@@ -231,7 +238,9 @@ impl Session {
             MailboxLag::Conversations(conversations) => {
                 for conversation in conversations {
                     self.actions.push_back(Action::RefreshPosition(conversation));
-                    self.actions.push_back(Action::ReadFloors(conversation));
+                    if !self.deliveries.is_channel(conversation) {
+                        self.actions.push_back(Action::ReadFloors(conversation));
+                    }
                 }
             }
         }
@@ -304,6 +313,9 @@ impl Session {
     /// Reports other members' progress over the `affected` messages, for which this connection got
     /// no hint.
     pub(crate) fn handle_missed_progress(&mut self, id: ConversationId, affected: &SeqRanges) {
+        if self.deliveries.is_channel(id) {
+            return;
+        }
         if self.deliveries.has_floors(id) {
             // Comparing the current floors with the ones last sent shows what changed.
             self.request_floors(id);
@@ -433,7 +445,7 @@ impl Session {
         }
     }
 
-    fn emit_caught_up(&mut self) {
+    pub(super) fn emit_caught_up(&mut self) {
         if self.identity().is_some() && self.deliveries.take_caught_up() {
             self.emit(SessionOutput::CaughtUp);
         }

@@ -57,7 +57,11 @@ impl Session {
         conversation: ConversationId,
         confirmation: Confirmation,
     ) {
-        let cursor = self.deliveries.cursor(conversation);
+        let mut cursor = self.deliveries.cursor(conversation);
+        if self.deliveries.is_channel(conversation) {
+            // A channel stores only how far the user has read, so any delivery counts as confirmed.
+            cursor.delivered = cursor.delivered.max(confirmation.seq);
+        }
         if covers(cursor, &confirmation) || planted::bug(planted::Bug::ConfirmNotWritten) {
             let conversation = Some(conversation);
             return self.emit(SessionOutput::Confirmed {

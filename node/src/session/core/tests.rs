@@ -73,6 +73,7 @@ fn hint(message: Message) -> Hint {
 fn position_at(next: u64, last: u64) -> DevicePosition {
     DevicePosition {
         kind: kind(),
+        is_channel: false,
         visible_from: Seq(1),
         next: Seq(next),
         last: Seq(last),

@@ -48,8 +48,8 @@ impl DeliveryTracker {
         if change.number < state.next_change {
             return HintAction::Nothing;
         }
-        if change.number > state.next_change || change.after >= state.next || !self.caught_up {
-            // An earlier message or change has not been sent yet.
+        let follows_unsent = change.number > state.next_change || change.after >= state.next;
+        if follows_unsent || !self.caught_up || !state.trusts_hints {
             self.queue_read(id);
             self.queue_change_read(id);
             return HintAction::Nothing;
@@ -64,6 +64,9 @@ impl DeliveryTracker {
         while let Some(id) = self.change_read_queue.pop_front() {
             let Some(state) = self.conversations.get_mut(&id) else { continue };
             state.change_queued = false;
+            if state.must_skip() {
+                return Some(PendingRead::Channels([id].into()));
+            }
             if state.next > state.last_seq && state.next_change <= state.last_change {
                 return Some(PendingRead::Changes(id, ChangeNumber(state.next_change.0 - 1)));
             }

@@ -59,7 +59,8 @@ impl Driver {
         let is_reload = self.positions_loaded || self.loads_in_flight > 0;
         self.loads_in_flight += 1;
         // Clone `initial_heads`: a second load may overtake the first.
-        let (resume_from, initial_heads) = (self.resume_from.take(), self.initial_heads.clone());
+        let initial_heads = self.initial_heads.clone();
+        let resume_from = self.resume_from.take().map(|token| *token);
         let context = Arc::clone(&self.context);
         let status_sent_through = (!self.binary).then(|| self.status_sent_through.clone());
         self.background.push(Box::pin(async move {
@@ -136,7 +137,7 @@ impl Driver {
         mut confirmed: NewestConfirmed,
         slots: Option<&[Range<u16>]>,
     ) {
-        let LoadedPositions { fresh, unavailable, positions, recent, mode } = loaded;
+        let LoadedPositions { fresh, unavailable, positions, channels, recent, mode } = loaded;
         self.loads_in_flight -= 1;
         unavailable.iter().for_each(|slot| self.mark_unavailable(*slot));
         if self.unavailable.is_none() {
@@ -173,6 +174,7 @@ impl Driver {
                 }
             }
         }
+        channels.into_iter().for_each(|id| self.session.request_channel_check(id));
         match slots {
             Some(slots) => self.session.handle_slot_positions(positions, &fresh, slots),
             None => self.session.handle_positions(positions, &fresh),
@@ -289,7 +291,8 @@ impl Driver {
             self.advance_status_sent();
             applied = self.status_sent_through.clone();
         }
-        ResumeToken { indexes: applied, unacked: Some(unconfirmed) }
+        let has_channels = self.session.has_channels();
+        ResumeToken { indexes: applied, unacked: Some(unconfirmed), has_channels }
             .encode(&identity, &self.context.tokens)
     }
 

@@ -6,8 +6,8 @@
 //! skipped, and no resume token is issued. Once the shard answers again, the skipped slots are
 //! reloaded like those whose events were missed.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chat::{ChangeNumber, ConversationId, Seq};
@@ -18,10 +18,11 @@ use transport::CloseReason;
 
 use super::{Completion, Driver};
 use crate::delivery::fanout::TypingEvent;
-use crate::session::reads::batch::READ_TIMEOUT;
-use crate::session::reads::positions::read_position;
+use crate::session::reads::batch::{READ_TIMEOUT, read_conversations};
+use crate::session::reads::positions::{ReadChannelPositions, read_position};
 use crate::session::reads::{ReadChanges, ReadFloors, ReadMessages, is_permanent};
 use crate::session::setup;
+use crate::shard::query::Recency;
 
 /// For each unavailable shard, the slot after its last one, and the lowest slot that was not read.
 #[derive(Default)]
@@ -35,8 +36,7 @@ impl Driver {
         slot: u16,
         read: impl Future<Output = Result<T, Problem>>,
     ) -> Option<T> {
-        let shards = self.unavailable.as_ref();
-        if !shards.is_some_and(|it| it.0.contains_key(&self.context.router.shard_end(slot))) {
+        if !self.is_unavailable(slot) {
             self.should_yield |= self.context.shards.held(slot).is_none();
             match timeout(READ_TIMEOUT, read).await {
                 Ok(Ok(output)) => return Some(output),
@@ -51,6 +51,11 @@ impl Driver {
         }
         self.mark_unavailable(slot);
         None
+    }
+
+    fn is_unavailable(&self, slot: u16) -> bool {
+        let shards = self.unavailable.as_ref();
+        shards.is_some_and(|it| it.0.contains_key(&self.context.router.shard_end(slot)))
     }
 
     /// Records that `slot` could not be read, and waits in the background for its shard.
@@ -111,12 +116,47 @@ impl Driver {
     }
 
     pub(super) async fn refresh_position(&mut self, id: ConversationId) {
+        if self.session.is_channel(id) {
+            return self.session.request_channel_check(id);
+        }
         let Some(identity) = self.identity.clone() else { return };
         let shards = self.context.shards.clone();
         let read = read_position(&shards, identity, id, self.session.has_position(id));
         if let Some(position) = self.read(id.slot(), read).await {
             self.session.handle_position(id, position);
         }
+    }
+
+    /// Subscribes to `channels`, and then reads the membership and head of each. A subscription
+    /// stays only if the read has found the user to be a member.
+    pub(super) async fn check_channels(&mut self, channels: BTreeSet<ConversationId>) {
+        let (Some(identity), Some(mailbox)) = (self.identity.clone(), &self.mailbox) else {
+            return;
+        };
+        let mut readable = Vec::new();
+        for id in &channels {
+            if !self.is_unavailable(id.slot()) {
+                mailbox.subscribe(*id);
+                readable.push((*id, ()));
+            }
+        }
+        let (context, read) = (Arc::clone(&self.context), ReadChannelPositions(identity));
+        self.should_yield |=
+            readable.iter().any(|(id, ())| context.shards.held(id.slot()).is_none());
+        let positions =
+            match read_conversations(&context, Recency::Monotonic, &read, readable).await {
+                Ok(result) => BTreeMap::from_iter(result.outputs),
+                Err(problem) => return self.session.fail(problem, CloseReason::Internal),
+            };
+        for id in &channels {
+            if !positions.contains_key(id) {
+                self.mark_unavailable(id.slot());
+            }
+            if let (None | Some(None), Some(mailbox)) = (positions.get(id), &self.mailbox) {
+                mailbox.unsubscribe(*id);
+            }
+        }
+        self.session.handle_channels(channels, positions);
     }
 
     pub(super) async fn read_floors(&mut self, id: ConversationId) {

@@ -31,6 +31,7 @@ pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
     server.register::<ReadPosition>();
     batch::register::<ReadLastSeqs>(server, recent);
     batch::register::<ReadPositions>(server, recent);
+    batch::register::<ReadChannelPositions>(server, recent);
 }
 
 /// What the user's shard says about the conversations of one device.
@@ -159,6 +160,8 @@ impl ConversationRead for ReadLastSeqs {
 pub(in crate::session) struct ReadPositions {
     pub(in crate::session) identity: Identity,
     pub(in crate::session) since: Option<Arc<AppliedIndexes>>,
+    /// Whether the position in a channel is needed even if that has not changed.
+    pub(in crate::session) with_channels: bool,
 }
 
 /// The input of [`ReadPositions`].
@@ -195,15 +198,45 @@ impl ConversationRead for ReadPositions {
     ) -> Result<PositionResponse, StoreError> {
         let since = self.since.as_deref();
         let has_changed = since.and_then(|since| recent.has_changed(shard.group(), since, id));
-        let mut found = match has_changed {
-            Some(false) if !request.is_required => None,
-            _ => position(&**shard, &self.identity, id, request.start)?,
+        let is_needed = has_changed != Some(false)
+            || request.is_required
+            || (self.with_channels && shard.head(id)?.is_some_and(|head| head.is_channel()));
+        let mut found = match is_needed {
+            true => position(&**shard, &self.identity, id, request.start)?,
+            false => None,
         };
-        if let Some((position, _)) = &mut found {
+        if let Some((position, _)) = found.as_mut().filter(|(it, _)| !it.is_channel) {
             position.skip_own_until = request.skip_own_until;
             position.next = skip_own_messages(&**shard, self.identity.device, id, position)?;
         }
         Ok(PositionResponse { position: found, is_tracked: has_changed.is_some() })
+    }
+}
+
+/// Reads a device's position in a channel. Returns `None` if the user is not a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub(in crate::session) struct ReadChannelPositions(pub(in crate::session) Identity);
+
+impl ConversationRead for ReadChannelPositions {
+    const NAME: &'static str = "session_channel_positions";
+    type Input = ();
+    type Output = Option<DevicePosition>;
+
+    fn read(
+        &self,
+        shard: &HeldShard,
+        _recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<Option<DevicePosition>, StoreError> {
+        let Some((mut position, _)) = position(&**shard, &self.0, id, DeviceStart::default())?
+        else {
+            return Ok(None);
+        };
+        let view = shard.view(id, &[&self.0.user])?;
+        let read = view.map_or(Seq(0), |view| view.user_progress(&self.0.user).read);
+        position.cursor = Watermarks { delivered: read, read };
+        Ok(Some(position))
     }
 }
 
@@ -282,7 +315,9 @@ fn position(
     let start = start.resolve(replica, id, &identity.user, head.last_seq)?;
     let cursor = replica.cursor(id, identity.device)?;
     let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
+    let is_channel = head.is_channel();
     let next_change = match planted::bug(planted::Bug::OfflineChangesSkipped) {
+        _ if is_channel => history::changes_visible_from(&head.kind, &member),
         true => head.last_change.next(),
         false => first_missing_change(replica, id, (&head, &member), (&cursor, start))?,
     };
@@ -293,6 +328,7 @@ fn position(
         if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
     let position = DevicePosition {
         kind: Arc::new(head.kind),
+        is_channel,
         visible_from,
         next: received.next().max(visible_from),
         last: head.last_seq,

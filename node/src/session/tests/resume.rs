@@ -241,8 +241,11 @@ async fn resume_across_split_catches_up_with_both_shards() {
     let placement = Arc::new(RwLock::new(TestPlacement { held: Vec::new(), remote }));
     context.shards = Shards::with_test_placement(placement, context.router.clone());
     // The token comes from a node that has already applied the split.
-    let resume_from =
-        ResumeToken { indexes: [(1, 99), (2, 99)].into(), unacked: Some(BTreeSet::new()) };
+    let resume_from = ResumeToken {
+        indexes: [(1, 99), (2, 99)].into(),
+        unacked: Some(BTreeSet::new()),
+        has_channels: false,
+    };
     let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
     assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);
     let linearized = route.linearized.lock();
@@ -279,7 +282,11 @@ async fn resume_without_conversations_catches_up_only_with_the_list() {
     let (fake, _, _alice, bob) = setup();
     let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), linearized: Mutex::default() });
     let context = session_context(&fake, SessionRegistry::default(), route.clone());
-    let resume_from = ResumeToken { indexes: [(1, 99)].into(), unacked: Some(BTreeSet::new()) };
+    let resume_from = ResumeToken {
+        indexes: [(1, 99)].into(),
+        unacked: Some(BTreeSet::new()),
+        has_channels: false,
+    };
     let slot = bob.user.slot();
     let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
     assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);

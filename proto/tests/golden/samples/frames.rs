@@ -269,6 +269,18 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
             }),
         ),
         (
+            "channel_heads",
+            ServerFrame::ChannelHeads(frames::ChannelHeads {
+                heads: vec![frames::ChannelHead {
+                    conversation: Bytes::from_static(&[7; 16]),
+                    group: "news".into(),
+                    last_seq: 300,
+                    last_change: 4,
+                    read: 298,
+                }],
+            }),
+        ),
+        (
             "go_away",
             ServerFrame::GoAway(frames::GoAway {
                 addresses: vec!["127.0.0.1:7410".into()],

@@ -54,6 +54,7 @@ impl Device {
             // Simulated devices do not use change confirmation responses, conversation lists,
             // presence, resume tokens, node lists or typing indicators.
             ServerFrame::ChangesConfirmed(_)
+            | ServerFrame::ChannelHeads(_)
             | ServerFrame::Left(_)
             | ServerFrame::Presence(_)
             | ServerFrame::Resume(_)

@@ -168,6 +168,32 @@ pub(super) struct ReadFrame {
     read: ReadPosition,
 }
 
+/// Says where live delivery of some channels starts. Sent on connecting, on joining a channel, and
+/// after the connection has fallen far behind. Earlier messages are in the history.
+#[derive(Serialize, ToSchema)]
+pub(super) struct ChannelsFrame {
+    #[schema(max_length = 64)]
+    connection_id: String,
+    /// Always empty.
+    #[schema(max_items = 0)]
+    payload: Vec<Value>,
+    channels: Vec<ChannelHead>,
+}
+
+/// The head of a channel.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct ChannelHead {
+    conversation_id: ConversationId,
+    group_id: Name,
+    /// The connection receives the messages after this one.
+    last_sequence: u64,
+    /// The connection receives the changes after this one.
+    last_change: u64,
+    /// The user has read everything up to this message, on some device.
+    read_sequence: u64,
+}
+
 /// Presence of watched users: first all of them, then an update whenever one goes online or
 /// offline.
 #[derive(Serialize, ToSchema)]

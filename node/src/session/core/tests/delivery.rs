@@ -439,3 +439,27 @@ async fn status_covers_missed_progress_but_not_reads_before_connecting() {
     assert_eq!(affected(&mut script), Some((7, 8)));
     script.expect_idle();
 }
+
+#[tokio::test]
+async fn hint_after_a_failed_channel_check_is_not_delivered_without_a_read() {
+    let id = conversation();
+    let group = chat::GroupId::parse("news").expect("valid");
+    let (name, history) = (String::new(), chat::HistoryVisibility::All);
+    let kind = Arc::new(ConversationKind::Group { group, name, history });
+    let position = DevicePosition { kind, is_channel: true, ..position_at(1, 4) };
+    let mut script = Script::open(&[]);
+    assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
+    script.session.handle_position(id, Some(position.clone()));
+    assert!(matches!(script.session.poll_action(), Some(Action::CheckChannels(_))));
+    script.session.handle_channels([id].into(), [(id, Some(position))].into());
+    assert!(matches!(script.next_output(), SessionOutput::ChannelHeads(_)));
+    script.session.handle_hint(hint(from_bob(5)));
+    assert!(matches!(script.next_output(), SessionOutput::Live(_)));
+
+    script.session.handle_channels([id].into(), BTreeMap::new());
+    script.session.handle_hint(hint(from_bob(6)));
+    assert!(matches!(script.session.poll_action(), Some(Action::ReadMessages { .. })));
+    script.session.handle_page(id, None);
+    assert!(matches!(script.next_output(), SessionOutput::Left(_)));
+    script.expect_idle();
+}
