@@ -7,7 +7,7 @@ use crate::messages::Message;
 use crate::retention::Retention;
 use crate::scalars::{ConversationId, Custom, DateTime, Name};
 
-/// Whether a conversation is between two users or in a group.
+/// Whether a conversation is between two users, in a group or in a channel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum ConversationKind {
@@ -15,6 +15,8 @@ pub enum ConversationKind {
     Direct,
     /// In a group.
     Group,
+    /// In a channel.
+    Channel,
 }
 
 /// A conversation as seen by one of its members.
@@ -23,13 +25,13 @@ pub enum ConversationKind {
 pub struct Conversation {
     /// The conversation.
     pub conversation_id: ConversationId,
-    /// Direct or group.
+    /// Direct, group or channel.
     pub kind: ConversationKind,
     /// The other user; direct conversations only.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub user_id: Option<Name>,
-    /// Group conversations only.
+    /// Groups and channels only.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub group_id: Option<Name>,
@@ -41,7 +43,7 @@ pub struct Conversation {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub custom: Option<Custom>,
-    /// The number of members of the group.
+    /// The number of members of the group or channel.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub member_count: Option<usize>,
@@ -59,7 +61,7 @@ pub struct Conversation {
     /// True if the caller gets no push notifications for this conversation.
     #[serde(default)]
     pub muted: bool,
-    /// The caller has received the messages up to this sequence.
+    /// The caller has received the messages up to this sequence. In a channel, the same as `read`.
     pub delivered: u64,
     /// The caller has read the messages up to this sequence.
     pub read: u64,

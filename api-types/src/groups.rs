@@ -1,10 +1,26 @@
-//! Groups, their members and invitations.
+//! Groups and channels, their members and invitations.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use crate::retention::Retention;
 use crate::scalars::{ConversationId, Custom, DateTime, InvitationToken, Name};
+
+/// Whether a group is a channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupKind {
+    /// Up to 1,024 members, who all send messages and see each other's receipts.
+    Group,
+    /// Up to 100,000 members besides the owners and admins, who alone post. It has no receipts.
+    Channel,
+}
+
+impl From<&chat::ConversationHead> for GroupKind {
+    fn from(head: &chat::ConversationHead) -> Self {
+        if head.is_channel() { Self::Channel } else { Self::Group }
+    }
+}
 
 /// A member's role in a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -14,7 +30,7 @@ pub enum Role {
     Owner,
     /// May also add and remove members, and rename the group.
     Admin,
-    /// May read and send messages.
+    /// May read, react and, except in a channel, send messages.
     Member,
 }
 
@@ -70,17 +86,21 @@ impl From<HistoryVisibility> for chat::HistoryVisibility {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateGroupRequest {
+    /// Defaults to `group`. It cannot be changed later.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "crate::scalars::optional_variant_name")]
+    pub kind: Option<GroupKind>,
     /// Generated if omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_id: Option<Name>,
     /// The display name. At most 256 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// The other initial members.
+    /// The other initial members; at most 1,000 for a channel.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 1024)]
     pub members: Option<Vec<Name>>,
-    /// Defaults to `since_join`.
+    /// Defaults to `since_join` for a group, and to `all` for a channel.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(default, deserialize_with = "crate::scalars::optional_variant_name")]
     pub history: Option<HistoryVisibility>,
@@ -107,6 +127,8 @@ pub struct Group {
     pub group_id: Name,
     /// The group's conversation.
     pub conversation_id: ConversationId,
+    /// Group or channel.
+    pub kind: GroupKind,
     /// The display name.
     #[schema(max_length = 256)]
     pub name: String,
@@ -116,9 +138,13 @@ pub struct Group {
     pub custom: Option<Custom>,
     /// Which messages new members can read.
     pub history: HistoryVisibility,
-    /// The current members.
+    /// The current members; of a channel, only the owners and admins.
     #[schema(max_items = 1024)]
     pub members: Vec<Member>,
+    /// The number of all members.
+    pub member_count: usize,
+    /// The caller's role.
+    pub role: Role,
     /// When the group was created.
     pub created_at: DateTime,
     /// Null if messages are kept forever.
@@ -136,10 +162,31 @@ pub struct Member {
     pub role: Role,
 }
 
+/// The size of a page of members.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct MemberLimitQuery {
+    /// Page size; defaults to 100.
+    #[serde(default, deserialize_with = "crate::query::limit")]
+    #[param(minimum = 1, maximum = 1000)]
+    pub limit: Option<u32>,
+}
+
+/// A page of a group's members, sorted by id.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct MemberPage {
+    /// The members.
+    #[schema(max_items = 1000)]
+    pub members: Vec<Member>,
+    /// The `after` of the next page; null at the end.
+    #[schema(required)]
+    pub next: Option<String>,
+}
+
 /// Adds users to a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AddMembersRequest {
-    /// The users to add.
+    /// The users to add; at most 1,000 for a channel.
     #[schema(min_items = 1, max_items = 1024)]
     pub members: Vec<Name>,
 }

@@ -26,7 +26,7 @@ pub struct BlockList {
     pub blocks: Vec<ListedUser>,
 }
 
-/// Where a page of bans or reports starts.
+/// Where a page of members, bans or reports starts.
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct AfterQuery {

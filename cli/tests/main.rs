@@ -29,6 +29,7 @@ mod api_keys;
 mod backup;
 mod bootstrap;
 mod cert;
+mod channels;
 mod chat_command;
 mod command_line;
 mod completions;

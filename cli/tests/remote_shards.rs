@@ -47,6 +47,7 @@ fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
         gateways.find_name(prefix, |name| vec![user(name).slot(), direct_slot(name)])
     });
     let group = gateways.find_name("group", |name| vec![chat::slot_of(name.as_bytes())]);
+    let news = gateways.find_name("news", |name| vec![chat::slot_of(name.as_bytes())]);
     let replicas = shard_of(&shards, direct_slot(&ann)).voters.clone();
     for slot in [user(&ann).slot(), user(&ben).slot(), direct_slot(&ann)] {
         gateways.assert_not_held(&cluster, shard_of(&shards, slot));
@@ -74,6 +75,7 @@ fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
     steps.run("push", Box::pin(push_by_webhook(ann, ben)));
     steps.run("encryption", Box::pin(encryption(ann, ben, &group, home.dir.path())));
     steps.run("backend API and event feed", Box::pin(backend(ben, &key, &bot)));
+    steps.run("channel", Box::pin(channel(ann, ben, &news)));
     steps.run("sign-out", Box::pin(sign_out(ann, ben)));
     steps.run("source failure", Box::pin(source_failure(ann, ben, &mut cluster, &replicas)));
     let outage = unavailable_shard(ben, &mut cluster, &shards, direct_slot(&ann.name));
@@ -217,10 +219,10 @@ async fn encryption(ann: &User, ben: &User, group: &str, dir: &Path) {
 }
 
 async fn backend(ben: &User, key: &str, bot: &str) {
-    let backend = User { token: key.to_owned(), ..ben.clone() };
+    let backend = ben.with_token(key.to_owned());
     let start = backend.ok("GET /v1/admin/events", json!({})).await;
     backend.ok(&format!("PUT /v1/admin/users/{bot}"), json!({})).await;
-    User { token: as_user(key, bot), ..ben.clone() }.send_to(ben, "backend").await;
+    ben.with_token(as_user(key, bot)).send_to(ben, "backend").await;
     let request =
         format!("GET /v1/admin/events?cursor={}", start["cursor"].as_str().expect("text"));
     for (kind, field, value) in
@@ -229,6 +231,28 @@ async fn backend(ben: &User, key: &str, bot: &str) {
         let is_wanted = |event: &Value| event["type"] == kind && event["data"][field] == value;
         backend.poll(&request, |page| elements(&page["events"]).any(is_wanted)).await;
     }
+}
+
+async fn channel(ann: &User, ben: &User, channel: &str) {
+    let body = json!({ "kind": "channel", "groupId": channel, "members": [ben.name] });
+    let id = ann.ok("POST /v1/groups", body).await["conversationId"].take();
+    let members = ann.ok(&format!("GET /v1/groups/{channel}/members"), json!({})).await;
+    assert_eq!(elements(&members["members"]).count(), 2, "{members}");
+    let mut chat = ben.connect("").await;
+    chat.field("resume", Value::is_string).await;
+    let post = json!({ "groupId": channel, "messageId": "post", "messageText": "post" });
+    ann.ok("POST /v1/messages", post.clone()).await;
+    chat.receive("post").await;
+    assert_eq!(ben.call("POST /v1/messages", post).await.1["code"], "posting_not_allowed");
+    assert!(has_message(&ben.ok(&format!("GET /messages/{channel}"), json!({})).await, "post"));
+    let has_unread = |list: &Value, count: u64| {
+        let is_wanted = |entry: &Value| entry["groupId"] == channel && entry["unread"] == count;
+        elements(&list["conversations"]).any(is_wanted)
+    };
+    ben.poll("GET /v1/conversations", |list| has_unread(list, 1)).await;
+    let read = format!("PUT /v1/conversations/{}/read", id.as_str().expect("an id"));
+    ben.ok(&read, json!({ "sequence": 1 })).await;
+    ben.poll("GET /v1/conversations", |list| has_unread(list, 0)).await;
 }
 
 async fn sign_out(ann: &User, ben: &User) {
@@ -403,7 +427,7 @@ impl Gateways {
 
 /// A session, and the node that it uses.
 #[derive(Clone)]
-struct User {
+pub(crate) struct User {
     name: String,
     token: String,
     /// The response to the sign-in.
@@ -413,7 +437,7 @@ struct User {
 }
 
 impl User {
-    async fn sign_up(name: &str, api: RestClient, config: Config) -> Self {
+    pub(crate) async fn sign_up(name: &str, api: RestClient, config: Config) -> Self {
         let status = api.register(name, PASSWORD).await;
         // A retry may find the name taken by the first attempt.
         assert!(matches!(status, 201 | 409), "the sign-up failed with status {status}");
@@ -427,12 +451,17 @@ impl User {
         Self { name: name.to_owned(), token, session, api, config }
     }
 
+    /// Returns a caller at the same node with another bearer token, such as an API key.
+    pub(crate) fn with_token(&self, token: String) -> Self {
+        Self { token, ..self.clone() }
+    }
+
     /// Returns this session at the node of `other`.
     fn via(&self, other: &User) -> Self {
         Self { api: other.api, config: other.config.clone(), ..self.clone() }
     }
 
-    async fn call(&self, request: &str, body: Value) -> (u16, Value) {
+    pub(crate) async fn call(&self, request: &str, body: Value) -> (u16, Value) {
         within(&format!("{request} is neither unavailable nor rate limited"), async {
             loop {
                 match self.api.call(request, &self.token, body.clone()).await {
@@ -444,14 +473,14 @@ impl User {
         .await
     }
 
-    async fn ok(&self, request: &str, body: Value) -> Value {
+    pub(crate) async fn ok(&self, request: &str, body: Value) -> Value {
         let (status, response) = self.call(request, body).await;
         assert_eq!(status / 100, 2, "{request}: {status} {response}");
         response
     }
 
     /// Repeats a request until its response is as expected.
-    async fn poll(&self, request: &str, is_expected: impl Fn(&Value) -> bool) {
+    pub(crate) async fn poll(&self, request: &str, is_expected: impl Fn(&Value) -> bool) {
         let mut response = Value::Null;
         let polling = async {
             while !is_expected(&response) {
@@ -468,12 +497,12 @@ impl User {
         json!({ "receiverId": self.name, "messageId": text, "messageText": text })
     }
 
-    async fn send_to(&self, other: &User, text: &str) {
+    pub(crate) async fn send_to(&self, other: &User, text: &str) {
         self.ok("POST /v1/messages", other.message(text)).await;
     }
 
     /// Opens a JSON connection. `resume_token` is empty for a first connection.
-    async fn connect(&self, resume_token: &str) -> Chat {
+    pub(crate) async fn connect(&self, resume_token: &str) -> Chat {
         let tls = self.config.tls().expect("a valid CA certificate");
         let dial = transport::dial::websocket(&tls, self.config.nodes[0], Encoding::Text, None);
         let FramedConnection { mut reader, writer, .. } = dial.await.expect("the node listens");
@@ -511,7 +540,7 @@ impl User {
 }
 
 /// A connection that speaks the JSON protocol.
-struct Chat {
+pub(crate) struct Chat {
     writer: FrameWriter,
     frames: mpsc::UnboundedReceiver<Value>,
     reader_task: JoinHandle<()>,
@@ -519,7 +548,7 @@ struct Chat {
 }
 
 impl Chat {
-    async fn send(&mut self, frame: Value) {
+    pub(crate) async fn send(&mut self, frame: Value) {
         let sent = self.writer.send(&mut [Bytes::from(frame.to_string())].into()).await;
         sent.expect("the connection is open");
     }
@@ -540,16 +569,24 @@ impl Chat {
     }
 
     /// Waits for a frame whose field `name` is as expected, and returns the field.
-    async fn field(&mut self, name: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn field(
+        &mut self,
+        name: &str,
+        is_expected: impl Fn(&Value) -> bool,
+    ) -> Value {
         let select = |frame: Value| frame.get(name).filter(|field| is_expected(field)).cloned();
         self.find(&format!("a frame has the expected `{name}`"), select).await
     }
 
-    async fn item(&mut self, description: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) async fn item(
+        &mut self,
+        description: &str,
+        is_wanted: impl Fn(&Value) -> bool,
+    ) -> Value {
         self.find(description, |frame| items(&frame).into_iter().find(&is_wanted)).await
     }
 
-    async fn receive(&mut self, text: &str) -> Value {
+    pub(crate) async fn receive(&mut self, text: &str) -> Value {
         self.item(&format!("`{text}` is delivered"), |item| item["messageText"] == text).await
     }
 
@@ -579,7 +616,7 @@ impl Drop for Chat {
 }
 
 /// Returns the elements of a JSON array, or none for any other value.
-fn elements(list: &Value) -> std::slice::Iter<'_, Value> {
+pub(crate) fn elements(list: &Value) -> std::slice::Iter<'_, Value> {
     list.as_array().map(Vec::as_slice).unwrap_or_default().iter()
 }
 
@@ -589,6 +626,6 @@ fn items(frame: &Value) -> Vec<Value> {
     parts.flat_map(|part| elements(&part["payload"])).cloned().collect()
 }
 
-fn has_message(page: &Value, text: &str) -> bool {
+pub(crate) fn has_message(page: &Value, text: &str) -> bool {
     items(page).iter().any(|item| item["messageText"] == text)
 }

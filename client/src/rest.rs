@@ -169,6 +169,7 @@ impl RestClient {
         full_history: bool,
     ) -> Result<crate::GroupIds, RestError> {
         let body = CreateGroupRequest {
+            kind: None,
             custom: None,
             group_id: group.map(Into::into),
             name: Some(name.to_owned()),

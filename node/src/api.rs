@@ -25,6 +25,7 @@ pub(crate) mod fake;
 mod groups;
 mod hooks;
 mod invitations;
+mod members;
 mod messages;
 mod mute;
 pub(crate) mod problems;
@@ -170,6 +171,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(groups::show)),
         Route::new(routes!(groups::update)),
         Route::new(routes!(groups::set_role)),
+        Route::new(routes!(members::list)),
         Route::new(routes!(groups::add)),
         Route::new(routes!(groups::remove)),
         Route::new(routes!(invitations::create)),
@@ -247,6 +249,7 @@ pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<Batch<groups::ReadDepartures>>();
     server.register::<invitations::AuthorizeInvitation>();
     server.register::<invitations::PreviewInvitation>();
+    server.register::<members::ReadMemberPage>();
     server.register::<messages::ReadMessage>();
     server.register::<proposals::ReadRoster>();
     server.register::<reports::FindOpenReport>();

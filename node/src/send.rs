@@ -38,7 +38,7 @@ pub(crate) use self::outcome::{
 pub(crate) use self::policy::Policies;
 pub(crate) use self::proposal::{Proposal, SubmittedMessage};
 pub(crate) use self::queries::register_queries;
-use self::queries::{IsStored, ReadHeadForMember};
+use self::queries::{IsStored, ReadHeadForSender};
 use crate::assets::{AssetService, referenced_assets};
 use crate::runtime::clock::Entropy;
 use crate::shard::config_watch::{FeatureLevelSource, require_encryption_support};
@@ -146,7 +146,7 @@ impl SendPipeline {
             let to = Destination::Receiver(receiver.as_str());
             return self.hook.call(&hook::describe(proposal, author, to)).await;
         }
-        let head = self.require_member(proposal.conversation, author).await?;
+        let head = self.require_sender(proposal.conversation, author).await?;
         let to = Destination::for_sender(&head.kind, author);
         self.hook.call(&hook::describe(proposal, author, to)).await
     }
@@ -193,20 +193,23 @@ impl SendPipeline {
         self.shards.query_with(recency, query).await
     }
 
-    /// Checks that `user` is a member, and returns the conversation's head. Only a
-    /// refusal is linearizable.
+    /// Checks that `user` is a member who may send messages, and returns the conversation's head.
+    /// Only a refusal is linearizable.
     ///
     /// # Errors
-    /// `not_a_member` for a group and otherwise `no_such_conversation`, as the shard would answer.
-    pub(crate) async fn require_member(
+    /// `not_a_member`, `posting_not_allowed` or `no_such_conversation`, as the shard would answer.
+    pub(crate) async fn require_sender(
         &self,
         id: ConversationId,
         user: &UserId,
     ) -> Result<ConversationHead, Problem> {
-        let query = || ReadHeadForMember { id, user: user.clone() };
+        let query = || ReadHeadForSender { id, user: user.clone() };
         match self.shards.query(query()).await {
             Err(Problem {
-                code: ProblemCode::NotAMember | ProblemCode::NoSuchConversation,
+                code:
+                    ProblemCode::NotAMember
+                    | ProblemCode::PostingNotAllowed
+                    | ProblemCode::NoSuchConversation,
                 ..
             }) => {}
             result => return result,

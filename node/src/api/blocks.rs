@@ -19,7 +19,7 @@ use super::caller::Caller;
 use super::extract::{self, PathParam, invalid_field};
 use super::problems::{self, ApiError};
 use crate::shard::history::batch::{KeyRead, read_keys};
-use crate::shard::history::{self, Consistency, Replica};
+use crate::shard::history::{self, Replica};
 use crate::shard::proposals::commit_info;
 use crate::shard::query::Recency;
 use crate::shard::router::RouteError;
@@ -125,14 +125,11 @@ impl ApiState {
         let others: Vec<UserId> = members.iter().filter(|member| *member != by).cloned().collect();
         let read = ReadHasBlocked(by.clone());
         let have_blocked = read_keys(&self.shards, Recency::Linearizable, &read, &others).await?;
-        if !have_blocked.contains(&true) {
-            return Ok(());
-        }
-        self.history.catch_up(group, Consistency::Linearizable).await?;
-        let joined = self.shards.members(group).await?;
-        let mut blocks = others.iter().zip(have_blocked);
-        let blocker =
-            blocks.find(|(member, has_blocked)| *has_blocked && !joined.contains_key(*member));
+        let blocks = others.into_iter().zip(have_blocked);
+        let blockers: Vec<UserId> =
+            blocks.filter_map(|(member, has_blocked)| has_blocked.then_some(member)).collect();
+        let joined = self.lists.are_members(Recency::Linearizable, group, by, &blockers).await?;
+        let blocker = blockers.iter().zip(joined).find(|(_, is_member)| !is_member);
         let Some((member, _)) = blocker else { return Ok(()) };
         let detail = format!("{member} has blocked you; leave them out of members");
         Err(Problem::new(ProblemCode::Blocked, detail).with_field("members"))

@@ -88,10 +88,14 @@ fn list_entry(user: &UserId, summary: ConversationSummary, muted: bool) -> api::
             (api::ConversationKind::Direct, Some(peer.into()), None, None)
         }
         ConversationKind::Group { group, name, .. } => {
-            (api::ConversationKind::Group, None, Some(group.into()), Some(name.clone()))
+            let kind = match head.is_channel() {
+                true => api::ConversationKind::Channel,
+                false => api::ConversationKind::Group,
+            };
+            (kind, None, Some(group.into()), Some(name.clone()))
         }
     };
-    let is_group = kind == api::ConversationKind::Group;
+    let is_group = kind != api::ConversationKind::Direct;
     let last_message = last_message.map(|LastMessage { message, overlay, status }| {
         let to = Destination::for_sender(&head.kind, &message.sender);
         message_response(MessageView { message: &message, overlay: overlay.as_ref(), to, status })

@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use api_types::admin_users::User;
-use api_types::groups::Role;
+use api_types::groups::{GroupKind, Role};
 use api_types::scalars;
 use axum::body::Body;
 use axum::extract::State;
@@ -172,7 +172,7 @@ fn membership(id: ConversationId, view: &ConversationView, user: &UserId) -> Val
         ConversationKind::Group { group, name, .. } => {
             // The name may have been changed since the user left.
             let name = role.is_some().then_some(name);
-            json!({ "kind": "group", "groupId": group.as_str(), "name": name })
+            json!({ "kind": GroupKind::from(&view.head), "groupId": group.as_str(), "name": name })
         }
     };
     membership["conversationId"] = id.to_string().into();

@@ -1,17 +1,19 @@
 //! Group endpoints: create, show, rename and delete a group, and manage its members and their roles.
+//! A channel is a group, and has the same endpoints.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::sync::Arc;
 
 use api_types::groups::{
-    AddMembersRequest, CreateGroupRequest, Group, GroupIds, Member, Membership, SetRoleRequest,
-    UpdateGroupRequest, UpdatedGroup,
+    AddMembersRequest, CreateGroupRequest, Group, GroupIds, GroupKind, Member, Membership,
+    SetRoleRequest, UpdateGroupRequest, UpdatedGroup,
 };
 use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use chat::limits::MEMBERS_MAX;
+use chat::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX};
 use chat::{
     Command, ConversationId, ConversationKind, CustomData, Departure, GroupId, HistoryVisibility,
     Role, UserId,
@@ -31,7 +33,7 @@ use crate::shard::history::Replica;
 use crate::shard::history::batch::{KeyRead, read_keys};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 
-/// Create a group.
+/// Create a group or a channel.
 #[utoipa::path(
     post,
     path = "/v1/groups",
@@ -66,10 +68,15 @@ pub(super) async fn create(
         None => state.generate_group_id(),
     };
     let name = display_name::normalize(&request.name.unwrap_or_default());
-    let history = request.history.map_or(HistoryVisibility::SinceJoin, Into::into);
+    let channel = request.kind == Some(GroupKind::Channel);
+    let history = match request.history {
+        Some(history) => history.into(),
+        None if channel => HistoryVisibility::All,
+        None => HistoryVisibility::SinceJoin,
+    };
     let custom = parse_custom(request.custom.as_ref())?;
     state.pipeline.policies.check_new_group(&caller, request.group_id.is_some()).await?;
-    let members = state.parse_members(&request.members.unwrap_or_default()).await?;
+    let members = state.parse_members(&request.members.unwrap_or_default(), channel).await?;
     let id = ConversationId::group(&group);
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
@@ -88,18 +95,23 @@ pub(super) async fn create(
         history,
         passive: !caller.is_backend(),
         custom,
+        channel,
     };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let by = &caller.user;
     let is_created = |conversation: &Roster| {
-        has_name(conversation, &name) && has_role(conversation, by, Role::Owner)
+        conversation.head.is_channel() == channel
+            && has_name(conversation, &name)
+            && has_role(conversation, by, Role::Owner)
     };
-    state.check_applied(id, &proposed, is_created).await?;
+    state.check_applied(id, (by, slice::from_ref(by)), &proposed, is_created).await?;
     state.lists.add_group_to_lists(&group, &all_members).await;
     Ok((StatusCode::CREATED, Json(group_ids(&group, id))))
 }
 
 /// Get a group that you belong to.
+///
+/// Of a channel's members, it lists only the owners and admins.
 #[utoipa::path(
     get,
     path = "/v1/groups/{group}",
@@ -117,21 +129,26 @@ pub(super) async fn show(
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
     let query = ReadGroup { user: caller.user, id };
-    let (Roster { head, members }, custom) =
+    let (Roster { head, members }, role, custom) =
         state.shards.query_with(Recency::Linearizable, query).await?;
     let ConversationKind::Group { name, history, .. } = &head.kind else {
         return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
     };
+    let member_count =
+        head.channel.as_ref().map_or(members.len(), |channel| channel.member_count as usize);
     let members = members
         .iter()
         .map(|(user, member)| Member { user_id: user.into(), role: member.role.into() });
     Ok(Json(Group {
         group_id: (&group).into(),
         conversation_id: id.into(),
+        kind: (&head).into(),
         name: name.clone(),
         custom: custom.as_ref().map(Into::into),
         history: (*history).into(),
         members: members.collect(),
+        member_count,
+        role: role.into(),
         created_at: head.created_at.into(),
         retention: head.retention.map(Into::into),
     }))
@@ -139,7 +156,8 @@ pub(super) async fn show(
 
 /// Add members to a group.
 ///
-/// A user who has left can be added only with an API key, but can accept an invitation.
+/// A user who has left can be added only with an API key, but can accept an invitation. A channel
+/// takes up to 1,000 users in one request.
 #[utoipa::path(
     post,
     path = "/v1/groups/{group}/members",
@@ -168,19 +186,26 @@ pub(super) async fn add(
 ) -> Result<Json<GroupIds>, ApiError> {
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
-    let members = state.parse_members(&request.members).await?;
+    // The kind matters only if the request may exceed a limit.
+    let is_channel = request.members.len() > CHANNEL_BATCH_MAX
+        && state.shards.head(id).await?.is_some_and(|head| head.is_channel());
+    let members = state.parse_members(&request.members, is_channel).await?;
     if members.is_empty() {
         return Err(invalid_field("members", "must not be empty").into());
     }
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     let passive = !caller.is_backend();
-    let command = Command::AddMembers { by: caller.user, members: members.clone(), passive };
+    let command =
+        Command::AddMembers { by: caller.user.clone(), members: members.clone(), passive };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let are_members =
         |conversation: &Roster| members.iter().all(|member| conversation.is_member(member));
-    if let Err(problem) = state.check_applied(id, &proposed, are_members).await {
-        return Err(state.name_refused_member(problem, id, &members).await.into());
+    let users: Vec<UserId> = members.iter().cloned().collect();
+    if let Err(problem) =
+        state.check_applied(id, (&caller.user, &users), &proposed, are_members).await
+    {
+        return Err(state.name_refused_member(problem, id, &users).await.into());
     }
     state.lists.add_group_to_lists(&group, &members).await;
     Ok(Json(group_ids(&group, id)))
@@ -218,11 +243,12 @@ pub(super) async fn update(
     }
     let name = name.as_deref().map(display_name::normalize);
     let data = parse_custom(custom.as_ref())?;
-    let command = Command::UpdateGroup { by: caller.user, name: name.clone(), custom: data };
+    let command =
+        Command::UpdateGroup { by: caller.user.clone(), name: name.clone(), custom: data };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_renamed =
         |conversation: &Roster| name.as_ref().is_some_and(|name| has_name(conversation, name));
-    state.check_applied(id, &proposed, is_renamed).await?;
+    state.check_applied(id, (&caller.user, &[]), &proposed, is_renamed).await?;
     Ok(Json(UpdatedGroup { group_id: (&group).into(), conversation_id: id.into(), name, custom }))
 }
 
@@ -245,6 +271,7 @@ pub(super) async fn update(
         "no_such_user",
         "not_a_member",
         "not_allowed",
+        "too_many_members",
     ]))),
 )]
 pub(super) async fn set_role(
@@ -257,11 +284,10 @@ pub(super) async fn set_role(
     let member = extract::parse_user_id("user", &member)?;
     let id = ConversationId::group(&group);
     let role = Role::from(request.role);
-    let command = Command::SetRole { by: caller.user, member: member.clone(), role };
+    let command = Command::SetRole { by: caller.user.clone(), member: member.clone(), role };
     let proposed = state.propose_to_conversation(id, &command).await?;
-    state
-        .check_applied(id, &proposed, |conversation| has_role(conversation, &member, role))
-        .await?;
+    let is_set = |conversation: &Roster| has_role(conversation, &member, role);
+    state.check_applied(id, (&caller.user, slice::from_ref(&member)), &proposed, is_set).await?;
     Ok(Json(Membership {
         group_id: (&group).into(),
         conversation_id: id.into(),
@@ -300,9 +326,10 @@ pub(super) async fn remove(
     let group = extract::parse_group_id("group", &group)?;
     let member = extract::parse_user_id("user", &member)?;
     let id = ConversationId::group(&group);
-    let command = Command::RemoveMember { by: caller.user, member: member.clone() };
+    let command = Command::RemoveMember { by: caller.user.clone(), member: member.clone() };
     let proposed = state.propose_to_conversation(id, &command).await?;
-    state.check_applied(id, &proposed, |conversation| !conversation.is_member(&member)).await?;
+    let is_gone = |conversation: &Roster| !conversation.is_member(&member);
+    state.check_applied(id, (&caller.user, slice::from_ref(&member)), &proposed, is_gone).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -329,9 +356,10 @@ pub(super) async fn delete(
     PathParam(group): PathParam,
 ) -> Result<StatusCode, ApiError> {
     let id = ConversationId::group(&extract::parse_group_id("group", &group)?);
-    let command = Command::DeleteGroup { by: caller.user };
+    let command = Command::DeleteGroup { by: caller.user.clone() };
     let proposed = state.propose_to_conversation(id, &command).await?;
-    state.check_applied(id, &proposed, |conversation| conversation.head.deleted).await?;
+    let is_deleted = |conversation: &Roster| conversation.head.deleted;
+    state.check_applied(id, (&caller.user, &[]), &proposed, is_deleted).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -352,12 +380,12 @@ pub(super) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
-    /// Adds to a `banned` or `left_group` problem which of `members` it is about.
+    /// Adds to a `banned` or `left_group` problem which of `users` it is about.
     async fn name_refused_member(
         &self,
         problem: Problem,
         id: ConversationId,
-        members: &BTreeSet<UserId>,
+        users: &[UserId],
     ) -> Problem {
         let is_ban = problem.code == ProblemCode::Banned;
         let reason = match problem.code {
@@ -366,10 +394,9 @@ impl ApiState {
             _ => return problem,
         };
         // If a read fails, only the detail is less precise.
-        let users: Vec<UserId> = members.iter().cloned().collect();
         let read = ReadDepartures(id);
         let departures =
-            read_keys(&self.shards, Recency::Linearizable, &read, &users).await.unwrap_or_default();
+            read_keys(&self.shards, Recency::Linearizable, &read, users).await.unwrap_or_default();
         let member = users.iter().zip(departures).find_map(|(member, departure)| {
             let is_refused = if is_ban { departure.banned } else { departure.left };
             is_refused.then_some(member)
@@ -386,11 +413,20 @@ impl ApiState {
 
     /// Parses the `members` field and checks that every user exists, which the group's shard cannot
     /// check.
-    async fn parse_members(&self, names: &[scalars::Name]) -> Result<BTreeSet<UserId>, Problem> {
-        if names.len() > MEMBERS_MAX {
-            let limit = u64::try_from(MEMBERS_MAX).expect("a small constant");
-            let detail = format!("a group can have at most {limit} members");
-            return Err(Problem::new(ProblemCode::TooManyMembers, detail).with_expected(limit));
+    async fn parse_members(
+        &self,
+        names: &[scalars::Name],
+        is_channel: bool,
+    ) -> Result<BTreeSet<UserId>, Problem> {
+        let (limit, subject) = match is_channel {
+            true => (CHANNEL_BATCH_MAX, "a request can add to a channel"),
+            false => (MEMBERS_MAX, "a group can have"),
+        };
+        if names.len() > limit {
+            let detail = format!("{subject} at most {limit} members");
+            return Err(
+                Problem::new(ProblemCode::TooManyMembers, detail).with_expected(limit as u64)
+            );
         }
         let members: BTreeSet<UserId> = names
             .iter()
@@ -430,7 +466,8 @@ impl ApiState {
     }
 }
 
-/// Reads a group and its custom data for a member.
+/// Reads a group, the role of the member `user`, and the custom data. The roster of a channel has
+/// only its owners and admins.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadGroup {
     user: UserId,
@@ -439,7 +476,7 @@ pub(super) struct ReadGroup {
 
 impl Query for ReadGroup {
     const NAME: &'static str = "group_detail";
-    type Output = (Roster, Option<CustomData>);
+    type Output = (Roster, Role, Option<CustomData>);
 
     fn slot(&self) -> u16 {
         self.id.slot()
@@ -449,12 +486,11 @@ impl Query for ReadGroup {
         let head = shard.head(self.id)?.filter(|head| !head.deleted);
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         let custom = shard.group_custom(self.id)?;
-        // Check membership last, so that a removed caller sees nothing written after the removal.
         let roster = Roster { head, members: shard.members(self.id)? };
-        if !roster.is_member(&self.user) {
-            return Err(Problem::from(chat::Refusal::NotAMember).into());
-        }
-        Ok((roster, custom))
+        // Check membership last, so that a removed caller sees nothing written after the removal.
+        let member = shard.member(self.id, &self.user)?;
+        let member = member.ok_or_else(|| Problem::from(chat::Refusal::NotAMember))?;
+        Ok((roster, member.role, custom))
     }
 }
 

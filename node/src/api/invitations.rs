@@ -158,7 +158,8 @@ pub(super) async fn accept(
     let command = Command::AcceptInvitation { user, inviter, invitation: invitation.id() };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_member = |conversation: &Roster| conversation.is_member(&caller.user);
-    state.check_applied(id, &proposed, is_member).await?;
+    let users = std::slice::from_ref(&caller.user);
+    state.check_applied(id, (&caller.user, users), &proposed, is_member).await?;
     state.lists.add_group_to_lists(&invitation.group, &BTreeSet::from([caller.user])).await;
     Ok(Json(group_ids(&invitation.group, id)))
 }
@@ -230,7 +231,7 @@ pub(super) fn require_group_admin(
     }
 }
 
-/// Checks that `user` may create an invitation, and reads the group's last change.
+/// Checks that `user` may create an invitation, and reads the group's invitation epoch.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AuthorizeInvitation {
     user: UserId,
@@ -246,7 +247,7 @@ impl Query for AuthorizeInvitation {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        Ok(require_group_admin(shard, &self.user, self.id)?.last_change)
+        Ok(require_group_admin(shard, &self.user, self.id)?.invitation_epoch())
     }
 }
 

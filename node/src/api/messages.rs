@@ -156,7 +156,8 @@ async fn history_response(
 
 /// Get a message and its delivery status.
 ///
-/// In a group, also lists the members who have received it and who have read it.
+/// In a group, also lists the members who have received it and who have read it. A channel has no
+/// receipts.
 #[utoipa::path(
     get,
     path = "/v1/messages/{id}",
@@ -179,7 +180,8 @@ pub(super) async fn show(
     let StoredMessage { message, overlay, conversation, trail, .. } =
         state.read_message(&caller.user, id, parse_consistency(&consistency)).await?;
     let to = Destination::for_sender(&conversation.head.kind, &message.sender);
-    let receipts = matches!(to, Destination::Group(_)).then(|| {
+    let lists_receipts = matches!(to, Destination::Group(_)) && !conversation.head.is_channel();
+    let receipts = lists_receipts.then(|| {
         let delivered_to = without_sender(conversation.delivered_to(message.seq), &message);
         (delivered_to, without_sender(conversation.read_by(message.seq), &message))
     });
@@ -219,7 +221,7 @@ impl ApiState {
 pub(super) struct StoredMessage {
     message: Message,
     overlay: Option<Overlay>,
-    /// The conversation's view for all members.
+    /// The conversation's view for all members, or for a channel's owners and admins.
     conversation: ConversationView,
     /// The changes to the message, in order.
     pub(super) trail: Vec<Change>,

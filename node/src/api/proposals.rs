@@ -7,6 +7,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::{ApiState, problems};
+use crate::shard::history::may_see_membership;
 pub(crate) use crate::shard::proposals::require_accepted;
 use crate::shard::proposals::{ProposalResult, propose};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency};
@@ -31,16 +32,18 @@ impl ApiState {
         propose(&self.router, id.slot(), proto::encode_conversation_command(id, command)).await
     }
 
-    /// Runs [`require_applied`] for a proposal whose effect `is_applied` finds in the
-    /// conversation's head or members.
+    /// Runs [`require_applied`] for a proposal of `by`, whose effect `is_applied` finds in the
+    /// conversation's head or in the memberships of `users`.
     pub(super) async fn check_applied(
         &self,
         id: ConversationId,
+        (by, users): (&UserId, &[UserId]),
         proposed: &ProposalResult,
         is_applied: impl Fn(&Roster) -> bool,
     ) -> Result<(), Problem> {
         let check = async move {
-            let roster = self.shards.query_with(Recency::Linearizable, ReadRoster { id }).await?;
+            let query = ReadRoster { id, by: by.clone(), users: users.to_vec() };
+            let roster = self.shards.query_with(Recency::Linearizable, query).await?;
             Ok::<_, Problem>(roster.is_some_and(|roster| is_applied(&roster)))
         };
         require_applied(proposed, check).await
@@ -67,7 +70,7 @@ pub(super) async fn require_applied(
     }
 }
 
-/// A conversation's head and members.
+/// A conversation's head, and the members among the users for whom it was read.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Roster {
     pub(super) head: ConversationHead,
@@ -80,10 +83,13 @@ impl Roster {
     }
 }
 
-/// Reads a conversation's [`Roster`], without checking access.
+/// Reads a conversation's [`Roster`] for `users`. Returns `None` if there is no such conversation,
+/// or if `by` must not learn whether one of them is a member.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadRoster {
     id: ConversationId,
+    by: UserId,
+    users: Vec<UserId>,
 }
 
 impl Query for ReadRoster {
@@ -95,7 +101,14 @@ impl Query for ReadRoster {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        let conversation = shard.conversation(self.id)?;
-        Ok(conversation.map(|stored| Roster { head: stored.head, members: stored.members }))
+        let Some(head) = shard.head(self.id)? else { return Ok(None) };
+        let mut members = BTreeMap::new();
+        for user in &self.users {
+            if !may_see_membership(&**shard, self.id, &self.by, user)? {
+                return Ok(None);
+            }
+            members.extend(shard.member(self.id, user)?.map(|member| (user.clone(), member)));
+        }
+        Ok(Some(Roster { head, members }))
     }
 }

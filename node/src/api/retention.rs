@@ -86,8 +86,10 @@ impl ApiState {
         self.pipeline.policies.check_set_retention(caller)?;
         let command = Command::SetRetention { by: caller.user.clone(), retention };
         let proposed = self.propose_to_conversation(id, &command).await?;
-        self.check_applied(id, &proposed, |conversation| conversation.head.retention == retention)
-            .await?;
+        self.check_applied(id, (&caller.user, &[]), &proposed, |conversation| {
+            conversation.head.retention == retention
+        })
+        .await?;
         Ok(Json(RetentionSetting {
             conversation_id: id.into(),
             retention: retention.map(Into::into),

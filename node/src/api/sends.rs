@@ -51,6 +51,7 @@ use crate::shard::router::CommandOrder;
         "no_such_message",
         "not_a_member",
         "not_allowed",
+        "posting_not_allowed",
         "conflict",
         "blocked",
         "out_of_order",
@@ -110,7 +111,8 @@ pub(super) async fn send(
 ///
 /// Shows the text so far to the members who are connected. It is not stored, and may be skipped in
 /// favour of a later one. Finish by sending a message with the same `messageId`. The conversation
-/// must exist and be unencrypted. While a before-send hook is set, only an API key may stream.
+/// must exist, be unencrypted and not be a channel. While a before-send hook is set, only an API
+/// key may stream.
 #[utoipa::path(
     post,
     path = "/v1/messages/partial",
@@ -123,6 +125,7 @@ pub(super) async fn send(
         "not_a_member",
         "blocked",
         "not_allowed",
+        "posting_not_allowed",
         "too_large",
         "encrypted_only",
     ]))),
@@ -145,7 +148,7 @@ pub(super) async fn send_partial(
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
     state.charge_send(&caller)?;
-    let head = state.pipeline.require_member(conversation, &caller.user).await?;
+    let head = state.pipeline.require_sender(conversation, &caller.user).await?;
     if head.encryption.is_some() {
         return Err(Problem::from_code(ProblemCode::EncryptedOnly).into());
     }

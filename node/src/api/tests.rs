@@ -15,6 +15,7 @@ use super::*;
 use crate::auth::tokens::Identity;
 use crate::shard::history::Replica as _;
 
+mod channels;
 mod cluster_settings;
 mod conversation_lists;
 mod large_responses;

@@ -183,8 +183,8 @@ impl Policies {
                 Ok(())
             }
             Policy::Contacts => Err(denied(
-                "a direct conversation can only be started with a member of one of your groups; \
-                 join a group with this user first",
+                "a direct conversation can only be started with a member of one of your groups \
+                 (channels do not count); join a group with this user first",
             )),
             Policy::Backend => Err(denied(
                 "only the application's backend may start a direct conversation; ask it to send \

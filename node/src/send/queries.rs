@@ -1,8 +1,8 @@
 //! The reads of a conversation's shard that precede or follow a send.
 
 use chat::{
-    CanonicalId, ConversationHead, ConversationId, ConversationKind, DeviceId, MessageId, Seq,
-    UserId,
+    CanonicalId, ConversationHead, ConversationId, ConversationKind, DeviceId, MessageId, Role,
+    Seq, UserId,
 };
 use proto::spec_json::DeliveryStatus;
 use proto::{Problem, ProblemCode};
@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use crate::shard::history::batch::{Batch, KeyRead};
-use crate::shard::history::{DeliveryStatuses, MessageRange, Replica};
+use crate::shard::history::{DeliveryStatuses, MessageRange, Replica, is_contact_group};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
 
 /// Answers these queries for other nodes.
 pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<IsStored>();
-    server.register::<ReadHeadForMember>();
+    server.register::<ReadHeadForSender>();
     server.register::<HasReacted>();
     server.register::<ReadStatus>();
     server.register::<Batch<AreBothMembers>>();
@@ -48,15 +48,15 @@ impl Query for IsStored {
     }
 }
 
-/// Reads a conversation's head, and refuses a non-member as a command would be refused.
+/// Reads a conversation's head, and refuses a user who may not send as a message would be refused.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ReadHeadForMember {
+pub(super) struct ReadHeadForSender {
     pub(super) id: ConversationId,
     pub(super) user: UserId,
 }
 
-impl Query for ReadHeadForMember {
-    const NAME: &'static str = "send_head_for_member";
+impl Query for ReadHeadForSender {
+    const NAME: &'static str = "send_head_for_sender";
     type Output = ConversationHead;
 
     fn slot(&self) -> u16 {
@@ -64,9 +64,12 @@ impl Query for ReadHeadForMember {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<ConversationHead, QueryError> {
-        let is_member = shard.member(self.id, &self.user)?.is_some();
+        let role = shard.member(self.id, &self.user)?.map(|member| member.role);
         let code = match shard.head(self.id)? {
-            Some(head) if is_member => return Ok(head),
+            Some(head) if head.is_channel() && role == Some(Role::Member) => {
+                ProblemCode::PostingNotAllowed
+            }
+            Some(head) if role.is_some() => return Ok(head),
             Some(ConversationHead {
                 kind: ConversationKind::Group { .. }, deleted: false, ..
             }) => ProblemCode::NotAMember,
@@ -126,7 +129,7 @@ impl Query for ReadStatus {
     }
 }
 
-/// Reads whether both users are members of a group.
+/// Reads whether both users are members of a group that is not a channel.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct AreBothMembers(pub(super) UserId, pub(super) UserId);
 
@@ -142,6 +145,6 @@ impl KeyRead for AreBothMembers {
     }
 
     fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<bool, StoreError> {
-        Ok(replica.member(*id, &self.0)?.is_some() && replica.member(*id, &self.1)?.is_some())
+        Ok(is_contact_group(replica, *id, &self.0)? && replica.member(*id, &self.1)?.is_some())
     }
 }

@@ -33,7 +33,6 @@ pub(crate) use listing::{ConversationSummary, LastMessage, ListEntry, SortKey};
 
 use super::history::batch::{Batch, KeyRead, read_available, read_keys};
 use super::history::{self, Replica};
-use super::problems;
 use super::query::{QueryServer, Recency, Shards};
 use crate::runtime::clock::Clock;
 use crate::runtime::pool::AccountLocks;
@@ -220,7 +219,7 @@ impl ConversationLists {
         let account = account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))?;
         if account.state == chat::AccountState::Deleted {
             // The conversation may exist after all, and only it can recognise a retry.
-            return match self.is_member_now(id, sender).await? {
+            return match self.is_member_now(id, sender, sender).await? {
                 true => Ok(()),
                 false => Err(Problem::from_code(ProblemCode::UserDeleted)),
             };
@@ -246,12 +245,27 @@ impl ConversationLists {
         let mut users = vec![by.clone()];
         users.extend(members.iter().filter(|member| *member != by).cloned());
         let _scan = self.scan_locks.lock(by).await;
-        let are_members =
-            read_keys(&self.shards, Recency::Monotonic, &ReadIsMember(id), &users).await?;
+        let are_members = self.are_members(Recency::Monotonic, id, by, &users).await?;
         let users = users.into_iter().zip(are_members);
         let added: Vec<UserId> =
             users.filter_map(|(user, is_member)| (!is_member).then_some(user)).collect();
         self.check_capacity(id, by, &added, AddReason::AddedToGroup).await
+    }
+
+    /// Returns whether each of `users` is a member of `id`. A membership that `viewer` [may not
+    /// see](history::may_see_membership) counts as none.
+    ///
+    /// # Errors
+    /// If the conversation's shard is unavailable.
+    pub(crate) async fn are_members(
+        &self,
+        recency: Recency,
+        id: ConversationId,
+        viewer: &UserId,
+        users: &[UserId],
+    ) -> Result<Vec<bool>, Problem> {
+        let read = ReadIsMember { id, viewer: viewer.clone() };
+        read_keys(&self.shards, recency, &read, users).await
     }
 
     /// Adds a group to the lists of `members`.
@@ -333,7 +347,7 @@ impl ConversationLists {
             let Some((limit, what)) = reached else { continue };
             // The conversation may have been created through another node. A client that retries a
             // stored request must not receive a rejection.
-            if !self.is_member_now(id, &user).await? {
+            if !self.is_member_now(id, by, &user).await? {
                 let detail = format!("{user} has reached the limit of {limit} {what}");
                 let problem = Problem::new(ProblemCode::TooManyConversations, detail);
                 return Err(problem.with_expected(limit as u64));
@@ -361,17 +375,24 @@ impl ConversationLists {
         Ok(sizes)
     }
 
-    /// Returns whether `user` is a member of `id`, in a linearizable read.
-    async fn is_member_now(&self, id: ConversationId, user: &UserId) -> Result<bool, Problem> {
-        let barrier = self.shards.router().linearize(id.slot()).await;
-        barrier.map_err(|error| problems::from_route(&error))?;
-        Ok(self.shards.member(id, user).await?.is_some())
+    /// Like [`Self::are_members`], for one user in a linearizable read.
+    async fn is_member_now(
+        &self,
+        id: ConversationId,
+        viewer: &UserId,
+        user: &UserId,
+    ) -> Result<bool, Problem> {
+        let users = std::slice::from_ref(user);
+        Ok(self.are_members(Recency::Linearizable, id, viewer, users).await?.contains(&true))
     }
 }
 
-/// Reads whether a user is a member of this conversation.
+/// Reads whether a user is a member of conversation `id`, as far as `viewer` may know.
 #[derive(Clone, Serialize, Deserialize)]
-struct ReadIsMember(ConversationId);
+struct ReadIsMember {
+    id: ConversationId,
+    viewer: UserId,
+}
 
 impl KeyRead for ReadIsMember {
     const NAME: &'static str = "list_memberships";
@@ -381,11 +402,12 @@ impl KeyRead for ReadIsMember {
     type Value = bool;
 
     fn slot(&self, _user: &UserId) -> u16 {
-        self.0.slot()
+        self.id.slot()
     }
 
     fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<bool, StoreError> {
-        Ok(replica.member(self.0, user)?.is_some())
+        Ok(replica.member(self.id, user)?.is_some()
+            && history::may_see_membership(replica, self.id, &self.viewer, user)?)
     }
 }
 

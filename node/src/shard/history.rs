@@ -25,8 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{
-    CanonicalId, Change, ChangeNumber, ConversationHead, ConversationId, ConversationKind, Message,
-    Overlay, Seq, UserId,
+    CanonicalId, Change, ChangeNumber, Conversation, ConversationHead, ConversationId,
+    ConversationKind, ConversationView, Message, Overlay, Role, Seq, UserId,
 };
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -231,6 +231,42 @@ pub(crate) fn visible_history(
         changes_from,
         last_change,
     }))
+}
+
+/// Returns whether a response to `viewer` may depend on whether `user` is a member of `id`. A
+/// channel reveals that only to the user and to its owners and admins.
+pub(crate) fn may_see_membership(
+    replica: &dyn Replica,
+    id: ConversationId,
+    viewer: &UserId,
+    user: &UserId,
+) -> Result<bool, StoreError> {
+    Ok(viewer == user
+        || !replica.head(id)?.is_some_and(|head| head.is_channel())
+        || replica.member(id, viewer)?.is_some_and(|member| member.role >= Role::Admin))
+}
+
+/// Returns whether `id` is a group that `user` is in and that makes its members contacts, which a
+/// channel does not.
+pub(crate) fn is_contact_group(
+    replica: &dyn Replica,
+    id: ConversationId,
+    user: &UserId,
+) -> Result<bool, StoreError> {
+    Ok(replica.member(id, user)?.is_some()
+        && replica.head(id)?.is_some_and(|head| !head.is_channel()))
+}
+
+/// Returns the view of `conversation` for `user`. It is read again for a channel, whose ordinary
+/// members and read markers are not part of a [`Conversation`].
+fn view_of_loaded(
+    replica: &dyn Replica,
+    id: ConversationId,
+    conversation: &Conversation,
+    user: &UserId,
+) -> Result<ConversationView, StoreError> {
+    let view = if conversation.head.is_channel() { replica.view(id, &[user])? } else { None };
+    Ok(view.unwrap_or_else(|| conversation.view([user])))
 }
 
 /// Loads the overlays of `messages`, which belong to one conversation. Skips the lookup if the

@@ -134,6 +134,8 @@ pub(crate) enum AccessRule {
     GroupMembers,
     /// Allowed for the group's owner and admins.
     GroupAdmins,
+    /// Allowed for a channel's owner and admins; its other members get `posting_not_allowed`.
+    ChannelPosters,
     /// Allowed only for the group's owner.
     GroupOwner,
     /// Refused for all: members of the group get this code, others `not_a_member`.
@@ -172,13 +174,19 @@ impl AccessRule {
             Self::Recipients(code) => refused_unless(member, code),
             _ if matches!(
                 self,
-                Self::GroupAdmins | Self::GroupOwner | Self::RefusedForMembers(_)
+                Self::GroupAdmins
+                    | Self::ChannelPosters
+                    | Self::GroupOwner
+                    | Self::RefusedForMembers(_)
             ) && !member =>
             {
                 Verdict::refused("not_a_member")
             }
             Self::GroupAdmins => {
                 refused_unless(owner || caller == CallerKind::Admin, "not_allowed")
+            }
+            Self::ChannelPosters => {
+                refused_unless(owner || caller == CallerKind::Admin, "posting_not_allowed")
             }
             Self::GroupOwner => refused_unless(owner, "not_allowed"),
             Self::RefusedForMembers(code) => Verdict::refused(code),

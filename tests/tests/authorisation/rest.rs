@@ -13,6 +13,8 @@ use super::world::{DIRECT_SECRET, GROUP, GROUP_SECRET, POLL_INTERVAL, World};
 
 /// A group with the same members and roles as [`GROUP`], for cases that would change the fingerprint.
 const SIDE_GROUP: &str = "az-side";
+/// A channel with the same members and roles.
+const CHANNEL: &str = "az-channel";
 /// More such groups, so that each of the owner's devices can delete one.
 const DELETABLE_GROUPS: [&str; 2] = ["az-doomed-0", "az-doomed-1"];
 
@@ -48,6 +50,8 @@ struct RestFixtures {
     push_ids: [String; 2],
     /// The conversation id of the encrypted group.
     encrypted_group: String,
+    /// A post in [`CHANNEL`].
+    channel_post: String,
     /// An invitation token for each caller, each to a separate group.
     invitations: BTreeMap<CallerKind, String>,
     /// An invitation to [`SIDE_GROUP`], which the cases revoke.
@@ -90,6 +94,7 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(invitation_cases());
     cases.extend(send_cases());
     cases.extend(conversation_cases());
+    cases.extend(channel_cases());
     cases.extend(safety_cases());
     cases.extend(deletion_cases());
     // The last of these removes a member from the group.
@@ -244,6 +249,9 @@ fn group_cases() -> Vec<RestCase> {
             AccessRule::RefusedAfterAuth("no_such_conversation"),
             |_, _| without_body("/v1/groups/az-owner"),
         ),
+        case("GET", MEMBERS, "of the group", AccessRule::GroupMembers, |_, _| {
+            without_body(format!("/v1/groups/{GROUP}/members"))
+        }),
         case("POST", MEMBERS, "an existing member", AccessRule::GroupAdmins, move |_, _| {
             add("az-temp")
         }),
@@ -426,6 +434,55 @@ fn conversation_cases() -> Vec<RestCase> {
         }));
     }
     cases
+}
+
+/// Every member of a channel reads and reacts. Only its owner and admins post, and see or change
+/// who the members are.
+fn channel_cases() -> Vec<RestCase> {
+    use AccessRule::{ChannelPosters, GroupAdmins, GroupMembers, GroupOwner};
+    let post = json!({ "groupId": CHANNEL, "messageId": "rest", "messageText": "x" });
+    let rows = [
+        ("POST", "/v1/messages", ChannelPosters, Some(post)),
+        ("GET", "/messages/{name}", GroupMembers, None),
+        ("GET", "/v1/messages/{id}", GroupMembers, None),
+        ("PUT", "/v1/messages/{id}/reaction", GroupMembers, Some(json!({ "reaction": "+1" }))),
+        ("GET", "/v1/conversations/{conversation}/changes", GroupMembers, None),
+        ("GET", "/v1/conversations/{conversation}/search", GroupMembers, None),
+        (
+            "PUT",
+            "/v1/conversations/{conversation}/read",
+            GroupMembers,
+            Some(json!({ "sequence": 1 })),
+        ),
+        ("PUT", "/v1/conversations/{conversation}/mute", GroupMembers, None),
+        ("GET", "/v1/groups/{group}", GroupMembers, None),
+        ("GET", "/v1/groups/{group}/members", GroupAdmins, None),
+        (
+            "POST",
+            "/v1/groups/{group}/members",
+            GroupAdmins,
+            Some(json!({ "members": ["az-temp"] })),
+        ),
+        ("PUT", "/v1/groups/{group}/members/{user}", GroupOwner, Some(json!({ "role": "member" }))),
+        ("DELETE", "/v1/groups/{group}/members/{user}", GroupAdmins, None),
+        ("PUT", "/v1/groups/{group}/bans/{user}", GroupAdmins, None),
+        ("GET", "/v1/groups/{group}/bans", GroupAdmins, None),
+        ("POST", "/v1/groups/{group}/invitations", GroupAdmins, Some(json!({}))),
+    ];
+    let cases = rows.map(|(method, route, rule, body)| {
+        case(method, route, "in a channel", rule, move |fixtures, _| {
+            let (conversation, _) = fixtures.channel_post.rsplit_once('-').expect("a canonical id");
+            let path = route
+                .replace("{group}", CHANNEL)
+                .replace("{name}", CHANNEL)
+                .replace("{user}", "az-temp")
+                .replace("{id}", &fixtures.channel_post)
+                .replace("{conversation}", conversation)
+                .replace("/search", "/search?q=the");
+            RestRequest { path, body: body.clone() }
+        })
+    });
+    cases.into()
 }
 
 fn safety_cases() -> Vec<RestCase> {
@@ -814,6 +871,18 @@ async fn create_side_groups(world: &World) -> String {
     created["token"].as_str().expect("a token").to_owned()
 }
 
+/// Creates [`CHANNEL`], and returns the id of a post in it.
+async fn create_channel(world: &World) -> String {
+    let body =
+        json!({ "kind": "channel", "groupId": CHANNEL, "members": ["az-admin", "az-member"] });
+    world.owner.request_ok("POST", "/v1/groups", Some(&body)).await;
+    let path = format!("/v1/groups/{CHANNEL}/members/az-admin");
+    world.owner.request_ok("PUT", &path, Some(&json!({ "role": "admin" }))).await;
+    let post = json!({ "groupId": CHANNEL, "messageId": "post", "messageText": GROUP_SECRET });
+    let sent = world.owner.request_ok("POST", "/v1/messages", Some(&post)).await;
+    sent["canonicalId"].as_str().expect("a canonical id").to_owned()
+}
+
 /// Checks every REST case. Fails if a route has no case, or a case has no route.
 pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
     let cases = all_cases();
@@ -834,6 +903,7 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
         spare_sessions,
         push_ids,
         encrypted_group,
+        channel_post: create_channel(world).await,
         invitations,
         revocable_invitation: create_side_groups(world).await,
         deletable_assets: join_all([(); 4].map(|()| upload_asset(world))).await,
@@ -865,6 +935,8 @@ pub(crate) async fn check(world: &World, matrix: &AuthzMatrix) {
         .await;
     }
     check_at_least_reads_leak_nothing(world, matrix, &fixtures).await;
+    // The checks of frames expect no channel.
+    world.owner.request_ok("DELETE", &format!("/v1/groups/{CHANNEL}"), None).await;
     // Add back the member that the allowed callers removed.
     let back = json!({ "members": ["az-temp"] });
     world.owner.request_ok("POST", &format!("/v1/groups/{GROUP}/members"), Some(&back)).await;

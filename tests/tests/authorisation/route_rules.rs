@@ -71,6 +71,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "PUT /v1/groups/{group}/bans/{user}",
             "DELETE /v1/groups/{group}/bans/{user}",
             "POST /v1/groups/{group}/invitations",
+            "GET /v1/groups/{group}/members",
             "POST /v1/groups/{group}/members",
             "PUT /v1/groups/{group}/members/{user}",
             "DELETE /v1/groups/{group}/members/{user}",

@@ -168,6 +168,7 @@ impl<'a> Provisioner<'a> {
     ) -> Result<String, Failure> {
         let members = conversation.members.iter().map(|user| Name(accounts[*user].user.clone()));
         let body = CreateGroupRequest {
+            kind: None,
             custom: None,
             group_id: None,
             name: Some("bench".to_owned()),

@@ -5,7 +5,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use api_types::{conversations::ConversationPage, groups::Group};
+use api_types::conversations::ConversationPage;
+use api_types::groups::{Group, GroupKind};
 use chat::{ConversationId, Seq, UserId};
 use client::{
     Client, ClientEvent, Consistency, HistoryQuery, Inbox, MessagePage, OutgoingMessage, Recipient,
@@ -159,6 +160,7 @@ impl<'a> ChatApp<'a> {
             to,
             id: name.to_owned(),
             members,
+            channel_size: None,
             presence: BTreeMap::new(),
             entries: Vec::new(),
             page_stack: Vec::new(),
@@ -249,6 +251,8 @@ impl<'a> ChatApp<'a> {
         if group.group_id.0 == chat_pane.id.as_str() {
             let names = group.members.iter().map(|member| member.user_id.0.as_str());
             chat_pane.members = names.map(str::to_owned).collect();
+            chat_pane.channel_size =
+                (group.kind == GroupKind::Channel).then_some(group.member_count);
             self.watch_presence().await;
         }
     }

@@ -50,6 +50,8 @@ pub(super) struct ChatPane {
     pub(super) id: String,
     /// All members of a group, including this user; for a direct conversation, only the other user.
     pub(super) members: Vec<String>,
+    /// The number of all members of a channel, whose `members` are only the owners and admins.
+    pub(super) channel_size: Option<usize>,
     /// Online state and last-seen time of the members whose presence is visible.
     pub(super) presence: BTreeMap<String, (bool, Option<Timestamp>)>,
     pub(super) entries: Vec<TranscriptEntry>,
@@ -136,6 +138,9 @@ fn header(ui: &UiState) -> Vec<Span> {
 }
 
 fn presence_text(ui: &UiState, chat_pane: &ChatPane) -> String {
+    if let Some(members) = chat_pane.channel_size {
+        return format!("   channel, {members} members");
+    }
     let online = chat_pane.presence.values().filter(|(online, _)| *online).count();
     if matches!(chat_pane.to, Recipient::Group(_)) {
         return match chat_pane.members.len() {
@@ -291,6 +296,7 @@ pub(super) mod tests {
             to: Recipient::User(UserId::parse("bob").expect("a valid ID")),
             id: "bob".to_owned(),
             members: Vec::new(),
+            channel_size: None,
             presence: BTreeMap::from([("bob".to_owned(), (true, None))]),
             entries,
             page_stack: Vec::new(),

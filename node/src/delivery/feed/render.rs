@@ -175,6 +175,7 @@ impl Query for RenderEvents {
 /// What the events of a conversation need of its state.
 struct LoadedConversation {
     kind: ConversationKind,
+    is_channel: bool,
     /// The messages up to this one have expired, or are about to because their group was deleted.
     expired: Seq,
     has_changes: bool,
@@ -242,12 +243,14 @@ impl<'a> Renderer<'a> {
     }
 
     fn conversation(&mut self, id: ConversationId) -> Result<String, StoreError> {
+        let is_channel = self.load(id)?.is_some_and(|state| state.is_channel);
         let mut data = match self.kind(id)? {
             Some(ConversationKind::Direct { low, high }) => {
                 json!({ "kind": "direct", "members": [low.as_str(), high.as_str()] })
             }
             Some(ConversationKind::Group { group, name, .. }) => {
-                json!({ "kind": "group", "groupId": group.as_str(), "name": name })
+                let kind = if is_channel { "channel" } else { "group" };
+                json!({ "kind": kind, "groupId": group.as_str(), "name": name })
             }
             None => json!({}),
         };
@@ -302,7 +305,8 @@ impl<'a> Renderer<'a> {
             btree_map::Entry::Occupied(loaded) => loaded.into_mut(),
             btree_map::Entry::Vacant(vacant) => {
                 let view = self.reader.view(message.conversation, &[&message.sender])?;
-                self.loaded_members += view.as_ref().map_or(0, |view| view.member_count());
+                let with_receipts = view.as_ref().filter(|view| !view.head.is_channel());
+                self.loaded_members += with_receipts.map_or(0, |view| view.member_count());
                 vacant.insert(DeliveryStatuses::new(view))
             }
         };
@@ -354,6 +358,7 @@ impl<'a> Renderer<'a> {
         let loaded = self.reader.head(id)?.map(|head| LoadedConversation {
             expired: if head.deleted { Seq(u64::MAX) } else { head.expired },
             has_changes: head.last_change > ChangeNumber(0),
+            is_channel: head.is_channel(),
             kind: head.kind,
         });
         Ok(vacant.insert(loaded).as_ref())

@@ -1,6 +1,6 @@
 //! Determines a user's contacts: those whose presence the user may see. A contact shares a
 //! conversation with the user, is not [passive](chat::Member::passive) in it, does not hide their
-//! presence, and has not blocked the user.
+//! presence, and has not blocked the user. Channels do not count, whatever the two users' roles.
 //!
 //! The relation is not stored. It is derived from memberships, so it ends with the last shared one.
 //!
@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::timeout;
 
-use super::Replica;
 use super::batch::{Batch, KeyRead, read_each};
+use super::{Replica, is_contact_group};
 use crate::runtime::pool::AccountLocks;
 use crate::shard::problems;
 use crate::shard::query::{QueryServer, Recency, Shards};
@@ -336,7 +336,7 @@ impl KeyRead for ReadSharedMembers {
         };
         members.retain(|(user, _)| self.candidates.contains(user));
         // The viewer's list may still name a group that they have left.
-        if !members.is_empty() && replica.member(*group, &self.viewer)?.is_none() {
+        if !members.is_empty() && !is_contact_group(replica, *group, &self.viewer)? {
             members.clear();
         }
         let has_passive = members.iter().any(|(_, member)| member.passive);

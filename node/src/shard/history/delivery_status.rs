@@ -1,5 +1,5 @@
 //! Computes the delivery status of messages: whether they were delivered and read and, in groups,
-//! by how many members.
+//! by how many members. A channel has no receipts, so its messages keep the status of a new one.
 
 use chat::{ConversationKind, ConversationView, Message, ReceiptFloors, UserId};
 use proto::spec_json::DeliveryStatus;
@@ -35,6 +35,9 @@ impl DeliveryStatuses {
     /// Returns the delivery status of `message`, not counting its sender.
     pub(crate) fn status_of(&self, message: &Message) -> DeliveryStatus {
         let Some((view, floors)) = &self.0 else { return DeliveryStatus::default() };
+        if view.head.is_channel() {
+            return DeliveryStatus { delivered: false, read: false, counts: Some((0, 0)) };
+        }
         let sender = &message.sender;
         let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
         DeliveryStatus {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use chat::{ConversationId, ConversationView, DeviceId, EndedDevices, Order, Producer, UserId};
 use store::StoreError;
 
-use super::Replica;
+use super::{Replica, view_of_loaded};
 
 /// Returns the devices of `user` that may have send counters. Reads the user's shard.
 ///
@@ -57,7 +57,7 @@ impl SendCounters {
             }
         }
         let Some(conversation) = replica.conversation(id)? else { return Ok(None) };
-        let view = conversation.view([user]);
+        let view = view_of_loaded(replica, id, &conversation, user)?;
         let ended = conversation.ended_devices.get(user).copied();
         Ok(Some((view, Self::from_rows(user, conversation.producers, ended))))
     }

@@ -110,7 +110,7 @@ fn count_deleted(
 }
 
 /// Returns the seq up to which some device of `user` has received the conversation, or its last seq
-/// if no message from another user is undelivered. `devices` comes from
+/// if no message from another user is undelivered, as in any channel. `devices` comes from
 /// [`device_ids`](super::device_ids).
 ///
 /// # Errors
@@ -123,6 +123,9 @@ pub(crate) fn delivered_up_to(
 ) -> Result<Seq, StoreError> {
     let Some(view) = replica.view(id, &[user])? else { return Ok(Seq(0)) };
     let last = view.head.last_seq;
+    if view.head.is_channel() {
+        return Ok(last);
+    }
     let Some(visible_from) = view.visible_from(user) else { return Ok(last) };
     let delivered = view.user_progress(user).delivered.max(Seq(visible_from.0 - 1));
     // The first undelivered message usually decides this without counting.

@@ -11,7 +11,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 
 use super::page::truncate_to_part;
-use super::{Direction, MessageRange, load_overlays};
+use super::{Direction, MessageRange, load_overlays, view_of_loaded};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
 
 /// Conversation ids read at once.
@@ -115,7 +115,7 @@ impl Query for ReadParticipation {
             _ => None,
         });
         Ok(Some(Participation {
-            view: conversation.view([&self.user]),
+            view: view_of_loaded(&**shard, self.id, &conversation, &self.user)?,
             is_closed: conversation.is_closed_for(&self.user),
             sent: conversation.sent_by(&self.user),
             devices: devices.collect(),

@@ -73,7 +73,6 @@ macro_rules! argument {
 row_queries! {
     ReadHead => head(id: copied ConversationId) -> Option<ConversationHead>;
     ReadMember => member(id: copied ConversationId, user: borrowed UserId) -> Option<Member>;
-    ReadMembers => members(id: copied ConversationId) -> BTreeMap<UserId, Member>;
     ReadBlocks => blocks(id: copied ConversationId) -> Blocks;
     ReadDeparture => departure(id: copied ConversationId, user: borrowed UserId) -> Departure;
     ReadFence => fence(id: copied ConversationId) -> Fence;
