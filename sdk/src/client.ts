@@ -6,8 +6,8 @@ import { Activity } from './activity.js'
 import { Consumer } from './consumer.js'
 import type { LiveEvent } from './core.js'
 import { Engine } from './engine.js'
-import { CLOSED, invalid, localProblem, SIGNED_OUT, SynodError, type Problem } from './errors.js'
-import { parseOrigin, pathSegment } from './http.js'
+import { CLOSED, invalid, localProblem, notInChannel, SIGNED_OUT, SynodError, type Problem } from './errors.js'
+import { memberBatches, parseOrigin, pathSegment } from './http.js'
 import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
 import { decryptFile, directSafetyNumber, type StoredGroup } from './keys/index.js'
 import type { Network } from './network.js'
@@ -20,7 +20,7 @@ import { Store, type Session, type StoreUpdate } from './store.js'
 import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
 import { conversationList, timeline, type ViewSource } from './timeline.js'
 import type {
-  ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, Observable, Presence, Role, SendOptions, Settings,
+  ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, MemberPage, Observable, Presence, Role, SendOptions, Settings,
   Timeline, TimelineOptions, User,
 } from './types.js'
 
@@ -260,7 +260,7 @@ export class Client {
 
   /**
    * Shows the text to connected members while `chunks` yields it, then sends it as one message. If
-   * `chunks` throws, nothing is stored. An encrypted conversation gets only the final message.
+   * `chunks` throws, nothing is stored. An encrypted conversation or a channel gets only the final message.
    */
   async stream(to: Peer, chunks: AsyncIterable<string> | Iterable<string>, options: SendOptions = {}): Promise<Message> {
     const id = this.conversationId(to)
@@ -310,7 +310,10 @@ export class Client {
   /** Sets this user's one reaction to a message; `null` removes it. */
   react(message: MessageRef, reaction: string | null): Promise<void> { return this.#change(message, 'react', reaction ?? '') }
 
-  /** Tells the others that this user is typing, or has stopped. It may be called on every keystroke. */
+  /**
+   * Tells the others that this user is typing, or has stopped. It may be called on every keystroke.
+   * In a channel it sends nothing, and the `error` event reports `unsupported_in_channel`.
+   */
   setTyping(peer: Peer, typing = true): void {
     if (!this.userId) return
     const conversation = this.conversationId(peer)
@@ -318,6 +321,7 @@ export class Client {
     if (typing ? Date.now() - sentAt < TYPING_INTERVAL_MS : sentAt === 0) return
     this.#typing = typing ? { conversation, sentAt: Date.now() } : undefined
     this.#tabs.request({ kind: 'typing', conversation, on: typing })
+    if (typing) this.#isChannel(conversation).then((isChannel) => { if (isChannel) throw notInChannel('typing indicators') }).catch((error: unknown) => this.#report(error))
   }
 
   /** Stores the conversation's `draft` on this device. Sending a message clears it. */
@@ -344,26 +348,41 @@ export class Client {
     await this.#rest.call('POST', '/v1/reports', { canonicalId: `${conversation}-${seq}`, reason })
   }
 
-  // Groups
+  // Groups and channels
 
   /** Creates a group that this user owns. The `name` of the result is the group's id. */
-  async createGroup(name: string, members: string[], { custom }: { custom?: CustomData } = {}): Promise<Peer> {
-    const { groupId, conversationId } = await this.#rest.call<Group>('POST', '/v1/groups', { name, members, custom })
-    const peer = group(groupId)
-    await this.#store.addGroup({ ...newConversation(conversationId, peer), title: name, memberCount: members.length + 1, at: Date.now() })
-    this.#tabs.outboxChanged()
-    return peer
+  createGroup(name: string, members: string[], { custom }: { custom?: CustomData } = {}): Promise<Peer> { return this.#create('group', name, members, custom) }
+
+  /**
+   * Creates a channel that this user owns, with up to 1,000 other members; `addMembers` adds more.
+   * Only its owners and admins post. The calls for groups also apply to channels.
+   */
+  createChannel(name: string, members: string[] = [], { custom }: { custom?: CustomData } = {}): Promise<Peer> { return this.#create('channel', name, members, custom) }
+
+  /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
+  async addMembers(groupId: string, members: string[]): Promise<void> {
+    for (const batch of memberBatches(members)) await this.#rest.call('POST', `${groupPath(groupId)}/members`, { members: batch })
+    await this.#refreshMemberCount(groupId)
+  }
+
+  async removeMember(groupId: string, userId: string): Promise<void> {
+    await this.#rest.call('DELETE', memberPath(groupId, userId))
+    if (userId !== this.userId) await this.#refreshMemberCount(groupId)
+  }
+
+  /** Returns up to `limit` members (100 by default, at most 1,000) after the user `after`. In a channel this needs an owner or admin. */
+  async listMembers(groupId: string, { after, limit }: { after?: string | null; limit?: number } = {}): Promise<MemberPage> {
+    const query = new URLSearchParams({ ...(after && { after }), ...(limit !== undefined && { limit: String(limit) }) })
+    return this.#rest.call('GET', `${groupPath(groupId)}/members?${query}`)
   }
 
   async getGroup(groupId: string): Promise<Group> { return this.#rest.group(groupId) }
   async renameGroup(groupId: string, name: string): Promise<void> { await this.#rest.call('PATCH', groupPath(groupId), { name }) }
-  async addMembers(groupId: string, members: string[]): Promise<void> { await this.#rest.call('POST', `${groupPath(groupId)}/members`, { members }) }
-  async removeMember(groupId: string, userId: string): Promise<void> { await this.#rest.call('DELETE', memberPath(groupId, userId)) }
   async setRole(groupId: string, userId: string, role: Role): Promise<void> { await this.#rest.call('PUT', memberPath(groupId, userId), { role }) }
 
   async leaveGroup(groupId: string): Promise<void> {
     await this.removeMember(groupId, this.#requireUser())
-    await this.#store.update(this.conversationId(group(groupId)), { left: true })
+    await this.#store.update(this.conversationId(group(groupId)), { left: true, roleAsOf: undefined })
     this.#tabs.outboxChanged()
   }
 
@@ -380,7 +399,7 @@ export class Client {
   /**
    * Enables end-to-end encryption permanently; later messages wait until the keys exist. In a group
    * this needs an owner or admin. Rejects with `no_reader`, changing nothing, if no other member has
-   * a device that could decrypt.
+   * a device that could decrypt, and with `unsupported_in_channel` in a channel.
    */
   async encrypt(peer: Peer): Promise<void> {
     const conversation = this.conversationId(peer)
@@ -404,6 +423,22 @@ export class Client {
     if (this.#closing) throw new SynodError(CLOSED)
     if (!this.#session) throw new SynodError(SIGNED_OUT)
     return this.#session.user
+  }
+
+  async #create(kind: Group['kind'], name: string, members: string[], custom: CustomData | undefined): Promise<Peer> {
+    const { groupId, conversationId } = await this.#rest.call<Group>('POST', '/v1/groups', { kind, name, members, custom })
+    const [peer, memberCount] = [group(groupId), members.length + 1]
+    await this.#store.addGroup({ ...newConversation(conversationId, peer), kind, title: name, memberCount, at: Date.now() })
+    if (kind === 'channel') await this.#store.saveRole(conversationId, { role: 'owner', name, memberCount }, 0)
+    this.#tabs.outboxChanged()
+    return peer
+  }
+
+  async #isChannel(id: ConversationId): Promise<boolean> { return (await this.#store.conversation(id))?.kind === 'channel' }
+
+  /** No frame reports that a channel's members changed. If this fetch fails, the next one corrects the count. */
+  async #refreshMemberCount(groupId: string): Promise<void> {
+    if (await this.#isChannel(this.conversationId(group(groupId)))) await this.#syncList().catch(() => {})
   }
 
   async #change({ conversation, seq }: MessageRef, kind: MessageOpKind, text: string): Promise<void> {
@@ -453,10 +488,10 @@ export class Client {
     this.#tabs.broadcast({ kind: 'changed', updates: await this.#store.mergeList(all, complete, Date.now()) })
   }
 
-  /** A partial is plaintext, so the conversation must be known not to be encrypted. */
+  /** A partial is plaintext, so the conversation must be known not to be encrypted. A channel refuses partials. */
   async #allowsPartials(id: ConversationId): Promise<boolean> {
     const row = await this.#store.conversation(id)
-    return row !== undefined && (row.listed === true || row.last > 0) && !row.encrypted && !row.encryptionRequested
+    return row !== undefined && row.kind !== 'channel' && (row.listed === true || row.last > 0) && !row.encrypted && !row.encryptionRequested
   }
 
   #watch(): void { this.#tabs.watch([...new Set([...this.#watchLists].flatMap(({ users }) => users))]) }

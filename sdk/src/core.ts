@@ -4,11 +4,14 @@
 // Invariants: records are persisted before frames are sent; at most one message per conversation is
 // in flight, with the id and order number it got when queued; an unanswered request is retried
 // unchanged; a message is confirmed only after in-order delivery.
+//
+// A channel has no delivery cursor. Its head says where live delivery starts, timelines fetch what
+// precedes it, and only reads are confirmed.
 
 import { isAuthProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
-import type { Change, Message, OutgoingMessage, EncryptedPayload, MessageOp } from './records.js'
+import { withChange, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp } from './records.js'
 import type { PartialMessage, Presence } from './types.js'
 import type { ClientFrame, ServerFrame } from './wire.js'
 
@@ -41,6 +44,7 @@ export type CoreEvent =
 export type StoreRecord =
   | { type: 'messages'; messages: Message[]; page?: { conversation: ConversationId; before: number; expired: number; last: number } }
   | { type: 'changes'; changes: Change[] }
+  | { type: 'heads'; heads: ChannelHead[]; at: number }
   | { type: 'tried'; id: string }
   | { type: 'stored'; id: string; seq: number; at: number; order: number }
   | { type: 'failed'; id: string; problem: Problem }
@@ -114,7 +118,9 @@ const KEY_REFUSAL_CODES = new Set(['stale_epoch', 'stale_members', 'rekey_due', 
 type PendingRequest = { at: number } & (
   | { kind: 'message'; id: string; conversation: ConversationId; counted: boolean }
   | { kind: 'op'; id: string }
-  | { kind: 'page'; conversation: ConversationId; before: number }
+  /** `changes` are those of a channel that arrived since the request. The page may predate them. */
+  | { kind: 'page'; conversation: ConversationId; before: number; changes: Change[] }
+  | { kind: 'channelRead'; conversation: ConversationId }
   | { kind: 'ping' }
   | { kind: 'other' }
 )
@@ -148,6 +154,10 @@ export class Core {
   #confirmedReadSeqs = new Map<ConversationId, number>()
   /** The last sequence number delivered in order on this connection. */
   #deliveredSeqs = new Map<ConversationId, number>()
+  /** The channels whose head arrived on this connection. */
+  readonly #channels = new Set<ConversationId>()
+  /** The channels whose read marker may be ahead of the cluster's. */
+  readonly #unsentReads = new Set<ConversationId>()
   /** The backlog from before this connection has been delivered. */
   #caughtUp = false
   #renewAt = Infinity
@@ -201,7 +211,9 @@ export class Core {
       case 'uploaded': this.#onUploaded(event.message, event.problem, now); break
       case 'read': this.#markRead(event.conversation, event.seq, now); break
       case 'fetch': this.#fetch(event.conversation, event.before, now); break
-      case 'typing': if (this.#state === 'on') this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on }); break
+      case 'typing':
+        if (this.#state === 'on' && !this.#channels.has(event.conversation)) this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on })
+        break
       case 'watch': this.#watch(event.users, now); break
       case 'retryNow':
         this.#retryAt = now
@@ -217,6 +229,7 @@ export class Core {
     this.#checkConnection(now)
     this.#checkToken(now)
     this.#flushOutbox(now)
+    this.#flushChannelReads(now)
     return this.#actions
   }
 
@@ -302,13 +315,17 @@ export class Core {
       case 'page':
         if (pending?.kind === 'page' && !frame.problem) {
           const page = { conversation: pending.conversation, before: pending.before, expired: frame.expired, last: frame.last }
-          this.#record({ type: 'messages', messages: frame.messages, page })
+          this.#record({ type: 'messages', messages: frame.messages.map((message) => pending.changes.reduce(withChange, message)), page })
         }
         break
+      case 'channelHeads': this.#onChannelHeads(frame.heads, now); break
       case 'deliver': this.#onDeliver(frame.messages, now); break
       case 'changes': this.#onChanges(frame.changes, now); break
       case 'status': this.#record({ type: 'status', ...statusFields(frame) }); break
-      case 'confirmed': if (frame.read > 0) this.#record({ type: 'read', conversation: frame.conversation, seq: frame.read }); break
+      case 'confirmed':
+        if (frame.read > 0) this.#record({ type: 'read', conversation: frame.conversation, seq: frame.read })
+        if (pending?.kind === 'channelRead') this.#onChannelReadResponse(pending.conversation, frame.problem, now)
+        break
       case 'typing': this.#emit({ kind: 'typing', conversation: frame.conversation, user: frame.user, on: frame.on }); break
       case 'presence': this.#emit({ kind: 'presence', users: frame.users }); break
       case 'partial': this.#emit({ kind: 'partial', partial: frame.partial }); break
@@ -353,6 +370,8 @@ export class Core {
     // Earlier confirmations may not have been persisted, so start over.
     this.#confirmedReadSeqs.clear()
     this.#deliveredSeqs.clear()
+    this.#channels.clear()
+    this.#unsentReads.clear()
     this.#caughtUp = false
     if (resume) this.#record({ type: 'resume', token: resume })
     this.#actions.push({ type: 'syncList' })
@@ -360,11 +379,28 @@ export class Core {
     if (this.#watched.length > 0) this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'watch', tag, users: this.#watched }))
   }
 
+  #onChannelHeads(heads: ChannelHead[], now: number): void {
+    this.#record({ type: 'heads', heads, at: now })
+    for (const { conversation, read } of heads) {
+      this.#channels.add(conversation)
+      this.#confirmedReadSeqs.set(conversation, read)
+      this.#confirmRead(conversation, now)
+    }
+    // A page in flight may predate a change that the head skips, and the store may discard pages that
+    // have arrived. Timelines request both again.
+    const ids = new Set(heads.map((head) => head.conversation))
+    for (const [tag, pending] of this.#inFlight) {
+      if (pending.kind === 'page' && ids.has(pending.conversation)) this.#inFlight.set(tag, { kind: 'other', at: pending.at })
+    }
+    for (const page of this.#pageRequestedAt.keys()) if (ids.has(page.split(' ')[0]!)) this.#pageRequestedAt.delete(page)
+  }
+
   /** Records the messages, then confirms the last one of each conversation. */
   #onDeliver(messages: Message[], now: number): void {
     this.#record({ type: 'messages', messages })
     const last = new Map(messages.map((message) => [message.conversation, message.seq]))
     for (const [conversation, seq] of last) {
+      if (this.#channels.has(conversation)) continue
       this.#deliveredSeqs.set(conversation, seq)
       this.#confirmRead(conversation, now)
       if ((this.#confirmedReadSeqs.get(conversation) ?? 0) < seq) this.#confirm(conversation, seq, false, now)
@@ -373,11 +409,17 @@ export class Core {
 
   #onChanges(changes: Change[], now: number): void {
     this.#record({ type: 'changes', changes })
-    const last = new Map(changes.map((change) => [change.conversation, change.number]))
+    for (const pending of this.#inFlight.values()) {
+      if (pending.kind !== 'page' || !this.#channels.has(pending.conversation)) continue
+      pending.changes.push(...changes.filter((change) => change.conversation === pending.conversation))
+    }
+    // The store applies a channel's changes by itself, so that its members do not all fetch their lists at once.
+    const others = changes.filter((change) => !this.#channels.has(change.conversation))
+    const last = new Map(others.map((change) => [change.conversation, change.number]))
     for (const [conversation, change] of last) {
       this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'confirmChanges', tag, conversation, change }))
     }
-    if (changes.some(({ what }) => ['added', 'removed', 'renamed', 'role'].includes(what.kind))) this.#actions.push({ type: 'syncList' })
+    if (others.some(({ what }) => ['added', 'removed', 'renamed', 'role'].includes(what.kind))) this.#actions.push({ type: 'syncList' })
   }
 
   #markRead(conversation: ConversationId, seq: number, now: number): void {
@@ -393,11 +435,33 @@ export class Core {
    * unreadable. If nothing was delivered after catching up, there is no cap.
    */
   #confirmRead(conversation: ConversationId, now: number): void {
+    if (this.#channels.has(conversation)) return void this.#unsentReads.add(conversation)
     const delivered = this.#deliveredSeqs.get(conversation) ?? (this.#caughtUp ? Infinity : 0)
     const seq = Math.min(this.#readSeqs.get(conversation) ?? 0, delivered)
     if (this.#state !== 'on' || seq <= (this.#confirmedReadSeqs.get(conversation) ?? 0)) return
     this.#confirmedReadSeqs.set(conversation, seq)
     this.#confirm(conversation, seq, true, now)
+  }
+
+  /** Sends the latest read marker of each channel that has none in flight. */
+  #flushChannelReads(now: number): void {
+    if (this.#state !== 'on' || this.#unsentReads.size === 0) return
+    const busy = new Set([...this.#inFlight.values()].flatMap((pending) => (pending.kind === 'channelRead' ? pending.conversation : [])))
+    for (const conversation of this.#unsentReads) {
+      if (busy.has(conversation) || this.#isBackingOff(readKey(conversation))) continue
+      this.#unsentReads.delete(conversation)
+      const seq = this.#readSeqs.get(conversation) ?? 0
+      if (seq <= (this.#confirmedReadSeqs.get(conversation) ?? 0)) continue
+      this.#confirmedReadSeqs.set(conversation, seq)
+      this.#sendRequest({ kind: 'channelRead', conversation, at: now }, (tag) => ({ type: 'confirm', tag, conversation, seq, read: true }))
+    }
+  }
+
+  #onChannelReadResponse(conversation: ConversationId, problem: Problem | undefined, now: number): void {
+    if (!problem?.retryable && !problem?.unknown) return void this.#backoffs.delete(readKey(conversation))
+    this.#confirmedReadSeqs.delete(conversation)
+    this.#unsentReads.add(conversation)
+    this.#backOff(readKey(conversation), problem.retryAfter, now)
   }
 
   #confirm(conversation: ConversationId, seq: number, read: boolean, now: number): void {
@@ -408,7 +472,7 @@ export class Core {
     const page = `${conversation} ${before}`
     if (this.#state !== 'on' || now - (this.#pageRequestedAt.get(page) ?? -Infinity) < PAGE_REFETCH_INTERVAL_MS) return
     this.#pageRequestedAt.set(page, now)
-    this.#sendRequest({ kind: 'page', conversation, before, at: now }, (tag) => ({ type: 'history', tag, conversation, before }))
+    this.#sendRequest({ kind: 'page', conversation, before, changes: [], at: now }, (tag) => ({ type: 'history', tag, conversation, before }))
   }
 
   #watch(users: string[], now: number): void {
@@ -502,7 +566,7 @@ export class Core {
   /** The message was definitely not stored, so the next one reuses its order number. */
   #onRefused(id: string, conversation: ConversationId, order: number, problem: Problem): void {
     this.#record({ type: 'failed', id, problem })
-    if (problem.code === 'not_a_member') this.#actions.push({ type: 'syncList' })
+    if (problem.code === 'not_a_member' || problem.code === 'posting_not_allowed') this.#actions.push({ type: 'syncList' })
     if (order > 0) this.#record({ type: 'renumber', conversation, next: order })
   }
 
@@ -534,6 +598,9 @@ export class Core {
   #record(entry: StoreRecord): void { this.#actions.push({ type: 'record', entry }) }
   #emit(update: LiveEvent): void { this.#actions.push({ type: 'emit', update }) }
 }
+
+/** The backoff key of a channel's read marker. */
+function readKey(conversation: ConversationId): string { return `read ${conversation}` }
 
 function statusFields({ conversation, delivered, read }: { conversation: ConversationId; delivered: number; read: number }) {
   return { conversation, delivered, read }

@@ -4,9 +4,10 @@
 import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core.js'
 import { connect, type Connection } from './connection.js'
 import { localProblem, SynodError } from './errors.js'
+import type { ConversationId } from './ids.js'
 import { generateFileKey, Keys, loadMls, encryptFile, type KeyResponse, type KeyRequest } from './keys/index.js'
 import type { Network } from './network.js'
-import type { Conversation, Message, OutgoingMessage } from './records.js'
+import { needsRole, type ChannelHead, type Conversation, type Message, type OutgoingMessage } from './records.js'
 import type { RestClient } from './rest.js'
 import type { Session, Store, StoreUpdate } from './store.js'
 import type { ServerFrame } from './wire.js'
@@ -18,6 +19,10 @@ const STORE_RETRY_DELAY_MS = 1_000
 /** `setTimeout` fires at once for a longer delay. */
 const TIMER_MS_MAX = 2 ** 31 - 1
 const LIST_RETRY_DELAY_MS = 3_000
+/** The heads of many channels may arrive in many frames, and need only one list fetch. */
+const LIST_DEBOUNCE_MS = 200
+/** The list lags behind a join. It is fetched this often, at doubling intervals, until it has the conversation. */
+const LIST_ATTEMPTS_MAX = 6
 /** Records that make the core's copy of the outbox stale. */
 const OUTBOX_RECORD_TYPES = new Set<StoreRecord['type']>(['stored', 'failed', 'renumber', 'unnumbered', 'ciphertextRefused', 'opCompleted', 'keys'])
 /**
@@ -34,7 +39,7 @@ export interface EngineListener {
 
 export class Engine {
   readonly #core = new Core(Math.random)
-  readonly #events: CoreEvent[] = []
+  #events: CoreEvent[] = []
   /** Connections whose `opened` events are still queued, in order. */
   readonly #opened: Connection[] = []
   #conn: Connection | undefined
@@ -43,6 +48,9 @@ export class Engine {
   #outboxDirty = true
   #running: Promise<void> | undefined
   #listTimer: ReturnType<typeof setTimeout> | undefined
+  /** Conversations that this user has joined and the list may still lack, with the number of fetches that lacked them. */
+  readonly #awaitingList = new Map<ConversationId, number>()
+  #isFetchingRoles = false
   #stopped = false
   #timer: ReturnType<typeof setTimeout> | undefined
   /** Reloaded from the store after a failed batch. */
@@ -112,6 +120,8 @@ export class Engine {
         this.#keys = undefined
         this.#outboxDirty = true
         this.#disconnect()
+        // Later frames would advance the cursors past what was not recorded.
+        this.#events = this.#events.filter((event) => event.kind !== 'frame')
         this.#events.push({ kind: 'closed', code: 0 })
         await new Promise((resolve) => setTimeout(resolve, STORE_RETRY_DELAY_MS))
       }
@@ -161,7 +171,10 @@ export class Engine {
     if (result && entries.some((entry) => entry.type !== 'resume')) this.listener.onStoreChanged(result.updates)
     if (this.#stopped) return
     if (result?.rewritten) this.#keys = undefined
-    if (result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')) void this.#syncList()
+    for (const id of entries.flatMap((entry) => joinedConversations(entry, this.me))) this.#awaitingList.set(id, 0)
+    const heads = entries.flatMap((entry) => (entry.type === 'heads' ? entry.heads : []))
+    if (heads.length > 0) void this.#onChannelHeads(heads).catch((error: unknown) => this.listener.onError(error))
+    else if (result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')) void this.#syncList()
     for (const action of actions) this.#execute(action)
     for (const request of requests) void this.#runKeyRequest(request)
     if (entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) || events.some((event) => event.kind === 'uploaded')) this.#outboxDirty = true
@@ -310,6 +323,54 @@ export class Engine {
     this.dispatch({ kind: 'tokenRefreshed', renewAt: session.renewAt })
   }
 
+  async #onChannelHeads(heads: ChannelHead[]): Promise<void> {
+    this.#scheduleListSync(LIST_DEBOUNCE_MS) // A head has no name and no preview.
+    for (const { conversation, last } of heads) {
+      // The node lags, or the cluster was restored and has lost messages. A page shows which.
+      const known = (await this.store.conversation(conversation))?.last ?? 0
+      if (known > last) this.dispatch({ kind: 'fetch', conversation, before: known + 1 })
+    }
+  }
+
+  #scheduleListSync(delay: number): void {
+    clearTimeout(this.#listTimer)
+    if (this.#conn && !this.#stopped) this.#listTimer = setTimeout(() => void this.#syncList(), delay)
+  }
+
+  /** Fetches the list again if it lacks a conversation that this user has joined. */
+  #checkListed(all: Conversation[], complete: boolean): void {
+    for (const { id } of all) this.#awaitingList.delete(id)
+    let fewest = Infinity
+    for (const [id, attempts] of this.#awaitingList) {
+      if (!complete || attempts + 1 >= LIST_ATTEMPTS_MAX) this.#awaitingList.delete(id) // Its next message adds it.
+      else {
+        this.#awaitingList.set(id, attempts + 1)
+        fewest = Math.min(fewest, attempts + 1)
+      }
+    }
+    if (fewest !== Infinity) this.#scheduleListSync(LIST_DEBOUNCE_MS * 2 ** fewest)
+  }
+
+  /** Fetches this user's role in each channel where it is not known, one at a time. */
+  async #fetchRoles(rows: Conversation[]): Promise<void> {
+    const wanted = rows.filter(needsRole)
+    if (wanted.length === 0) return
+    if (this.#isFetchingRoles) return this.#scheduleListSync(LIST_RETRY_DELAY_MS)
+    this.#isFetchingRoles = true
+    for (const { id, peer, changes } of wanted) {
+      try {
+        const channel = await this.rest.group(peer.name)
+        if (this.#stopped) return
+        await this.store.saveRole(id, channel, changes)
+        this.listener.onStoreChanged([])
+      } catch (error) {
+        if (this.#stopped) return
+        if (!(error instanceof SynodError) || error.retryable) this.#scheduleListSync(LIST_RETRY_DELAY_MS)
+      }
+    }
+    this.#isFetchingRoles = false
+  }
+
   async #syncList(): Promise<void> {
     clearTimeout(this.#listTimer)
     try {
@@ -319,21 +380,19 @@ export class Engine {
       this.#encrypted = all.filter((row) => row.encrypted)
       this.dispatch({ kind: 'tick' })
       this.listener.onStoreChanged(updates)
+      this.#checkListed(all, complete)
+      const rows = await this.store.conversations()
+      void this.#fetchRoles(rows)
       // Confirm reads that happened offline, possibly in a tab that has since closed.
-      const local = new Map((await this.store.conversations()).map((row) => [row.id, row.read]))
+      const local = new Map(rows.map((row) => [row.id, row.read]))
       for (const { id, read } of all) {
         const seq = local.get(id) ?? 0
         if (seq > read) this.dispatch({ kind: 'read', conversation: id, seq })
       }
-      if (unavailable) this.#retryList()
+      if (unavailable) this.#scheduleListSync(LIST_RETRY_DELAY_MS)
     } catch {
-      this.#retryList()
+      this.#scheduleListSync(LIST_RETRY_DELAY_MS)
     }
-  }
-
-  #retryList(): void {
-    clearTimeout(this.#listTimer)
-    if (this.#conn && !this.#stopped) this.#listTimer = setTimeout(() => void this.#syncList(), LIST_RETRY_DELAY_MS)
   }
 
   async #upload(message: OutgoingMessage): Promise<void> {
@@ -360,3 +419,10 @@ export class Engine {
 }
 
 const KEYS_PENDING = localProblem('keys_pending', 'The conversation keys are being updated.', { retryable: true })
+
+/** Returns the conversations in which a record shows that `me` is a member, possibly a new one. */
+function joinedConversations(entry: StoreRecord, me: string): ConversationId[] {
+  if (entry.type === 'heads') return entry.heads.map((head) => head.conversation)
+  if (entry.type !== 'changes') return []
+  return entry.changes.filter(({ what }) => what.kind === 'added' && what.members.includes(me)).map((change) => change.conversation)
+}

@@ -50,6 +50,10 @@ export function invalid(field: string, detail: string): SynodError {
   return new SynodError(localProblem('invalid_request', `\`${field}\` ${detail}.`, { field }))
 }
 
+export function notInChannel(feature: string): SynodError {
+  return new SynodError(localProblem('unsupported_in_channel', `A channel has no ${feature}.`))
+}
+
 export const SIGNED_OUT = localProblem('unauthenticated', 'You are signed out.')
 export const CLOSED = localProblem('closed', 'The client is closed.', { unknown: true })
 

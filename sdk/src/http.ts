@@ -17,6 +17,15 @@ export function pathSegment(field: string, id: unknown): string {
   return encodeURIComponent(id)
 }
 
+/** The most users that one request adds to a channel. */
+const MEMBER_BATCH_MAX = 1_000
+
+/** Splits a list of users into the lists of one or more requests. */
+export function memberBatches(members: string[]): string[][] {
+  const count = Math.max(1, Math.ceil(members.length / MEMBER_BATCH_MAX))
+  return Array.from({ length: count }, (_, at) => members.slice(at * MEMBER_BATCH_MAX, (at + 1) * MEMBER_BATCH_MAX))
+}
+
 export interface FetchOptions {
   /** How long the response may make no progress. */
   timeoutMs?: number

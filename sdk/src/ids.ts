@@ -13,7 +13,7 @@ export interface Peer { kind: 'direct' | 'group'; name: string }
 /** Names the direct conversation with a user. */
 export function direct(userId: string): Peer { return { kind: 'direct', name: userId } }
 
-/** Names the conversation of a group. */
+/** Names the conversation of a group or channel. */
 export function group(groupId: string): Peer { return { kind: 'group', name: groupId } }
 
 /** Whether `id` can be the id of a user or group: 1 to 255 printable ASCII characters without spaces. */

@@ -49,7 +49,10 @@ export function useConnection(): ConnectionState { return useObservable(useClien
 
 export function useConversations(): ConversationList { return useObservable(useClient().conversations) }
 
-/** Returns the conversation with `peer`, which may be a new object on each render. */
+/**
+ * Returns the conversation with `peer`, which may be a new object on each render. For a channel,
+ * show a composer only if `conversation.canPost`.
+ */
 export function useTimeline({ kind, name }: Peer, { pageSize, maxMessages }: TimelineOptions = {}): TimelineSnapshot & Pick<Timeline, 'loadOlder' | 'loadNewer' | 'jumpTo' | 'markRead'> {
   const client = useClient()
   const timeline = useMemo(() => client.timeline({ kind, name }, { pageSize, maxMessages }), [client, kind, name, pageSize, maxMessages])

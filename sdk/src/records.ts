@@ -97,10 +97,15 @@ export interface Message {
 /** An entry of the conversation list, with all of the conversation's cursors. */
 export interface Conversation {
   id: ConversationId
+  /** A channel's peer is `group(groupId)`. */
   peer: Peer
+  kind: 'direct' | 'group' | 'channel'
   /** The group's name, or the other user's id. */
   title: string
+  /** Nobody is notified of joins in a channel, so its count is that of the last list fetch. */
   memberCount: number
+  /** False in a channel, unless this user is known to be an owner or admin. */
+  canPost: boolean
   custom?: CustomData | undefined
   /** The first visible sequence number. Earlier messages expired or predate this user's joining. */
   first: number
@@ -135,7 +140,16 @@ export interface Conversation {
   listed?: boolean
   /** @internal The last sequence number that was delivered, and so must not be an event again. */
   announced?: number
+  /** @internal When this device last received the channel's head, by the local clock. */
+  headAt?: number | undefined
+  /** @internal The channel's position at the last head that skipped changes. */
+  skipped?: { seq: number; change: number } | undefined
+  /** @internal `canPost` reflects the channel's changes up to this number. */
+  roleAsOf?: number | undefined
 }
+
+/** A connection receives a channel's messages after `last` and its changes after `lastChange`. */
+export interface ChannelHead { conversation: ConversationId; group: string; last: number; lastChange: number; read: number }
 
 /** An own message that the cluster has not acknowledged. */
 export interface PendingMessage {
@@ -213,7 +227,7 @@ export interface Change {
 
 export function newConversation(id: ConversationId, peer: Peer): Conversation {
   return {
-    id, peer, title: peer.name, memberCount: 0, last: 0, at: 0, read: 0, unread: 0, deliveredToAll: 0, readByAll: 0,
+    id, peer, kind: peer.kind, title: peer.name, memberCount: 0, canPost: true, last: 0, at: 0, read: 0, unread: 0, deliveredToAll: 0, readByAll: 0,
     first: 1, changes: 0, nextOrder: 1, draft: '', left: false,
   }
 }
@@ -248,14 +262,33 @@ export function withRead(old: Conversation, seq: number): Conversation {
   return { ...old, read: seq, unread: Math.min(old.unread, Math.max(0, old.last - seq)) }
 }
 
+function withKind(old: Conversation, kind: Conversation['kind']): Conversation {
+  return old.kind === kind ? old : { ...old, kind, canPost: kind !== 'channel' }
+}
+
+/** Moves a channel to its head. The messages in between are unknown, so all of them count as unread. */
+export function withHead(old: Conversation, head: ChannelHead, now: number): Conversation {
+  const added = Math.max(0, head.last - Math.max(old.last, old.read, old.first - 1))
+  const next = { ...withKind(old, 'channel'), last: Math.max(old.last, head.last), unread: old.unread + added, left: false, headAt: now }
+  if (head.lastChange === old.changes) return withRead(next, head.read)
+  return withRead({ ...next, changes: head.lastChange, lastMessage: undefined, skipped: { seq: head.last, change: head.lastChange } }, head.read)
+}
+
+/** Whether this user's role in a channel has to be fetched: it is unknown, or a skipped change may have set it. */
+export function needsRole({ kind, left, roleAsOf, skipped }: Conversation): boolean {
+  return kind === 'channel' && !left && (roleAsOf ?? -1) < (skipped?.change ?? 0)
+}
+
 /** Merges an entry of the cluster's conversation list into the local one. */
 export function withListed(old: Conversation, listed: Conversation): Conversation {
   // The local state is ahead after an unconfirmed read, or a message newer than the list.
   const ahead = old.read > listed.read || old.last > listed.last
   const { lastMessage } = listed
-  const isBehind = listed.last < old.last || (lastMessage !== undefined && isHandshake(lastMessage))
+  // A channel's changes are not sent again, so nothing would correct an outdated preview.
+  const lacksChanges = listed.kind === 'channel' && listed.changes < old.changes
+  const isBehind = listed.last < old.last || lacksChanges || (lastMessage !== undefined && isHandshake(lastMessage))
   return {
-    ...old,
+    ...withKind(old, listed.kind),
     peer: listed.peer, title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
     last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
     lastMessage: isBehind ? old.lastMessage : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
@@ -288,7 +321,8 @@ export function hasDiverged(old: Message | undefined, received: Message): boolea
 
 /** Resets a conversation whose history was rewritten. Keeps the draft and the outbox numbering. */
 export function resetConversation(old: Conversation): Conversation {
-  return { ...newConversation(old.id, old.peer), title: old.title, memberCount: old.memberCount, nextOrder: old.nextOrder, draft: old.draft, encryptionRequested: old.encryptionRequested }
+  const { kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt } = old
+  return { ...newConversation(old.id, old.peer), kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt }
 }
 
 /** Applies pending operations to a message optimistically. */
@@ -335,6 +369,12 @@ export function findGap(seqs: number[], last: number, first: number): number {
     expected = Math.min(expected, seq - 1)
   }
   return seqs.length === 0 && last >= first ? last + 1 : 0
+}
+
+/** Returns the ascending `messages` after their newest gap. */
+export function afterLastGap(messages: Message[]): Message[] {
+  const newest = messages.at(-1)?.seq ?? 0
+  return messages.filter(({ seq }, at) => newest - seq === messages.length - 1 - at)
 }
 
 /**

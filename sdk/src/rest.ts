@@ -1,7 +1,7 @@
 // Client for the cluster's REST API (docs/openapi.json). It renews tokens, one tab at a time.
 
 import type { WebTransportInfo } from './connection.js'
-import { CLOSED, invalid, isAuthProblem, localProblem, SIGNED_OUT, SynodError } from './errors.js'
+import { CLOSED, invalid, isAuthProblem, localProblem, notInChannel, SIGNED_OUT, SynodError } from './errors.js'
 import { fetchResponse, pathSegment, readError, type FetchOptions } from './http.js'
 import type { Peer } from './ids.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
@@ -224,7 +224,9 @@ export class RestClient {
    * otherwise wait forever.
    */
   async checkCanEncrypt(id: string, peer: Peer, me: string): Promise<void> {
-    const members = peer.kind === 'group' ? (await this.group(peer.name)).members : [{ userId: peer.name, role: 'member' }]
+    const group = peer.kind === 'group' ? await this.group(peer.name) : undefined
+    if (group?.kind === 'channel') throw notInChannel('end-to-end encryption')
+    const members = group?.members ?? [{ userId: peer.name, role: 'member' }]
     const own = members.find((item) => item.userId === me)
     if (own?.role === 'member') throw new SynodError(localProblem('not_allowed', 'Only an owner or an admin can enable encryption.'))
     const response = await this.#fetchRoster({ kind: 'roster', id, peer, of: members.map((item) => item.userId).filter((user) => user !== me) }, me)
@@ -393,8 +395,8 @@ interface JsonMessage {
   reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object }
 }
 interface JsonConversation {
-  conversationId: string; kind: 'direct' | 'group'; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
-  encrypted?: boolean; lastSequence: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
+  conversationId: string; kind: Conversation['kind']; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
+  encrypted?: boolean; lastSequence: number; lastChange: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
 }
 interface ListPage { conversations: JsonConversation[]; unavailable?: unknown[]; next_after: string | null }
 
@@ -413,9 +415,9 @@ function toMessage(from: JsonMessage, me: string): Message {
 function toConversation(entry: JsonConversation, me: string): Conversation {
   const lastMessage = entry.lastMessage
   const own = lastMessage?.senderId === me ? lastMessage : undefined
-  const row = newConversation(entry.conversationId, { kind: entry.kind, name: entry.userId ?? entry.groupId ?? '' })
+  const row = newConversation(entry.conversationId, { kind: entry.kind === 'direct' ? 'direct' : 'group', name: entry.userId ?? entry.groupId ?? '' })
   return {
-    ...row, title: entry.name || row.peer.name, memberCount: entry.memberCount ?? 2, custom: entry.custom, muted: entry.muted, last: entry.lastSequence,
+    ...row, kind: entry.kind, changes: entry.lastChange, title: entry.name || row.peer.name, memberCount: entry.memberCount ?? 2, custom: entry.custom, muted: entry.muted, last: entry.lastSequence,
     at: Date.parse(entry.lastActivity), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}), read: entry.read, unread: entry.unread,
     deliveredToAll: own?.delivered ? own.sequence : 0, readByAll: own?.read ? own.sequence : 0, first: entry.expiredUpTo + 1, encrypted: entry.encrypted ?? false,
   }

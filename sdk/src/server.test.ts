@@ -30,6 +30,16 @@ test('a call that is not idempotent is repeated only while it cannot have taken 
   expect(calls).toHaveLength(3)
 })
 
+test('members are added 1,000 at a time, and listed across pages', async () => {
+  const page = (userId: string, next: string | null) => json({ members: [{ userId, role: 'member' }], next })
+  const { calls, synod } = script(json({}), json({}), page('a', 'a'), page('b', null))
+  await synod.asUser('ann').addMembers('news', Array.from({ length: 1_001 }, (_, at) => `user${at}`))
+  expect(calls.map(({ body }) => JSON.parse(body as string).members.length)).toEqual([1_000, 1])
+  const found: string[] = []
+  for await (const { userId } of synod.asUser('ann').members('news')) found.push(userId)
+  expect([found, calls[3]!.url]).toEqual([['a', 'b'], 'https://a/v1/groups/news/members?after=a&limit=1000'])
+})
+
 test('a refusal is a typed error, and an id cannot leave its path segment', async () => {
   const { calls, synod } = script(json({ code: 'invalid_request', detail: 'no', retryable: false, field: 'custom' }, 400))
   await expect(synod.putUser('auth0|1/2?')).rejects.toMatchObject({ code: 'invalid_request', status: 400, retryable: false, field: 'custom', requestId: 'r1' })

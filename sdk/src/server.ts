@@ -5,7 +5,7 @@ import { createNetwork } from '#network'
 import { Webhook } from 'standardwebhooks'
 import { CLOSED, invalid, localProblem, SynodError } from './errors.js'
 import type { components, paths } from './generated/openapi.js'
-import { fetchResponse, parseOrigin, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable } from './http.js'
+import { fetchResponse, memberBatches, parseOrigin, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable } from './http.js'
 import { checkName, generateId } from './ids.js'
 import type { Network } from './network.js'
 
@@ -75,6 +75,7 @@ const BACKOFF_MS_MAX = 5_000
 const RETRY_AFTER_MS_MAX = 30_000
 const EVENT_WAIT_SECONDS = 20
 const EVENT_PAGE_SIZE = 1_000
+const MEMBER_PAGE_SIZE = 1_000
 
 interface Call { path?: object; query?: object; body?: unknown; idempotent?: boolean; signal?: AbortSignal | undefined }
 
@@ -183,8 +184,27 @@ class UserClient extends Routes {
 
   createGroup(body: Body<'/v1/groups', 'post'>): Promise<Schemas['GroupIds']> { return this.request('post', '/v1/groups', { body }) }
 
-  addMembers(group: string, members: string[]): Promise<Schemas['GroupIds']> {
-    return this.request('post', '/v1/groups/{group}/members', { path: { group }, body: { members }, idempotent: true })
+  /** Creates a channel with up to 1,000 other members; `addMembers` adds more. Only its owners and admins post. */
+  createChannel(body: Omit<Body<'/v1/groups', 'post'>, 'kind'>): Promise<Schemas['GroupIds']> { return this.createGroup({ ...body, kind: 'channel' }) }
+
+  getGroup(group: string): Promise<Schemas['Group']> { return this.request('get', '/v1/groups/{group}', { path: { group } }) }
+
+  /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
+  async addMembers(group: string, members: string[]): Promise<Schemas['GroupIds']> {
+    let ids!: Schemas['GroupIds']
+    for (const batch of memberBatches(members)) {
+      ids = await this.request('post', '/v1/groups/{group}/members', { path: { group }, body: { members: batch }, idempotent: true })
+    }
+    return ids
+  }
+
+  /** Iterates over the members in ascending order of their ids. In a channel this needs an owner or admin. */
+  async *members(group: string): AsyncGenerator<Schemas['Member'], void> {
+    for (let after: string | null | undefined; after !== null;) {
+      const page: Result<'/v1/groups/{group}/members', 'get'> = await this.request('get', '/v1/groups/{group}/members', { path: { group }, query: { after, limit: MEMBER_PAGE_SIZE } })
+      yield* page.members
+      after = page.next
+    }
   }
 
   removeMember(group: string, user: string): Promise<void> { return this.request('delete', '/v1/groups/{group}/members/{user}', { path: { group, user } }) }

@@ -5,14 +5,14 @@
 
 import type { StoreRecord } from './core.js'
 import { invalid, localProblem, type Problem } from './errors.js'
-import { generateId, type ConversationId, type Peer } from './ids.js'
+import { generateId, group, type ConversationId, type Peer } from './ids.js'
 import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
 import {
-  toStoredMessage, hasDiverged, isHandshake, newConversation, isUnread, mergeCopies, renumber, resetConversation, withChange, withListed, withMessage,
-  withOwnPeer, withRead, type Change, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
+  toStoredMessage, hasDiverged, isHandshake, newConversation, isUnread, mergeCopies, renumber, resetConversation, withChange, withHead, withListed, withMessage,
+  withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
 } from './records.js'
 import { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
-import type { ClientEvents } from './types.js'
+import type { ClientEvents, Group } from './types.js'
 
 /**
  * The signed-in user and their tokens. The access token is due for renewal at `renewAt`, by the
@@ -84,6 +84,8 @@ const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'r
 const FILES_MAX = 200
 /** Upper bound on how far the cluster's conversation list lags behind. */
 const LIST_LAG_MS = 60_000
+/** The `role` of a change that makes someone a plain member. */
+const MEMBER_ROLE = 1
 
 export class Store {
   constructor(private readonly storage: ClientStorage) {}
@@ -221,13 +223,22 @@ export class Store {
   }
 
   /** Records what this device did to a conversation, ahead of the cluster's list. */
-  update(id: ConversationId, fields: Pick<Partial<Conversation>, 'left' | 'muted'>): Promise<void> {
+  update(id: ConversationId, fields: Pick<Partial<Conversation>, 'left' | 'muted' | 'roleAsOf'>): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
   }
 
   /** Records a group that this device created, ahead of the cluster's list. */
   addGroup(row: Conversation): Promise<void> {
     return this.#run('write', async (tx) => tx.conversations.put(withListed((await tx.conversations.get(row.id)) ?? row, row)))
+  }
+
+  /** Records this user's role in a channel, which was fetched after the change `asOf`, unless a later one is known. */
+  saveRole(id: ConversationId, { role, name, memberCount }: Pick<Group, 'role' | 'name' | 'memberCount'>, asOf: number): Promise<void> {
+    return this.#run('write', (tx) => updateConversation(tx, id, (old) => {
+      if (asOf < (old.roleAsOf ?? 0)) return old
+      // A head can arrive before its channel is in the list.
+      return { ...old, canPost: role !== 'member', roleAsOf: asOf, ...(!old.listed && { title: name || old.title, memberCount }) }
+    }))
   }
 
   saveDraft(id: ConversationId, peer: Peer, draft: string): Promise<void> {
@@ -271,11 +282,12 @@ export class Store {
         const conversation = withListed(old ?? newConversation(row.id, row.peer), row)
         await tx.conversations.put(conversation)
         if (!old || old.left) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
-        if (row.lastMessage) await putMessage(tx, row.lastMessage)
+        // In a channel, this copy may predate a change that is not sent again.
+        if (row.lastMessage && row.kind !== 'channel') await putMessage(tx, row.lastMessage)
         await deleteBefore(tx, row.id, row.first)
         local.delete(row.id)
       }
-      const gone = complete ? [...local.values()].filter((row) => row.peer.kind === 'group' && row.at < now - LIST_LAG_MS) : []
+      const gone = complete ? [...local.values()].filter((row) => row.peer.kind === 'group' && Math.max(row.at, row.headAt ?? 0) < now - LIST_LAG_MS) : []
       for (const row of gone) await applyLeft(tx, row.id)
       await tx.meta.put('listSynced', true)
       return tx.updates
@@ -326,11 +338,10 @@ async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: s
   switch (entry.type) {
     case 'messages': return applyMessages(tx, entry, me, device, rewritten)
     case 'changes': for (const change of entry.changes) await applyChange(tx, change, me); return
+    case 'heads': for (const head of entry.heads) await applyHead(tx, head, entry.at); return
     case 'stored': return applyStored(tx, entry, me)
     case 'tried': return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
-    case 'failed':
-      tx.updates.push({ type: 'settled', event: { id: entry.id, problem: entry.problem } })
-      return updateOutgoing(tx, entry.id, (old) => ({ ...old, failed: entry.problem }))
+    case 'failed': return applyFailed(tx, entry)
     case 'unnumbered': return updateOutgoing(tx, entry.id, (old) => ({ ...old, order: 0 }))
     case 'encrypted': return updateOutgoing(tx, entry.id, (old) => ({ ...old, sealed: entry.sealed }))
     case 'ciphertextRefused': return updateOutgoing(tx, entry.id, ({ sealed: _, ...old }) => ({ ...old, tried: false }))
@@ -347,10 +358,31 @@ async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: s
   }
 }
 
+/**
+ * Applies a channel's head. Changes that it skips may have edited or deleted any stored message, so
+ * all of them are then discarded, to be fetched again. The outbox is not affected.
+ */
+async function applyHead(tx: Tables, head: ChannelHead, now: number): Promise<void> {
+  const old = await tx.conversations.get(head.conversation)
+  if (head.lastChange !== old?.changes) await tx.messages.delete(between(head.conversation, 0, Infinity))
+  const conversation = withHead(old ?? newConversation(head.conversation, group(head.group)), head, now)
+  await tx.conversations.put(conversation)
+  if (!old || old.left) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
+}
+
+async function applyFailed(tx: Tables, { id, problem }: Extract<StoreRecord, { type: 'failed' }>): Promise<void> {
+  tx.updates.push({ type: 'settled', event: { id, problem } })
+  const message = await tx.outbox.get(id)
+  if (!message) return
+  await tx.outbox.put({ ...message, failed: problem })
+  // Leaving and joining again resets a role without a change.
+  if (problem.code === 'posting_not_allowed') await updateConversation(tx, message.conversation, (old) => ({ ...old, canPost: false, roleAsOf: undefined }))
+}
+
 async function applyLeft(tx: Tables, id: ConversationId): Promise<void> {
   const row = await tx.conversations.get(id)
   if (!row || row.left) return
-  const conversation = { ...row, left: true }
+  const conversation = { ...row, left: true, roleAsOf: undefined }
   await tx.conversations.put(conversation)
   tx.updates.push({ type: 'conversation', event: { type: 'left', conversation } })
 }
@@ -443,12 +475,23 @@ async function applyChange(tx: Tables, change: Change, me: string): Promise<void
         const unread = Math.max(row.unread - 1, stored.filter((message) => isUnread(row, message, me)).length)
         await updateConversation(tx, conversation, (row) => ({ ...row, unread }))
       }
+    } else if (!old && row?.lastMessage?.seq === what.seq) {
+      await tx.conversations.put({ ...row, lastMessage: withChange(row.lastMessage, change) }) // A channel's preview is not a stored message.
     }
   } else if (TIMELINE_CHANGE_KINDS.has(what.kind)) {
     await tx.changes.put(change)
-    if (row) tx.updates.push({ type: 'conversation', event: { type: 'changed', conversation: what.kind === 'renamed' ? { ...row, title: what.name } : row, change } })
+    if (row) {
+      const changed = withGroupChange(row, change, me)
+      if (row.kind === 'channel') await tx.conversations.put(changed) // A group's row is updated from the list.
+      tx.updates.push({ type: 'conversation', event: { type: 'changed', conversation: changed, change } })
+    }
   }
   await updateConversation(tx, conversation, (row) => ({ ...row, changes: Math.max(row.changes, change.number) }))
+}
+
+function withGroupChange(old: Conversation, { what, number }: Change, me: string): Conversation {
+  if (what.kind === 'renamed') return { ...old, title: what.name }
+  return old.kind === 'channel' && what.kind === 'role' && what.member === me ? { ...old, canPost: what.role > MEMBER_ROLE, roleAsOf: number } : old
 }
 
 async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string): Promise<void> {
@@ -456,8 +499,10 @@ async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stor
   if (!sent) return
   await tx.outbox.delete(entry.id)
   const message = toStoredMessage(sent, me, entry.seq, entry.at)
-  tx.updates.push({ type: 'settled', event: { id: entry.id, message: await putMessage(tx, message) } })
-  await updateConversation(tx, sent.conversation, (row) => withMessage(row, message, me))
+  // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
+  const mayBeStale = entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
+  tx.updates.push({ type: 'settled', event: { id: entry.id, message: mayBeStale ? message : await putMessage(tx, message) } })
+  if (!mayBeStale) await updateConversation(tx, sent.conversation, (row) => withMessage(row, message, me))
   if (sent.order === 0) await renumberOutbox(tx, sent.conversation, entry.order + 1, 1)
 }
 

@@ -4,7 +4,7 @@ import type { Activity } from './activity.js'
 import type { CoreEvent } from './core.js'
 import { deriveConversationId, type Peer } from './ids.js'
 import { LiveQuery, type ChangeSource } from './observable.js'
-import { newConversation, nextPageToFetch, toPending, withPendingOps, type Conversation, type Message } from './records.js'
+import { afterLastGap, newConversation, nextPageToFetch, toPending, withPendingOps, type Conversation, type Message } from './records.js'
 import type { Store } from './store.js'
 import type { ConversationList, Loadable, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
 
@@ -45,10 +45,12 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     const wanted = window
     const { until } = wanted
     const limitFor = (row?: Conversation) => Math.min(maxMessages, Math.max(wanted.limit, Math.min(row?.last ?? 0, until - 1) - wanted.since + 1))
-    const { row, messages, changes, outbox, isListSynced } = await source.store.window(id, until, limitFor)
+    const { row, messages: found, changes, outbox, isListSynced } = await source.store.window(id, until, limitFor)
     if (wanted !== window) return undefined
     const conversation = row ?? newConversation(id, peer)
-    const before = conversation.left ? 0 : nextPageToFetch(conversation, messages, limitFor(row), until)
+    const before = conversation.left ? 0 : nextPageToFetch(conversation, found, limitFor(row), until)
+    // Nothing but a fetch fills the gap before a channel's head, so it can last while offline.
+    const messages = conversation.kind === 'channel' ? afterLastGap(found) : found
     if (before > 0) source.request({ kind: 'fetch', conversation: id, before })
     else if (wanted.limit > pageSize) wanted.since = messages[0]?.seq ?? Infinity
     stored = messages

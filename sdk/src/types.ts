@@ -144,7 +144,7 @@ export interface ClientEvents {
   partial: PartialMessage
   typing: { conversation: ConversationId; user: string; typing: boolean }
   presence: Presence
-  /** All other members have received, and have read, the messages up to these sequence numbers. */
+  /** All other members have received, and have read, the messages up to these sequence numbers. Never in a channel. */
   receipt: { conversation: ConversationId; delivered: number; read: number }
   /** `changed` comes with the `change`. `left` also means a removal or a deleted group. */
   conversation: { type: 'added' | 'changed' | 'left'; conversation: Conversation; change?: Change }
@@ -158,7 +158,21 @@ export interface ClientEvents {
 }
 
 export type Role = 'owner' | 'admin' | 'member'
-export interface Group { groupId: string; conversationId: ConversationId; name: string; members: { userId: string; role: Role }[]; custom?: CustomData }
+export interface Member { userId: string; role: Role }
+export interface Group {
+  groupId: string
+  conversationId: ConversationId
+  kind: 'group' | 'channel'
+  name: string
+  /** Of a channel, only the owners and admins. */
+  members: Member[]
+  memberCount: number
+  /** This user's role. */
+  role: Role
+  custom?: CustomData
+}
+/** Members in ascending order of their ids. `next` is the `after` of the next page; null at the end. */
+export interface MemberPage { members: Member[]; next: string | null }
 export interface User { userId: string; displayName: string; custom?: CustomData }
 /** A session of this user. Its times are in RFC 3339. */
 export interface Device { deviceId: string; deviceName: string; createdAt: string; lastSeen: string; current: boolean }

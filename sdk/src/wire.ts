@@ -5,7 +5,7 @@ import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/p
 import type { Problem } from './errors.js'
 import * as pb from './generated/frames_pb.js'
 import { fromHex, toHex, type ConversationId } from './ids.js'
-import { parseCustom, toAttachments, type Attachment, type Change, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp } from './records.js'
+import { parseCustom, toAttachments, type Attachment, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp } from './records.js'
 import type { PartialMessage, Presence } from './types.js'
 
 /** A frame from the client to a node. */
@@ -29,6 +29,7 @@ export type ServerFrame =
   | { type: 'deliver'; messages: Message[] }
   /** The backlog from before this connection has been delivered. */
   | { type: 'caughtUp' }
+  | { type: 'channelHeads'; heads: ChannelHead[] }
   | { type: 'status'; conversation: ConversationId; delivered: number; read: number }
   | { type: 'confirmed'; tag: number; conversation: ConversationId; read: number; problem?: Problem }
   | { type: 'page'; tag: number; messages: Message[]; expired: number; last: number; problem?: Problem }
@@ -147,6 +148,7 @@ export function decode(bytes: Uint8Array): ServerFrame {
     case 'sent': return decodeSent(frame.value)
     case 'deliver': return { type: 'deliver', messages: frame.value.messages.map(message) }
     case 'caughtUp': return { type: 'caughtUp' }
+    case 'channelHeads': return { type: 'channelHeads', heads: frame.value.heads.map(decodeChannelHead) }
     case 'status': {
       const { conversation, delivered, read } = frame.value
       return { type: 'status', conversation: toHex(conversation), delivered: Number(delivered), read: Number(read) }
@@ -192,6 +194,10 @@ function optionalProblem(error: pb.Problem | undefined): { problem?: Problem } {
 
 function problem({ code, detail, retryable, retryAfterMs, unknown, expected }: pb.Problem): Problem {
   return { code, detail, retryable, retryAfter: Number(retryAfterMs), unknown, expected: Number(expected) }
+}
+
+function decodeChannelHead({ conversation, group, lastSeq, lastChange, read }: pb.ChannelHead): ChannelHead {
+  return { conversation: toHex(conversation), group, last: Number(lastSeq), lastChange: Number(lastChange), read: Number(read) }
 }
 
 function decodePresence({ user, online, lastSeenMs, problem }: pb.UserPresence): Presence {

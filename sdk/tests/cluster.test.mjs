@@ -91,6 +91,32 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     assert.deepEqual([...ann.log.error, ...ben.log.error], [])
   })
 
+  test('a channel member reads and reacts, and posts only as an admin', async () => {
+    const [max, nia] = [await connect('max'), await connect('nia')]
+    const news = await max.createChannel('News')
+    const first = await max.send(news, 'before nia joined')
+    await max.addMembers(news.name, ['nia'])
+    assert.deepEqual(await max.listMembers(news.name, { after: 'max' }), { members: [{ userId: 'nia', role: 'member' }], next: null })
+    const listed = (what, matches) => until(what, async () => (await nia.conversations.load()).conversations.find(matches))
+    const { kind, memberCount, canPost } = await listed('nia has the channel', ({ title, headAt }) => title === 'News' && headAt)
+    assert.deepEqual([kind, memberCount, canPost], ['channel', 2, false])
+
+    const second = await max.send(news, 'live')
+    await nia.gets('message', ({ message }) => message.seq === second.seq)
+    assert.deepEqual((await nia.timeline(news).load()).messages.map(({ text }) => text), ['before nia joined', 'live'])
+    nia.markRead(second)
+    await until('the read marker is stored', async () => (await synod.asUser('nia').listConversations()).conversations[0]?.read === second.seq)
+    await nia.react(first, '👍')
+    await max.gets('reaction', ({ by }) => by === 'nia')
+
+    await assert.rejects(nia.send(news, 'mine', { messageId: 'mine' }), { code: 'posting_not_allowed', retryable: false })
+    await max.setRole(news.name, 'nia', 'admin')
+    await listed('nia may post', (conversation) => conversation.canPost)
+    await nia.retry('mine')
+    await max.gets('message', ({ message }) => message.text === 'mine')
+    assert.deepEqual([...max.log.receipt, ...max.log.error, ...nia.log.error], [])
+  })
+
   test('blocks, mutes, reports and suspensions take effect, with typed errors', async () => {
     const [cy, dee] = [await connect('cy'), await connect('dee')]
     await dee.report(await cy.send(direct('dee'), 'spam'), 'unwanted')

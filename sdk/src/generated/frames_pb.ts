@@ -17,7 +17,7 @@ import type { Message as Message$1 } from "@bufbuild/protobuf";
  * Describes the file frames.proto.
  */
 export const file_frames: GenFile = /*@__PURE__*/
-  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSLLAwoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIAEIHCgVmcmFtZSL7BgoLU2VydmVyRnJhbWUSKwoHd2VsY29tZRgBIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5XZWxjb21lSAASJQoEc2VudBgCIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5TZW50SAASKwoHZGVsaXZlchgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5EZWxpdmVySAASKQoGc3RhdHVzGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0YXR1c0gAEi8KCWNvbmZpcm1lZBgFIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5Db25maXJtZWRIABI0CgxoaXN0b3J5X3BhZ2UYBiABKAsyHC5zeW5vZC5mcmFtZXMudjEuSGlzdG9yeVBhZ2VIABIrCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IABIlCgRwb25nGAggASgLMhUuc3lub2QuZnJhbWVzLnYxLlBvbmdIABIqCgdnb19hd2F5GAkgASgLMhcuc3lub2QuZnJhbWVzLnYxLkdvQXdheUgAEi4KCWNhdWdodF91cBgKIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5DYXVnaHRVcEgAEisKB2NoYW5nZWQYFCABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlZEgAEisKB2NoYW5nZXMYFSABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlc0gAEj4KEWNoYW5nZXNfY29uZmlybWVkGBYgASgLMiEuc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNDb25maXJtZWRIABIpCgZ0eXBpbmcYFyABKAsyFy5zeW5vZC5mcmFtZXMudjEuVHlwaW5nSAASLQoIcHJlc2VuY2UYGSABKAsyGS5zeW5vZC5mcmFtZXMudjEuUHJlc2VuY2VIABIpCgZyZXN1bWUYGiABKAsyFy5zeW5vZC5mcmFtZXMudjEuUmVzdW1lSAASJQoEbGVmdBgbIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5MZWZ0SAASJwoFbm9kZXMYHCABKAsyFi5zeW5vZC5mcmFtZXMudjEuTm9kZXNIABIrCgdwYXJ0aWFsGB4gASgLMhguc3lub2QuZnJhbWVzLnYxLlBhcnRpYWxIAEIHCgVmcmFtZUoECB0QHiJWCgVIZWxsbxINCgV0b2tlbhgBIAEoCRIPCgd2ZXJzaW9uGAIgASgNEhMKBnJlc3VtZRgPIAEoCUgAiAEBEg0KBW5vZGVzGBAgASgIQgkKB19yZXN1bWUiiQEKB1dlbGNvbWUSFQoNY29ubmVjdGlvbl9pZBgBIAEoCRIMCgR1c2VyGAIgASgJEg4KBmRldmljZRgDIAEoBhIMCgRub2RlGAQgASgEEg0KBWF0X21zGAUgASgEEg4KBnJlc3VtZRgPIAEoCRINCgVyZXNldBgQIAEoCBINCgVub2RlcxgRIAMoCSIaCgVOb2RlcxIRCglhZGRyZXNzZXMYASADKAkiJgoGUmVzdW1lEg0KBXRva2VuGAEgASgJEg0KBXJlc2V0GAIgASgIIisKDVdhdGNoUHJlc2VuY2USCwoDdGFnGAEgASgEEg0KBXVzZXJzGAIgAygJIoEBCghQcmVzZW5jZRIsCgV1c2VycxgBIAMoCzIdLnN5bm9kLmZyYW1lcy52MS5Vc2VyUHJlc2VuY2USCwoDdGFnGAIgASgEEi4KB3Byb2JsZW0YAyABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIlMKDFVzZXJQcmVzZW5jZRIMCgR1c2VyGAEgASgJEg4KBm9ubGluZRgCIAEoCBIUCgxsYXN0X3NlZW5fbXMYAyABKAQSDwoHcHJvYmxlbRgEIAEoCSLPAQoEU2VuZBILCgN0YWcYASABKAQSEgoIcmVjZWl2ZXIYAiABKAlIABIPCgVncm91cBgDIAEoCUgAEhYKDGNvbnZlcnNhdGlvbhgEIAEoDEgAEg0KBW9yZGVyGAUgASgEEhIKCm1lc3NhZ2VfaWQYBiABKAkSKgoEYm9keRgHIAEoCzIcLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlQm9keRIYCgtwcmVkZWNlc3NvchgIIAEoBEgBiAEBQgQKAnRvQg4KDF9wcmVkZWNlc3NvciKhAgoLTWVzc2FnZUJvZHkSDAoEdGV4dBgBIAEoCRIYChBjbGllbnRfdGltZXN0YW1wGAIgASgJEhIKCmF0dGFjaG1lbnQYAyABKAgSFwoPYXR0YWNobWVudF91cmlzGAQgAygJEjAKC2F0dGFjaG1lbnRzGAUgAygLMhsuc3lub2QuZnJhbWVzLnYxLkF0dGFjaG1lbnQSEAoIcmVwbHlfdG8YCiABKAQSDgoGdGhyZWFkGAsgASgEEhAKCG1lbnRpb25zGAwgAygJEg4KBmN1c3RvbRgNIAEoCRIOCgZzeXN0ZW0YDiABKAgSLAoGc2VhbGVkGBQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlNlYWxlZEgAiAEBQgkKB19zZWFsZWQiSwoKQXR0YWNobWVudBINCgVhc3NldBgBIAEoDBIMCgRuYW1lGAIgASgJEhIKCm1lZGlhX3R5cGUYAyABKAkSDAoEc2l6ZRgEIAEoBCJmCgZTZWFsZWQSDQoFZXBvY2gYASABKAQSEQoHbWVzc2FnZRgCIAEoDEgAEi8KCWhhbmRzaGFrZRgDIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5IYW5kc2hha2VIAEIJCgdjb250ZW50IlAKCUhhbmRzaGFrZRIOCgZjb21taXQYASABKAwSDwoHd2VsY29tZRgCIAEoDBISCgpncm91cF9pbmZvGAMgASgMEg4KBmNoYW5nZRgEIAEoBCKfAQoEU2VudBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEhIKCm1lc3NhZ2VfaWQYAyABKAkSKQoGc3RvcmVkGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0b3JlZEgAEisKB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAQggKBnJlc3VsdCJaCgZTdG9yZWQSCwoDc2VxGAEgASgEEg0KBWF0X21zGAIgASgEEhEKCWR1cGxpY2F0ZRgDIAEoCBINCgVvcmRlchgEIAEoBBISCgpjb250aWd1b3VzGAUgASgIIkoKB0RlbGl2ZXISKgoIbWVzc2FnZXMYASADKAsyGC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZRITCgtjYXRjaGluZ191cBgCIAEoCCIKCghDYXVnaHRVcCKlAgoHTWVzc2FnZRIUCgxjb252ZXJzYXRpb24YASABKAwSCwoDc2VxGAIgASgEEg4KBnNlbmRlchgDIAEoCRIOCgZkZXZpY2UYBCABKAYSEAoIcmVjZWl2ZXIYBSABKAkSDQoFZ3JvdXAYBiABKAkSDQoFb3JkZXIYByABKAQSEgoKbWVzc2FnZV9pZBgIIAEoCRINCgVhdF9tcxgJIAEoBBIqCgRib2R5GAogASgLMhwuc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2VCb2R5Eg0KBWNoYWluGAsgASgMEjEKBXN0YXRlGAwgASgLMh0uc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2VTdGF0ZUgAiAEBEgwKBHNhbHQYDyABKAxCCAoGX3N0YXRlIoIBCgxNZXNzYWdlU3RhdGUSFAoMZWRpdGVkX2F0X21zGAEgASgEEg0KBWVkaXRzGAIgASgNEg8KB2RlbGV0ZWQYAyABKAgSLAoJcmVhY3Rpb25zGAQgAygLMhkuc3lub2QuZnJhbWVzLnYxLlJlYWN0aW9uEg4KBmRpZ2VzdBgFIAEoDCI2CghSZWFjdGlvbhIMCgR1c2VyGAEgASgJEgwKBHRleHQYAiABKAkSDgoGY2hhbmdlGAMgASgEIqMBCg1DaGFuZ2VNZXNzYWdlEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSCwoDc2VxGAMgASgEEhEKCWNoYW5nZV9pZBgEIAEoCRIOCgRlZGl0GAUgASgJSAASKAoGZGVsZXRlGAYgASgLMhYuc3lub2QuZnJhbWVzLnYxLkVtcHR5SAASDwoFcmVhY3QYByABKAlIAEIECgJvcCIHCgVFbXB0eSKtAQoHQ2hhbmdlZBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEhEKCWNoYW5nZV9pZBgDIAEoCRIOCgZudW1iZXIYBCABKAQSDQoFYXRfbXMYBSABKAQSEQoJZHVwbGljYXRlGAYgASgIEi4KB3Byb2JsZW0YByABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIjMKB0NoYW5nZXMSKAoHY2hhbmdlcxgBIAMoCzIXLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2UigwEKBkNoYW5nZRIUCgxjb252ZXJzYXRpb24YASABKAwSDgoGbnVtYmVyGAIgASgEEgoKAmJ5GAMgASgJEg0KBWF0X21zGAQgASgEEg0KBWFmdGVyGAUgASgEEikKBGtpbmQYBiABKAsyGy5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlS2luZCLOAgoKQ2hhbmdlS2luZBIpCgZlZGl0ZWQYASABKAsyFy5zeW5vZC5mcmFtZXMudjEuRWRpdGVkSAASEQoHZGVsZXRlZBgCIAEoBEgAEisKB3JlYWN0ZWQYAyABKAsyGC5zeW5vZC5mcmFtZXMudjEuUmVhY3RlZEgAEhEKB3JlbmFtZWQYBCABKAlIABIsCghyb2xlX3NldBgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Sb2xlU2V0SAASJwoFYWRkZWQYBiABKAsyFi5zeW5vZC5mcmFtZXMudjEuQWRkZWRIABIrCgdyZW1vdmVkGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlJlbW92ZWRIABI2Cg1yZXRlbnRpb25fc2V0GBQgASgLMh0uc3lub2QuZnJhbWVzLnYxLlJldGVudGlvblNldEgAQgYKBGtpbmQiMQoGRWRpdGVkEgsKA3NlcRgBIAEoBBIRCgR0ZXh0GAIgASgJSACIAQFCBwoFX3RleHQiKAoHUmVhY3RlZBILCgNzZXEYASABKAQSEAoIcmVhY3Rpb24YAiABKAkiJwoHUm9sZVNldBIOCgZtZW1iZXIYASABKAkSDAoEcm9sZRgCIAEoDSIYCgVBZGRlZBIPCgdtZW1iZXJzGAEgAygJIisKB1JlbW92ZWQSDgoGbWVtYmVyGAEgASgJEhAKCHByb21vdGVkGAIgASgJIhwKBExlZnQSFAoMY29udmVyc2F0aW9uGAEgASgMIh8KDFJldGVudGlvblNldBIPCgdzZWNvbmRzGAEgASgEIkMKDkNvbmZpcm1DaGFuZ2VzEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEIoEBChBDaGFuZ2VzQ29uZmlybWVkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEEi4KB3Byb2JsZW0YBCABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIjgKBlR5cGluZxIUCgxjb252ZXJzYXRpb24YASABKAwSDAoEdXNlchgCIAEoCRIKCgJvbhgDIAEoCCJPCgdQYXJ0aWFsEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIMCgR1c2VyGAIgASgJEhIKCm1lc3NhZ2VfaWQYAyABKAkSDAoEdGV4dBgEIAEoCSJHCgdDb25maXJtEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSCwoDc2VxGAMgASgEEgwKBHJlYWQYBCABKAgiiwEKCUNvbmZpcm1lZBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEhEKCWRlbGl2ZXJlZBgDIAEoBBIMCgRyZWFkGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIj8KBlN0YXR1cxIUCgxjb252ZXJzYXRpb24YASABKAwSEQoJZGVsaXZlcmVkGAIgASgEEgwKBHJlYWQYAyABKAQiywEKC1JlYWRIaXN0b3J5EgsKA3RhZxgBIAEoBBIOCgRwZWVyGAIgASgJSAASFgoMY29udmVyc2F0aW9uGAMgASgMSAASDQoFYWZ0ZXIYBCABKAQSDgoGYmVmb3JlGAUgASgEEg0KBWxpbWl0GAYgASgNEjEKC2NvbnNpc3RlbmN5GAcgASgOMhwuc3lub2QuZnJhbWVzLnYxLkNvbnNpc3RlbmN5EhAKCGF0X2xlYXN0GAggASgEEg4KBmFyb3VuZBgKIAEoBEIECgJvZiK7AQoLSGlzdG9yeVBhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIqCghtZXNzYWdlcxgDIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhAKCGxhc3Rfc2VxGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBEg8KB2V4cGlyZWQYFCABKARCCgoIX3Byb2JsZW0idQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg4KBmRldGFpbBgCIAEoCRIRCglyZXRyeWFibGUYAyABKAgSFgoOcmV0cnlfYWZ0ZXJfbXMYBCABKAQSDwoHdW5rbm93bhgFIAEoCBIQCghleHBlY3RlZBgGIAEoBCITCgRQaW5nEgsKA3RhZxgBIAEoBCITCgRQb25nEgsKA3RhZxgBIAEoBCI9CgZHb0F3YXkSEQoJYWRkcmVzc2VzGAEgAygJEhAKCGFmdGVyX21zGAIgASgEEg4KBnJlc3VtZRgPIAEoCSpcCgtDb25zaXN0ZW5jeRIcChhDT05TSVNURU5DWV9MSU5FQVJJWkFCTEUQABIYChRDT05TSVNURU5DWV9BVF9MRUFTVBABEhUKEUNPTlNJU1RFTkNZX0xPQ0FMEAJiBnByb3RvMw");
+  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSLLAwoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIAEIHCgVmcmFtZSKzBwoLU2VydmVyRnJhbWUSKwoHd2VsY29tZRgBIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5XZWxjb21lSAASJQoEc2VudBgCIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5TZW50SAASKwoHZGVsaXZlchgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5EZWxpdmVySAASKQoGc3RhdHVzGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0YXR1c0gAEi8KCWNvbmZpcm1lZBgFIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5Db25maXJtZWRIABI0CgxoaXN0b3J5X3BhZ2UYBiABKAsyHC5zeW5vZC5mcmFtZXMudjEuSGlzdG9yeVBhZ2VIABIrCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IABIlCgRwb25nGAggASgLMhUuc3lub2QuZnJhbWVzLnYxLlBvbmdIABIqCgdnb19hd2F5GAkgASgLMhcuc3lub2QuZnJhbWVzLnYxLkdvQXdheUgAEi4KCWNhdWdodF91cBgKIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5DYXVnaHRVcEgAEisKB2NoYW5nZWQYFCABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlZEgAEisKB2NoYW5nZXMYFSABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlc0gAEj4KEWNoYW5nZXNfY29uZmlybWVkGBYgASgLMiEuc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNDb25maXJtZWRIABIpCgZ0eXBpbmcYFyABKAsyFy5zeW5vZC5mcmFtZXMudjEuVHlwaW5nSAASLQoIcHJlc2VuY2UYGSABKAsyGS5zeW5vZC5mcmFtZXMudjEuUHJlc2VuY2VIABIpCgZyZXN1bWUYGiABKAsyFy5zeW5vZC5mcmFtZXMudjEuUmVzdW1lSAASJQoEbGVmdBgbIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5MZWZ0SAASJwoFbm9kZXMYHCABKAsyFi5zeW5vZC5mcmFtZXMudjEuTm9kZXNIABIrCgdwYXJ0aWFsGB4gASgLMhguc3lub2QuZnJhbWVzLnYxLlBhcnRpYWxIABI2Cg1jaGFubmVsX2hlYWRzGB8gASgLMh0uc3lub2QuZnJhbWVzLnYxLkNoYW5uZWxIZWFkc0gAQgcKBWZyYW1lSgQIHRAeIlYKBUhlbGxvEg0KBXRva2VuGAEgASgJEg8KB3ZlcnNpb24YAiABKA0SEwoGcmVzdW1lGA8gASgJSACIAQESDQoFbm9kZXMYECABKAhCCQoHX3Jlc3VtZSKJAQoHV2VsY29tZRIVCg1jb25uZWN0aW9uX2lkGAEgASgJEgwKBHVzZXIYAiABKAkSDgoGZGV2aWNlGAMgASgGEgwKBG5vZGUYBCABKAQSDQoFYXRfbXMYBSABKAQSDgoGcmVzdW1lGA8gASgJEg0KBXJlc2V0GBAgASgIEg0KBW5vZGVzGBEgAygJIhoKBU5vZGVzEhEKCWFkZHJlc3NlcxgBIAMoCSImCgZSZXN1bWUSDQoFdG9rZW4YASABKAkSDQoFcmVzZXQYAiABKAgiKwoNV2F0Y2hQcmVzZW5jZRILCgN0YWcYASABKAQSDQoFdXNlcnMYAiADKAkigQEKCFByZXNlbmNlEiwKBXVzZXJzGAEgAygLMh0uc3lub2QuZnJhbWVzLnYxLlVzZXJQcmVzZW5jZRILCgN0YWcYAiABKAQSLgoHcHJvYmxlbRgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iUwoMVXNlclByZXNlbmNlEgwKBHVzZXIYASABKAkSDgoGb25saW5lGAIgASgIEhQKDGxhc3Rfc2Vlbl9tcxgDIAEoBBIPCgdwcm9ibGVtGAQgASgJIs8BCgRTZW5kEgsKA3RhZxgBIAEoBBISCghyZWNlaXZlchgCIAEoCUgAEg8KBWdyb3VwGAMgASgJSAASFgoMY29udmVyc2F0aW9uGAQgASgMSAASDQoFb3JkZXIYBSABKAQSEgoKbWVzc2FnZV9pZBgGIAEoCRIqCgRib2R5GAcgASgLMhwuc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2VCb2R5EhgKC3ByZWRlY2Vzc29yGAggASgESAGIAQFCBAoCdG9CDgoMX3ByZWRlY2Vzc29yIqECCgtNZXNzYWdlQm9keRIMCgR0ZXh0GAEgASgJEhgKEGNsaWVudF90aW1lc3RhbXAYAiABKAkSEgoKYXR0YWNobWVudBgDIAEoCBIXCg9hdHRhY2htZW50X3VyaXMYBCADKAkSMAoLYXR0YWNobWVudHMYBSADKAsyGy5zeW5vZC5mcmFtZXMudjEuQXR0YWNobWVudBIQCghyZXBseV90bxgKIAEoBBIOCgZ0aHJlYWQYCyABKAQSEAoIbWVudGlvbnMYDCADKAkSDgoGY3VzdG9tGA0gASgJEg4KBnN5c3RlbRgOIAEoCBIsCgZzZWFsZWQYFCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU2VhbGVkSACIAQFCCQoHX3NlYWxlZCJLCgpBdHRhY2htZW50Eg0KBWFzc2V0GAEgASgMEgwKBG5hbWUYAiABKAkSEgoKbWVkaWFfdHlwZRgDIAEoCRIMCgRzaXplGAQgASgEImYKBlNlYWxlZBINCgVlcG9jaBgBIAEoBBIRCgdtZXNzYWdlGAIgASgMSAASLwoJaGFuZHNoYWtlGAMgASgLMhouc3lub2QuZnJhbWVzLnYxLkhhbmRzaGFrZUgAQgkKB2NvbnRlbnQiUAoJSGFuZHNoYWtlEg4KBmNvbW1pdBgBIAEoDBIPCgd3ZWxjb21lGAIgASgMEhIKCmdyb3VwX2luZm8YAyABKAwSDgoGY2hhbmdlGAQgASgEIp8BCgRTZW50EgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEgoKbWVzc2FnZV9pZBgDIAEoCRIpCgZzdG9yZWQYBCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU3RvcmVkSAASKwoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSABCCAoGcmVzdWx0IloKBlN0b3JlZBILCgNzZXEYASABKAQSDQoFYXRfbXMYAiABKAQSEQoJZHVwbGljYXRlGAMgASgIEg0KBW9yZGVyGAQgASgEEhIKCmNvbnRpZ3VvdXMYBSABKAgiSgoHRGVsaXZlchIqCghtZXNzYWdlcxgBIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhMKC2NhdGNoaW5nX3VwGAIgASgIIgoKCENhdWdodFVwIqUCCgdNZXNzYWdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBILCgNzZXEYAiABKAQSDgoGc2VuZGVyGAMgASgJEg4KBmRldmljZRgEIAEoBhIQCghyZWNlaXZlchgFIAEoCRINCgVncm91cBgGIAEoCRINCgVvcmRlchgHIAEoBBISCgptZXNzYWdlX2lkGAggASgJEg0KBWF0X21zGAkgASgEEioKBGJvZHkYCiABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkSDQoFY2hhaW4YCyABKAwSMQoFc3RhdGUYDCABKAsyHS5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZVN0YXRlSACIAQESDAoEc2FsdBgPIAEoDEIICgZfc3RhdGUiggEKDE1lc3NhZ2VTdGF0ZRIUCgxlZGl0ZWRfYXRfbXMYASABKAQSDQoFZWRpdHMYAiABKA0SDwoHZGVsZXRlZBgDIAEoCBIsCglyZWFjdGlvbnMYBCADKAsyGS5zeW5vZC5mcmFtZXMudjEuUmVhY3Rpb24SDgoGZGlnZXN0GAUgASgMIjYKCFJlYWN0aW9uEgwKBHVzZXIYASABKAkSDAoEdGV4dBgCIAEoCRIOCgZjaGFuZ2UYAyABKAQiowEKDUNoYW5nZU1lc3NhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBILCgNzZXEYAyABKAQSEQoJY2hhbmdlX2lkGAQgASgJEg4KBGVkaXQYBSABKAlIABIoCgZkZWxldGUYBiABKAsyFi5zeW5vZC5mcmFtZXMudjEuRW1wdHlIABIPCgVyZWFjdBgHIAEoCUgAQgQKAm9wIgcKBUVtcHR5Iq0BCgdDaGFuZ2VkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEQoJY2hhbmdlX2lkGAMgASgJEg4KBm51bWJlchgEIAEoBBINCgVhdF9tcxgFIAEoBBIRCglkdXBsaWNhdGUYBiABKAgSLgoHcHJvYmxlbRgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iMwoHQ2hhbmdlcxIoCgdjaGFuZ2VzGAEgAygLMhcuc3lub2QuZnJhbWVzLnYxLkNoYW5nZSKDAQoGQ2hhbmdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIOCgZudW1iZXIYAiABKAQSCgoCYnkYAyABKAkSDQoFYXRfbXMYBCABKAQSDQoFYWZ0ZXIYBSABKAQSKQoEa2luZBgGIAEoCzIbLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VLaW5kIs4CCgpDaGFuZ2VLaW5kEikKBmVkaXRlZBgBIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5FZGl0ZWRIABIRCgdkZWxldGVkGAIgASgESAASKwoHcmVhY3RlZBgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5SZWFjdGVkSAASEQoHcmVuYW1lZBgEIAEoCUgAEiwKCHJvbGVfc2V0GAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlJvbGVTZXRIABInCgVhZGRlZBgGIAEoCzIWLnN5bm9kLmZyYW1lcy52MS5BZGRlZEgAEisKB3JlbW92ZWQYByABKAsyGC5zeW5vZC5mcmFtZXMudjEuUmVtb3ZlZEgAEjYKDXJldGVudGlvbl9zZXQYFCABKAsyHS5zeW5vZC5mcmFtZXMudjEuUmV0ZW50aW9uU2V0SABCBgoEa2luZCIxCgZFZGl0ZWQSCwoDc2VxGAEgASgEEhEKBHRleHQYAiABKAlIAIgBAUIHCgVfdGV4dCIoCgdSZWFjdGVkEgsKA3NlcRgBIAEoBBIQCghyZWFjdGlvbhgCIAEoCSInCgdSb2xlU2V0Eg4KBm1lbWJlchgBIAEoCRIMCgRyb2xlGAIgASgNIhgKBUFkZGVkEg8KB21lbWJlcnMYASADKAkiKwoHUmVtb3ZlZBIOCgZtZW1iZXIYASABKAkSEAoIcHJvbW90ZWQYAiABKAkiHAoETGVmdBIUCgxjb252ZXJzYXRpb24YASABKAwiOwoMQ2hhbm5lbEhlYWRzEisKBWhlYWRzGAEgAygLMhwuc3lub2QuZnJhbWVzLnYxLkNoYW5uZWxIZWFkImcKC0NoYW5uZWxIZWFkEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBINCgVncm91cBgCIAEoCRIQCghsYXN0X3NlcRgDIAEoBBITCgtsYXN0X2NoYW5nZRgEIAEoBBIMCgRyZWFkGAUgASgEIh8KDFJldGVudGlvblNldBIPCgdzZWNvbmRzGAEgASgEIkMKDkNvbmZpcm1DaGFuZ2VzEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEIoEBChBDaGFuZ2VzQ29uZmlybWVkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEEi4KB3Byb2JsZW0YBCABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIjgKBlR5cGluZxIUCgxjb252ZXJzYXRpb24YASABKAwSDAoEdXNlchgCIAEoCRIKCgJvbhgDIAEoCCJPCgdQYXJ0aWFsEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIMCgR1c2VyGAIgASgJEhIKCm1lc3NhZ2VfaWQYAyABKAkSDAoEdGV4dBgEIAEoCSJHCgdDb25maXJtEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSCwoDc2VxGAMgASgEEgwKBHJlYWQYBCABKAgiiwEKCUNvbmZpcm1lZBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEhEKCWRlbGl2ZXJlZBgDIAEoBBIMCgRyZWFkGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIj8KBlN0YXR1cxIUCgxjb252ZXJzYXRpb24YASABKAwSEQoJZGVsaXZlcmVkGAIgASgEEgwKBHJlYWQYAyABKAQiywEKC1JlYWRIaXN0b3J5EgsKA3RhZxgBIAEoBBIOCgRwZWVyGAIgASgJSAASFgoMY29udmVyc2F0aW9uGAMgASgMSAASDQoFYWZ0ZXIYBCABKAQSDgoGYmVmb3JlGAUgASgEEg0KBWxpbWl0GAYgASgNEjEKC2NvbnNpc3RlbmN5GAcgASgOMhwuc3lub2QuZnJhbWVzLnYxLkNvbnNpc3RlbmN5EhAKCGF0X2xlYXN0GAggASgEEg4KBmFyb3VuZBgKIAEoBEIECgJvZiK7AQoLSGlzdG9yeVBhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIqCghtZXNzYWdlcxgDIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhAKCGxhc3Rfc2VxGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBEg8KB2V4cGlyZWQYFCABKARCCgoIX3Byb2JsZW0idQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg4KBmRldGFpbBgCIAEoCRIRCglyZXRyeWFibGUYAyABKAgSFgoOcmV0cnlfYWZ0ZXJfbXMYBCABKAQSDwoHdW5rbm93bhgFIAEoCBIQCghleHBlY3RlZBgGIAEoBCITCgRQaW5nEgsKA3RhZxgBIAEoBCITCgRQb25nEgsKA3RhZxgBIAEoBCI9CgZHb0F3YXkSEQoJYWRkcmVzc2VzGAEgAygJEhAKCGFmdGVyX21zGAIgASgEEg4KBnJlc3VtZRgPIAEoCSpcCgtDb25zaXN0ZW5jeRIcChhDT05TSVNURU5DWV9MSU5FQVJJWkFCTEUQABIYChRDT05TSVNURU5DWV9BVF9MRUFTVBABEhUKEUNPTlNJU1RFTkNZX0xPQ0FMEAJiBnByb3RvMw");
 
 /**
  * A frame from a client to a node.
@@ -215,6 +215,12 @@ export type ServerFrame = Message$1<"synod.frames.v1.ServerFrame"> & {
      */
     value: Partial$;
     case: "partial";
+  } | {
+    /**
+     * @generated from field: synod.frames.v1.ChannelHeads channel_heads = 31;
+     */
+    value: ChannelHeads;
+    case: "channelHeads";
   } | { case: undefined; value?: undefined };
 };
 
@@ -1437,6 +1443,73 @@ export const LeftSchema: GenMessage<Left> = /*@__PURE__*/
   messageDesc(file_frames, 32);
 
 /**
+ * Says where live delivery of some channels starts. A channel has no delivery cursor, so the node does
+ * not send what the device has missed; the client reads that with ReadHistory. Sent for every channel of
+ * the user on connecting, when the user joins one, and when the connection has fallen too far behind.
+ *
+ * @generated from message synod.frames.v1.ChannelHeads
+ */
+export type ChannelHeads = Message$1<"synod.frames.v1.ChannelHeads"> & {
+  /**
+   * @generated from field: repeated synod.frames.v1.ChannelHead heads = 1;
+   */
+  heads: ChannelHead[];
+};
+
+/**
+ * Describes the message synod.frames.v1.ChannelHeads.
+ * Use `create(ChannelHeadsSchema)` to create a new message.
+ */
+export const ChannelHeadsSchema: GenMessage<ChannelHeads> = /*@__PURE__*/
+  messageDesc(file_frames, 33);
+
+/**
+ * @generated from message synod.frames.v1.ChannelHead
+ */
+export type ChannelHead = Message$1<"synod.frames.v1.ChannelHead"> & {
+  /**
+   * @generated from field: bytes conversation = 1;
+   */
+  conversation: Uint8Array;
+
+  /**
+   * The channel's group id.
+   *
+   * @generated from field: string group = 2;
+   */
+  group: string;
+
+  /**
+   * The connection receives the messages after this seq, in order, until the next ChannelHead.
+   *
+   * @generated from field: uint64 last_seq = 3;
+   */
+  lastSeq: bigint;
+
+  /**
+   * The connection receives the changes after this number. Earlier ones are not sent, so if it is not
+   * the last number that the client has seen, the messages that the client has kept may be out of date.
+   *
+   * @generated from field: uint64 last_change = 4;
+   */
+  lastChange: bigint;
+
+  /**
+   * The user has read everything up to this seq, on some device.
+   *
+   * @generated from field: uint64 read = 5;
+   */
+  read: bigint;
+};
+
+/**
+ * Describes the message synod.frames.v1.ChannelHead.
+ * Use `create(ChannelHeadSchema)` to create a new message.
+ */
+export const ChannelHeadSchema: GenMessage<ChannelHead> = /*@__PURE__*/
+  messageDesc(file_frames, 34);
+
+/**
  * The new retention period; 0 means that messages never expire.
  *
  * @generated from message synod.frames.v1.RetentionSet
@@ -1453,7 +1526,7 @@ export type RetentionSet = Message$1<"synod.frames.v1.RetentionSet"> & {
  * Use `create(RetentionSetSchema)` to create a new message.
  */
 export const RetentionSetSchema: GenMessage<RetentionSet> = /*@__PURE__*/
-  messageDesc(file_frames, 33);
+  messageDesc(file_frames, 35);
 
 /**
  * Confirms that this device has all changes up to `change`. The node responds with exactly one
@@ -1483,7 +1556,7 @@ export type ConfirmChanges = Message$1<"synod.frames.v1.ConfirmChanges"> & {
  * Use `create(ConfirmChangesSchema)` to create a new message.
  */
 export const ConfirmChangesSchema: GenMessage<ConfirmChanges> = /*@__PURE__*/
-  messageDesc(file_frames, 34);
+  messageDesc(file_frames, 36);
 
 /**
  * @generated from message synod.frames.v1.ChangesConfirmed
@@ -1515,7 +1588,7 @@ export type ChangesConfirmed = Message$1<"synod.frames.v1.ChangesConfirmed"> & {
  * Use `create(ChangesConfirmedSchema)` to create a new message.
  */
 export const ChangesConfirmedSchema: GenMessage<ChangesConfirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 35);
+  messageDesc(file_frames, 37);
 
 /**
  * A typing indicator. A client leaves `user` empty. It is never stored and expires after a few
@@ -1545,7 +1618,7 @@ export type Typing = Message$1<"synod.frames.v1.Typing"> & {
  * Use `create(TypingSchema)` to create a new message.
  */
 export const TypingSchema: GenMessage<Typing> = /*@__PURE__*/
-  messageDesc(file_frames, 36);
+  messageDesc(file_frames, 38);
 
 /**
  * The whole text so far of a message that `user` is still writing. It is never stored. The message
@@ -1581,7 +1654,7 @@ export type Partial$ = Message$1<"synod.frames.v1.Partial"> & {
  * Use `create(PartialSchema)` to create a new message.
  */
 export const PartialSchema: GenMessage<Partial$> = /*@__PURE__*/
-  messageDesc(file_frames, 37);
+  messageDesc(file_frames, 39);
 
 /**
  * Confirms that this device has all messages up to `seq`.
@@ -1617,7 +1690,7 @@ export type Confirm = Message$1<"synod.frames.v1.Confirm"> & {
  * Use `create(ConfirmSchema)` to create a new message.
  */
 export const ConfirmSchema: GenMessage<Confirm> = /*@__PURE__*/
-  messageDesc(file_frames, 38);
+  messageDesc(file_frames, 40);
 
 /**
  * The response to Confirm. With tag 0 it is not a response: the user has read up to `read` on
@@ -1657,7 +1730,7 @@ export type Confirmed = Message$1<"synod.frames.v1.Confirmed"> & {
  * Use `create(ConfirmedSchema)` to create a new message.
  */
 export const ConfirmedSchema: GenMessage<Confirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 39);
+  messageDesc(file_frames, 41);
 
 /**
  * The delivery status of the messages that this user sent to a conversation.
@@ -1690,7 +1763,7 @@ export type Status = Message$1<"synod.frames.v1.Status"> & {
  * Use `create(StatusSchema)` to create a new message.
  */
 export const StatusSchema: GenMessage<Status> = /*@__PURE__*/
-  messageDesc(file_frames, 40);
+  messageDesc(file_frames, 42);
 
 /**
  * Requests a page of a conversation's messages. The node responds with HistoryPage.
@@ -1767,7 +1840,7 @@ export type ReadHistory = Message$1<"synod.frames.v1.ReadHistory"> & {
  * Use `create(ReadHistorySchema)` to create a new message.
  */
 export const ReadHistorySchema: GenMessage<ReadHistory> = /*@__PURE__*/
-  messageDesc(file_frames, 41);
+  messageDesc(file_frames, 43);
 
 /**
  * @generated from message synod.frames.v1.HistoryPage
@@ -1813,7 +1886,7 @@ export type HistoryPage = Message$1<"synod.frames.v1.HistoryPage"> & {
  * Use `create(HistoryPageSchema)` to create a new message.
  */
 export const HistoryPageSchema: GenMessage<HistoryPage> = /*@__PURE__*/
-  messageDesc(file_frames, 42);
+  messageDesc(file_frames, 44);
 
 /**
  * An error. `code` is stable and documented.
@@ -1863,7 +1936,7 @@ export type Problem = Message$1<"synod.frames.v1.Problem"> & {
  * Use `create(ProblemSchema)` to create a new message.
  */
 export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
-  messageDesc(file_frames, 43);
+  messageDesc(file_frames, 45);
 
 /**
  * @generated from message synod.frames.v1.Ping
@@ -1880,7 +1953,7 @@ export type Ping = Message$1<"synod.frames.v1.Ping"> & {
  * Use `create(PingSchema)` to create a new message.
  */
 export const PingSchema: GenMessage<Ping> = /*@__PURE__*/
-  messageDesc(file_frames, 44);
+  messageDesc(file_frames, 46);
 
 /**
  * @generated from message synod.frames.v1.Pong
@@ -1897,7 +1970,7 @@ export type Pong = Message$1<"synod.frames.v1.Pong"> & {
  * Use `create(PongSchema)` to create a new message.
  */
 export const PongSchema: GenMessage<Pong> = /*@__PURE__*/
-  messageDesc(file_frames, 45);
+  messageDesc(file_frames, 47);
 
 /**
  * The node is shutting down or draining. The client should reconnect to one of these addresses.
@@ -1928,7 +2001,7 @@ export type GoAway = Message$1<"synod.frames.v1.GoAway"> & {
  * Use `create(GoAwaySchema)` to create a new message.
  */
 export const GoAwaySchema: GenMessage<GoAway> = /*@__PURE__*/
-  messageDesc(file_frames, 46);
+  messageDesc(file_frames, 48);
 
 /**
  * @generated from enum synod.frames.v1.Consistency

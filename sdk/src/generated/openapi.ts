@@ -1408,7 +1408,8 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        get?: never;
+        /** List a group's members */
+        get: operations["listMembers"];
         put?: never;
         /**
          * Add members to a group
@@ -2693,10 +2694,10 @@ export interface components {
         /** @description A conversation id. It starts with the slot number, which is below 0x4000. */
         ConversationId: string;
         /**
-         * @description Whether a conversation is between two users or in a group.
+         * @description Whether a conversation is between two users, in a group or in a channel.
          * @enum {string}
          */
-        ConversationKind: "direct" | "group";
+        ConversationKind: "direct" | "group" | "channel";
         /** @description A page of conversations, most recently active first. */
         ConversationPage: {
             /** @description The conversations. */
@@ -2724,6 +2725,7 @@ export interface components {
             custom?: components["schemas"]["Custom"] | null;
             groupId?: components["schemas"]["Name"] | null;
             history?: components["schemas"]["HistoryVisibility"] | null;
+            kind?: null | components["schemas"]["GroupKind"];
             /** @description The other initial members. */
             members?: components["schemas"]["Name"][] | null;
             /** @description The display name. At most 256 bytes. */
@@ -2992,11 +2994,17 @@ export interface components {
             groupId: components["schemas"]["Name"];
             /** @description Which messages new members can read. */
             history: components["schemas"]["HistoryVisibility"];
+            /** @description Group or channel. */
+            kind: components["schemas"]["GroupKind"];
+            /** @description The number of all members. */
+            memberCount: number;
             /** @description The current members. */
             members: components["schemas"]["Member"][];
             /** @description The display name. */
             name: string;
             retention: components["schemas"]["Retention"] | null;
+            /** @description The caller's role. */
+            role: components["schemas"]["Role"];
         };
         /**
          * @description The severity of a Raft group's condition.
@@ -3010,6 +3018,11 @@ export interface components {
             /** @description The group. */
             groupId: components["schemas"]["Name"];
         };
+        /**
+         * @description Whether a group is a channel.
+         * @enum {string}
+         */
+        GroupKind: "group" | "channel";
         /** @description A key change. */
         Handshake: {
             /**
@@ -3178,6 +3191,13 @@ export interface components {
             role: components["schemas"]["Role"];
             /** @description The user. */
             userId: components["schemas"]["Name"];
+        };
+        /** @description A page of a group's members, sorted by id. */
+        MemberPage: {
+            /** @description The members. */
+            members: components["schemas"]["Member"][];
+            /** @description The `after` of the next page; null at the end. */
+            next: string | null;
         };
         /** @description A user's membership of a group. */
         Membership: {
@@ -13649,6 +13669,162 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
                         code?: "unknown_outcome";
+                    };
+                };
+            };
+        };
+    };
+    listMembers: {
+        parameters: {
+            query?: {
+                /** @description Page size; defaults to 100. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                after?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The group id. */
+                group: components["schemas"]["Name"];
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description A page of members. */
+            200: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MemberPage"];
+                };
+            };
+            /** @description `invalid_request`: The request is not valid; `limit_out_of_range`: The limit is out of range */
+            400: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "invalid_request" | "limit_out_of_range";
+                    };
+                };
+            };
+            /** @description `unauthenticated`: A valid access token is required; `session_ended`: The session has ended */
+            401: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "WWW-Authenticate": string;
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "unauthenticated" | "session_ended";
+                    };
+                };
+            };
+            /** @description `not_a_member`: Not a member of this conversation; `not_allowed`: Not allowed; `suspended`: The account is suspended; `insufficient_scope`: The API key lacks the required scope */
+            403: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "not_a_member" | "not_allowed" | "suspended" | "insufficient_scope";
+                    };
+                };
+            };
+            /** @description `no_such_conversation`: No such conversation; `no_such_user`: No such user; `not_found`: Not found */
+            404: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "no_such_conversation" | "no_such_user" | "not_found";
+                    };
+                };
+            };
+            /** @description `user_deleted`: The user was deleted */
+            410: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "user_deleted";
+                    };
+                };
+            };
+            /** @description `rate_limited`: Too many requests */
+            429: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    /** @description The delay in seconds. */
+                    "Retry-After"?: number;
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "rate_limited";
+                    };
+                };
+            };
+            /** @description `internal`: Internal error */
+            500: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "internal";
+                    };
+                };
+            };
+            /** @description `overloaded`: The node is overloaded; `unavailable`: Temporarily unavailable */
+            503: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    /** @description The delay in seconds. */
+                    "Retry-After"?: number;
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "overloaded" | "unavailable";
                     };
                 };
             };

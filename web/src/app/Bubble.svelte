@@ -31,6 +31,7 @@
   const stored = $derived(item.kind === 'message' ? item.message : undefined)
   const outgoing = $derived(item.kind === 'waiting' ? item.message : undefined)
   const own = $derived(item.kind === 'waiting' || item.own)
+  const hasComposer = $derived(conversation.kind !== 'channel' || conversation.canPost)
   const deleted = $derived(stored?.deleted ?? false)
   const unreadable = $derived(UNREADABLE_REASONS[stored?.encryption ?? ''])
   const follows = $derived(item.kind === 'message' && item.follows)
@@ -103,8 +104,8 @@
       {#if !conversation.encrypted}
         {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label="React with {text}">{text}</button>{/each}
       {/if}
-      <button onclick={() => { open = false; reply(stored) }}>Reply</button>
-      {#if own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>Edit</button>{/if}
+      {#if hasComposer}<button onclick={() => { open = false; reply(stored) }}>Reply</button>{/if}
+      {#if hasComposer && own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>Edit</button>{/if}
       {#if own}<button class="bad" onclick={() => finish(chat.client.delete(stored))}>Delete for everybody</button>{/if}
     </div>
   {/if}

@@ -53,7 +53,7 @@
   function onInput() {
     clearTimeout(saveTimer)
     saveTimer = setTimeout(saveDraft, 400)
-    if (!editing) chat.client.setTyping(peer)
+    if (!editing && conversation.kind !== 'channel') chat.client.setTyping(peer)
   }
   function stopTyping() { chat.client.setTyping(peer, false) }
 

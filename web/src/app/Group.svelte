@@ -12,7 +12,7 @@
   let title = $state('')
   let newcomers = $state('')
   let problem = $state('')
-  const ownRole = $derived<Role>(group?.members.find((member) => member.userId === chat.me)?.role ?? 'member')
+  const ownRole = $derived<Role>(group?.role ?? 'member')
   const canManage = $derived(ownRole !== 'member')
 
   async function runAndReload(call: () => Promise<unknown>) {
@@ -52,6 +52,7 @@
     </form>
   {/if}
   {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
+  {#if group?.kind === 'channel'}<p class="small soft">Members: {group.memberCount}. Only owners and admins are listed.</p>{/if}
   <ul>
     {#each group?.members ?? [] as { userId, role } (userId)}
       <li>
@@ -67,7 +68,7 @@
       </li>
     {/each}
   </ul>
-  <button class="bad" onclick={leave}>Leave the group</button>
+  <button class="bad" onclick={leave}>Leave the {conversation.kind === 'channel' ? 'channel' : 'group'}</button>
 </Sheet>
 
 <style>

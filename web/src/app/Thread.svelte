@@ -28,6 +28,7 @@
   let editing = $state.raw<Message | undefined>()
 
   const { peer } = $derived(conversation)
+  const isChannel = $derived(conversation.kind === 'channel')
   const typist = $derived(chat.typing.get(conversation.id))
   const subtitle = $derived(
     chat.showOffline ? 'No connection' : typist ? (peer.kind === 'group' ? `${typist} is typing…` : 'typing…')
@@ -107,7 +108,7 @@
       <h1 class="cut"><bdi>{conversation.title}</bdi></h1>
       <p class="cut small soft">{subtitle}</p>
     </div>
-    {#if !conversation.left && peer.name !== chat.me}
+    {#if !conversation.left && peer.name !== chat.me && !isChannel}
       <button class="icon" class:soft={!conversation.encrypted} onclick={() => { lock = true }} aria-label={conversation.encrypted ? 'Encrypted' : 'Encrypt this conversation'}>
         <Icon name={conversation.encrypted ? 'lock' : 'unlocked'} />
       </button>
@@ -142,6 +143,8 @@
   {#if chat.notice}<p class="note problem" role="alert">{chat.notice}</p>{/if}
   {#if conversation.left}
     <p class="note">You are not a member of this conversation any more.</p>
+  {:else if isChannel && !conversation.canPost}
+    <p class="note">Only owners and admins can post in this channel.</p>
   {:else}
     <Composer bind:this={composer} {chat} {conversation} bind:replying bind:editing sent={down} />
   {/if}

@@ -52,6 +52,7 @@ const PROBLEMS: Record<string, string> = {
   suspended: 'This account is suspended. Contact the administrators of this service.',
   blocked: 'You cannot write to this person.',
   not_a_member: 'You are not a member of this conversation any more.',
+  posting_not_allowed: 'Only owners and admins can post in this channel.',
   too_large: 'This is too large to be sent.',
   quota_exceeded: 'Your storage is full.',
   rate_limited: 'That was a little too fast. Try again in a moment.',

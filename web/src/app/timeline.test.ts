@@ -17,7 +17,7 @@ function pending(messageId: string, status: PendingMessage['status']): PendingMe
   return { messageId, conversation: 'c', peer, text: messageId, replyTo: 0, files: [], at: NOON, status }
 }
 function input(over: Partial<TimelineInput>): TimelineInput {
-  const conversation = { id: 'c', peer, title: 'bob', memberCount: 2, first: 1, last: 4, at: 0, read: 0, unread: 0, deliveredToAll: 3, readByAll: 1, draft: '', left: false }
+  const conversation = { id: 'c', peer, kind: peer.kind, title: 'bob', memberCount: 2, canPost: true, first: 1, last: 4, at: 0, read: 0, unread: 0, deliveredToAll: 3, readByAll: 1, draft: '', left: false }
   return { me: 'alice', conversation, messages: [], changes: [], partials: [], pending: [], online: true, readBefore: 0, hasNewer: false, ...over }
 }
 const states = (items: ReturnType<typeof timeline>) => items.flatMap((item) => ('state' in item ? [item.state] : []))
