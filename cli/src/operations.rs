@@ -252,6 +252,7 @@ mod tests {
             term: 1,
             applied: 1,
             last: 1,
+            size_bytes: None,
         };
         let status = NodeStatus {
             cluster: "demo".into(),

@@ -40,6 +40,14 @@ pub(crate) fn table(headers: &[&str], rows: impl IntoIterator<Item = impl Into<R
     table.trim_fmt()
 }
 
+/// Formats a number of bytes with a binary unit, such as `1.5G`, or as `-` if it is unknown.
+pub(crate) fn format_bytes(value: Option<f64>) -> String {
+    let Some(value) = value else { return "-".to_owned() };
+    let units = [("G", f64::from(1 << 30)), ("M", f64::from(1 << 20)), ("K", 1024.0)];
+    let unit = units.into_iter().find(|(_, size)| value >= *size);
+    unit.map_or(format!("{value:.0}"), |(unit, size)| format!("{:.1}{unit}", value / size))
+}
+
 /// Prints a [`table`], or nothing if it has neither headers nor rows.
 pub(crate) fn print_table(headers: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) {
     table(headers, rows).lines().for_each(|line| outln!("{line}"));

@@ -1,12 +1,12 @@
-//! Tests splitting shards under load, with real processes, one of which is killed during a split.
-//! No send fails, and every acknowledged message is on every node, once and in order.
+//! Tests splitting shards under load, with real processes: by hand, with a crash during a split, and
+//! by size. No send fails, and every acknowledged message is stored once and in order.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
-use crate::load::{BackgroundLoad, PAIRS, assert_history, slot_of};
+use crate::load::{BackgroundLoad, PAIRS, SentMessages, assert_history, slot_of, user};
 use crate::node_clients::TestCluster;
-use crate::synod::{TestHome, eventually, stderr};
-use client::Config;
+use crate::synod::{TestHome, eventually, stderr, stdout};
+use client::{Client, Config, Recipient, login, register};
 use serde_json::Value;
 
 /// Returns each shard's id, first slot and exclusive end slot.
@@ -134,4 +134,62 @@ fn shards_split_under_load_and_a_crash_without_failed_sends() {
     }
     assert_eq!(slot_ranges(&cluster).len(), 8);
     assert_eq!(owning_shard(&cluster, slot_of(0)).0, second);
+}
+
+/// Starts eight conversations of 40 KiB each.
+async fn fill_conversations(config: &Config) -> Vec<SentMessages> {
+    let (from, password) = (user("filler"), "correct horse battery");
+    register(config, &from, password).await.expect("a new name");
+    let credentials = login(config, &from, password, "test").await.expect("the user exists");
+    let (client, mut inbox) = Client::connect(config.clone(), credentials).expect("a valid config");
+    tokio::spawn(async move { while inbox.next().await.is_some() {} });
+    let mut conversations = Vec::new();
+    for number in 0..8 {
+        let to = user(&format!("filled-{number}"));
+        register(config, &to, password).await.expect("a new name");
+        let mut receipts = Vec::new();
+        for digit in 0..5 {
+            let text = digit.to_string().repeat(8 << 10);
+            let receipt = client.send(Recipient::User(to.clone()), text.clone()).await;
+            receipts.push((receipt.expect("no send fails"), text));
+        }
+        conversations.push(SentMessages { to, sender: client.credentials(), receipts });
+    }
+    client.stop().await;
+    conversations
+}
+
+#[test]
+fn shards_split_by_size_under_load_without_an_operator() {
+    const THRESHOLD: u64 = 64 << 10;
+    let home = TestHome::new();
+    let cluster = TestCluster::start(&home, 3);
+    cluster.wait_for_voters(4);
+    cluster.run_ok(&["settings", "set", &format!("shard_split_bytes={THRESHOLD}")]);
+    let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
+    let addresses: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let config = Config::new(addresses.clone(), ca.clone());
+    let load = BackgroundLoad::start(&config);
+    load.wait_for_acks(20);
+
+    // Any two of the eight conversations exceed the threshold, so four shards are too few.
+    let filler = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let filled = filler.expect("a runtime").block_on(fill_conversations(&config));
+    eventually("a shard has split", || slot_ranges(&cluster).len() > 4);
+    load.wait_for_acks(40);
+    let (runtime, mut sent) = load.stop();
+    eventually("each large conversation has its own shard, and `shard ls` has the sizes", || {
+        let Some(listed) = cluster.try_run(&["shard", "ls"]) else { return false };
+        let shards = listed["shards"].as_array().expect("shards").iter();
+        shards.filter(|shard| shard["sizeBytes"].as_u64() > Some(36 << 10)).count() >= 8
+    });
+    assert!(cluster.shards().iter().any(|shard| shard["sizeBytes"].as_u64() > Some(0)));
+    eventually("the table has the sizes", || {
+        let table = stdout(&home.run(&["shard", "ls", "--ctx", "synod"]));
+        table.contains("size") && table.contains('K')
+    });
+    let audit = cluster.run_ok(&["audit", "ls"]).to_string();
+    assert!(audit.contains("into shard 5"), "{audit}");
+    sent.extend(filled);
+    assert_history(&runtime, &sent, &addresses[..1], &ca);
 }

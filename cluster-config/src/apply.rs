@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use crate::config::{META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX, SHARDS_MAX, TOKEN_KEYS_MAX};
 use crate::{
     AcmeState, AuditRecord, ClusterConfig, Command, ConfigApplyResult, Event, GroupId, Node,
-    NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, api_key, place_shards,
+    NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, api_key, place_shards, size,
 };
 
 /// Maximum length of a `host:port` address: a DNS name of 253 bytes plus a port.
@@ -27,7 +27,7 @@ const NAME_BYTES_MAX: usize = 128;
 /// Applies one command on behalf of `actor`, at the time `at_ms` that the proposer stamped on it.
 ///
 /// `state` is `None` until the cluster is bootstrapped. An accepted command increments the epoch
-/// and yields an audit record.
+/// and, unless it only reports sizes, yields an audit record.
 pub fn apply(
     state: &mut Option<ClusterConfig>,
     at_ms: u64,
@@ -50,10 +50,12 @@ pub fn apply(
     let applied = match (result, state.as_mut()) {
         (Ok(Some(event)), Some(config)) => {
             config.epoch = epoch_before + 1;
+            // Splits and the split threshold affect the planned sizes too.
+            size::update_planned_sizes(config);
             config.assert_invariants();
             ConfigApplyResult {
                 outcome: Outcome::Accepted { epoch: config.epoch },
-                audit: Some(record(config.epoch, describe(&event, config))),
+                audit: describe(&event, config).map(|what| record(config.epoch, what)),
                 event: Some(event),
             }
         }
@@ -205,6 +207,7 @@ fn apply_to_config(
             split::start_split(config, *group, slots, *if_epoch)
         }
         Command::FinishSplit { group, to } => split::finish_split(config, *group, *to),
+        Command::ReportSizes(reports) => Ok(size::record_reports(config, reports)),
         Command::RemoveNode { node } => membership::remove_node(config, *node),
         Command::Recover { survivor } => recovery::recover(config, *survivor),
         Command::ReportCertificate { node, status } => {
@@ -277,10 +280,11 @@ fn retire_token_key(config: &mut ClusterConfig, id: u64) -> Result<Option<Event>
     Ok(Some(Event::TokenKeyRetired(id)))
 }
 
-/// Formats an event as one line for the audit log, without secrets.
+/// Formats an event as one line for the audit log, without secrets. Returns `None` if the event is
+/// not audited.
 #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
-fn describe(event: &Event, config: &ClusterConfig) -> String {
-    match event {
+fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
+    Some(match event {
         Event::Bootstrapped => format!(
             "cluster {} bootstrapped: {} nodes, {} shards",
             config.cluster,
@@ -352,6 +356,7 @@ fn describe(event: &Event, config: &ClusterConfig) -> String {
         Event::SplitFinished { group, to } => {
             format!("{}: split from {} finished", group_label(*to), group_label(*group))
         }
+        Event::PlannedSizesChanged => return None,
         Event::NodeRemoved { node } => format!("node {node} removed"),
         Event::Recovered { survivor, lost } => format!(
             "recovered from node {survivor} alone; removed nodes {}; history epoch {}",
@@ -369,7 +374,7 @@ fn describe(event: &Event, config: &ClusterConfig) -> String {
         }
         Event::Acme(acme_event) => acme_event.to_string(),
         Event::LevelRaised { level } => format!("feature level raised to {level}"),
-    }
+    })
 }
 
 fn group_label(group: GroupId) -> String {

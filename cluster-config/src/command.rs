@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     AcmeAccount, AcmeEvent, Addresses, AdmissionState, ApiKey, ApiScope, AuditRecord, CaKeyPair,
     CertificateStatus, ClusterId, FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId, NodeState,
-    OperatorClaim, PublicCertificate, PushKey, Refusal, Setting, TokenKey,
+    OperatorClaim, PublicCertificate, PushKey, Refusal, Setting, SizeReport, TokenKey,
 };
 
 /// Describes a node at bootstrap or when it asks to join.
@@ -178,6 +178,9 @@ pub enum Command {
         /// The new shard.
         to: GroupId,
     },
+    /// Reports the sizes of shards. Proposed by their leader. It is not audited, and the outcome is
+    /// [`Outcome::Unchanged`] unless it changes a size that the planner assumes.
+    ReportSizes(Vec<SizeReport>),
     /// Removes a leaving or lost node that is not a voter of any group.
     RemoveNode {
         /// The node to remove.
@@ -368,6 +371,8 @@ pub enum Event {
         /// The new shard.
         to: GroupId,
     },
+    /// The size that the planner assumes for a shard changed.
+    PlannedSizesChanged,
     /// A node was removed from the cluster.
     NodeRemoved {
         /// The removed node.

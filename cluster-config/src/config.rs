@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AcmeState, AdmissionState, ApiKey, ClusterId, Fingerprint, GroupId, Node, NodeId, PushKey,
-    RaisedLevel, SLOTS, Settings, Slot, TokenKey,
+    RaisedLevel, SLOTS, Settings, ShardSize, Slot, TokenKey,
 };
 
 /// Maximum number of nodes. Planning is quadratic in this number, and the whole config is
@@ -59,6 +59,12 @@ pub struct Shard {
     /// The shard that this one was split from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<GroupId>,
+    /// The size that its leader last reported.
+    #[serde(default, skip_serializing_if = "ShardSize::is_unmeasured")]
+    pub size: ShardSize,
+    /// The size that the planner assumes, which follows the reported one in steps.
+    #[serde(default, skip_serializing_if = "is_none")]
+    pub planned_bytes: u64,
 }
 
 /// A split in progress.
@@ -90,6 +96,8 @@ impl Shard {
             frozen: false,
             splitting: None,
             parent: None,
+            size: ShardSize::default(),
+            planned_bytes: 0,
         }
     }
 
@@ -118,7 +126,8 @@ pub struct AuditRecord {
 pub struct ClusterConfig {
     /// The cluster's name.
     pub cluster: ClusterId,
-    /// Incremented by each accepted command. Two nodes with the same epoch have the same config.
+    /// Incremented by each accepted command. Two nodes with the same epoch have the same config,
+    /// apart from [`Shard::size`].
     pub epoch: u64,
     /// How often the cluster was restored from a backup or recovered from one survivor. Either can
     /// lose recent messages, so clients must not trust positions from an earlier history epoch.
@@ -175,8 +184,8 @@ fn is_default_replication(replication: &u32) -> bool {
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_none(history_epoch: &u64) -> bool {
-    *history_epoch == 0
+fn is_none(number: &u64) -> bool {
+    *number == 0
 }
 
 fn is_zero(node: &NodeId) -> bool {

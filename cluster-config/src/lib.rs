@@ -25,6 +25,7 @@ mod push_key;
 mod refusal;
 mod restore;
 mod settings;
+mod size;
 mod token_key;
 mod trust;
 
@@ -46,10 +47,11 @@ pub use ids::{CLUSTER_ID_BYTES_MAX, ClusterId, ClusterIdError, GroupId, NodeId, 
 pub use level::{FeatureLevel, RELEASE_BYTES_MAX, RaisedLevel, UnsupportedLevel};
 pub use node::{Addresses, Node, NodeState};
 pub use placement::place_shards;
-pub use plan::{PlanLimits, plan, preview_plan};
+pub use plan::{PlanLimits, SplitObstacle, plan, plan_split, preview_plan};
 pub use push_key::PushKey;
 pub use refusal::Refusal;
 pub use restore::RestoreSpec;
-pub use settings::{ACCESS_TOKEN_TTL_MAX, Policy, Setting, Settings};
+pub use settings::{ACCESS_TOKEN_TTL_MAX, Policy, SHARD_SPLIT_BYTES_MIN, Setting, Settings};
+pub use size::{Halves, ShardSize, SizeReport};
 pub use token_key::TokenKey;
 pub use trust::{CaRotation, CertificateStatus, TrustState};

@@ -11,9 +11,11 @@
 //! - No two voters share a zone while another zone is available.
 //! - No leaving or lost node is a voter if another node can replace it. A lost voter is replaced
 //!   rather than just dropped, because fewer voters tolerate fewer failures.
-//! - Voters and leaderships are balanced by weight.
+//! - Voters are balanced by the shards' sizes and leaderships by their number, both in proportion to
+//!   the nodes' weights.
 
 mod balance;
+mod split;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::config::META_VOTERS_MAX;
 use crate::{ClusterConfig, Command, GroupId, NodeId, NodeState, apply};
 
-use voters::VoteCounts;
+pub use split::{SplitObstacle, plan_split};
+use voters::NodeLoads;
 
 /// Maximum number of commands per plan. The config is read again after they are proposed.
 const COMMANDS_MAX: usize = 32;
@@ -82,20 +85,20 @@ pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
 
 /// Returns the desired voters of each group, preferred leader first.
 fn desired_voters(config: &ClusterConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
-    let mut counts = VoteCounts::from_config(config);
+    let mut loads = NodeLoads::from_config(config);
     let groups: Vec<GroupId> = config.groups().collect();
     let mut desired: BTreeMap<GroupId, BTreeSet<NodeId>> = BTreeMap::new();
     for group in &groups {
         let current = to_set(config.target_voters(*group));
         let pinned = config.shards.get(group).is_some_and(|shard| shard.is_pinned());
         let max = if group.is_meta() { META_VOTERS_MAX } else { config.replication };
-        let to = if pinned { current.clone() } else { counts.desired_voters(&current, max) };
+        let to = if pinned { current.clone() } else { loads.desired_voters(*group, &current, max) };
         if !group.is_meta() {
-            counts.record_move(&current, &to);
+            loads.record_move(*group, &current, &to);
         }
         desired.insert(*group, to);
     }
-    balance::balance_voters(config, &mut counts, &mut desired);
+    balance::balance_voters(config, &mut loads, &mut desired);
     balance::assign_leaders(config, &desired)
 }
 

@@ -10,7 +10,7 @@ use crate::apply::{bootstrap_node, check_bound, check_node_spec, initial_meta_vo
 use crate::config::{NODES_MAX, REPLICATION_MAX};
 use crate::{
     AdmissionState, AuditRecord, ClusterConfig, ClusterId, NodeId, NodeSpec, Refusal, Shard,
-    place_shards,
+    ShardSize, place_shards,
 };
 
 /// The parameters of a cluster that is bootstrapped from a backup.
@@ -56,7 +56,10 @@ impl ClusterConfig {
         let count = u32::try_from(self.shards.len()).expect("shards are bounded");
         let placed = place_shards(&nodes, count, spec.replication).into_values();
         let shards = self.shards.iter().zip(placed).map(|((group, shard), placed)| {
-            (*group, Shard::new(shard.slots.clone(), placed.replicas))
+            // The restored rows may be from another time, so the shard must be scanned again.
+            let size = ShardSize { halves: None, ..shard.size };
+            let restored = Shard::new(shard.slots.clone(), placed.replicas);
+            (*group, Shard { size, planned_bytes: shard.planned_bytes, ..restored })
         });
         let config = Self {
             cluster: spec.cluster.clone(),

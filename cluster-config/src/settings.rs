@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The longest configurable lifetime of an access token.
 pub const ACCESS_TOKEN_TTL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// The smallest size at which shards may be set to split.
+pub const SHARD_SPLIT_BYTES_MIN: u64 = 64 << 10;
 /// The longest cluster-wide retention period in seconds: ten years.
 const RETENTION_SECONDS_MAX: u64 = 3660 * 86_400;
 
@@ -55,6 +57,9 @@ pub struct Settings {
     /// Whether the cluster rebalances voters and leaderships automatically.
     #[serde(skip_serializing_if = "is_true")]
     pub rebalance: bool,
+    /// The size above which a shard is split; zero for never.
+    #[serde(skip_serializing_if = "is_default_shard_split_bytes")]
+    pub shard_split_bytes: u64,
     /// Whether the feature level is raised automatically some time after all nodes support the next
     /// one.
     #[serde(skip_serializing_if = "is_true")]
@@ -74,6 +79,11 @@ fn is_default_audit_retention(retention: &Duration) -> bool {
     *retention == Settings::default().audit_retention
 }
 
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_default_shard_split_bytes(bytes: &u64) -> bool {
+    *bytes == Settings::default().shard_split_bytes
+}
+
 impl Default for Settings {
     fn default() -> Settings {
         Settings {
@@ -89,6 +99,7 @@ impl Default for Settings {
             message_retention: Duration::ZERO,
             storage_quota_bytes: 2 << 30,
             rebalance: true,
+            shard_split_bytes: 4 << 30,
             upgrade_automatic: true,
         }
     }
@@ -122,6 +133,8 @@ pub enum Setting {
     OpenRegistration(bool),
     /// See [`Settings::rebalance`].
     Rebalance(bool),
+    /// See [`Settings::shard_split_bytes`]; zero, or at least [`SHARD_SPLIT_BYTES_MIN`].
+    ShardSplitBytes(u64),
     /// See [`Settings::upgrade_automatic`]. Requires
     /// [`FeatureLevel::SPLITS`](crate::FeatureLevel::SPLITS).
     UpgradeAutomatic(bool),
@@ -143,6 +156,7 @@ impl Setting {
             Setting::StorageQuotaBytes(_) => "storage_quota_bytes",
             Setting::OpenRegistration(_) => "open_registration",
             Setting::Rebalance(_) => "rebalance",
+            Setting::ShardSplitBytes(_) => "shard_split_bytes",
             Setting::UpgradeAutomatic(_) => "upgrade_automatic",
         }
     }
@@ -177,6 +191,7 @@ impl Setting {
             Setting::MessageRetention(time) => time.is_zero() || within(time),
             Setting::CreateGroup(who) | Setting::SetRetention(who) => *who != Policy::Contacts,
             Setting::StorageQuotaBytes(bytes) => *bytes >= 1,
+            Setting::ShardSplitBytes(bytes) => *bytes == 0 || *bytes >= SHARD_SPLIT_BYTES_MIN,
             Setting::StartDirect(_)
             | Setting::OpenRegistration(_)
             | Setting::Rebalance(_)
@@ -203,7 +218,9 @@ impl fmt::Display for Setting {
                     Policy::Backend => "backend",
                 })
             }
-            Setting::StorageQuotaBytes(bytes) => write!(out, "{bytes}"),
+            Setting::StorageQuotaBytes(bytes) | Setting::ShardSplitBytes(bytes) => {
+                write!(out, "{bytes}")
+            }
             Setting::OpenRegistration(on)
             | Setting::Rebalance(on)
             | Setting::UpgradeAutomatic(on) => write!(out, "{on}"),
@@ -237,6 +254,7 @@ impl Settings {
             Setting::StorageQuotaBytes(bytes) => self.storage_quota_bytes = bytes,
             Setting::OpenRegistration(open) => self.open_registration = open,
             Setting::Rebalance(on) => self.rebalance = on,
+            Setting::ShardSplitBytes(bytes) => self.shard_split_bytes = bytes,
             Setting::UpgradeAutomatic(on) => self.upgrade_automatic = on,
         }
     }

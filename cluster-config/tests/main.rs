@@ -4,4 +4,5 @@
 
 mod planner;
 mod scripts;
+mod sizes;
 mod split;

@@ -11,13 +11,13 @@ use cluster_config::{
 };
 use proptest::prelude::*;
 
-fn node(zone: Option<String>, weight: u32, state: NodeState) -> Node {
+pub(crate) fn node(zone: Option<String>, weight: u32, state: NodeState) -> Node {
     let address = || "h:1".to_owned();
     let addresses = Addresses { client: address(), peer: address(), operations: address() };
     Node { addresses, zone, weight, state, identity: None }
 }
 
-fn uniform_nodes(count: u64) -> BTreeMap<NodeId, Node> {
+pub(crate) fn uniform_nodes(count: u64) -> BTreeMap<NodeId, Node> {
     (1..=count).map(|id| (NodeId(id), node(None, 1, NodeState::Ready))).collect()
 }
 
@@ -39,7 +39,7 @@ fn any_state() -> impl Strategy<Value = NodeState> {
     prop_oneof![4 => Just(Ready), 1 => Just(Joining), 1 => Just(Draining), 1 => Just(Leaving), 1 => Just(Lost)]
 }
 
-fn any_nodes() -> impl Strategy<Value = BTreeMap<NodeId, Node>> {
+pub(crate) fn any_nodes() -> impl Strategy<Value = BTreeMap<NodeId, Node>> {
     let zone = proptest::option::of(proptest::sample::select(vec!["a", "b", "c", "d"]));
     let node = (zone, 1..5_u32, any_state())
         .prop_map(|(zone, weight, state)| node(zone.map(str::to_owned), weight, state));
@@ -127,7 +127,11 @@ fn three_equal_nodes_each_lead_a_third() {
 }
 
 /// Bootstraps a cluster from those of `nodes` that accept replicas.
-fn bootstrap(nodes: &BTreeMap<NodeId, Node>, shards: u32, replication: u32) -> ClusterConfig {
+pub(crate) fn bootstrap(
+    nodes: &BTreeMap<NodeId, Node>,
+    shards: u32,
+    replication: u32,
+) -> ClusterConfig {
     let eligible = |node: &&Node| node.state.accepts_replicas();
     let specs = nodes.iter().filter(|(_, node)| eligible(node)).map(|(id, node)| {
         let (addresses, zone) = (node.addresses.clone(), node.zone.clone());
@@ -150,7 +154,7 @@ fn bootstrap(nodes: &BTreeMap<NodeId, Node>, shards: u32, replication: u32) -> C
 
 /// Plans and finishes moves until the plan is empty, checking each round. Returns the final config
 /// and the number of voters that moved.
-fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
+pub(crate) fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
     let (previewed, after) = preview_plan(&config);
     let (mut state, mut moved, mut all) = (Some(config), 0, Vec::new());
     for _ in 0..400 {
@@ -187,7 +191,7 @@ fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
 }
 
 /// Checks the properties that must hold once the plan is empty.
-fn check_converged(config: &ClusterConfig) -> Result<(), TestCaseError> {
+pub(crate) fn check_converged(config: &ClusterConfig) -> Result<(), TestCaseError> {
     let ready = |id: &NodeId| config.nodes[id].state == NodeState::Ready;
     let zone = |id: &NodeId| config.nodes[id].zone.clone();
     let some_ready = config.nodes.keys().any(ready);

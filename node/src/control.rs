@@ -1,5 +1,5 @@
 //! The control plane: node identity, bootstrap and join, membership changes, comparison of
-//! replicas, compaction, and recovery from quorum loss.
+//! replicas, shard sizes, compaction, and recovery from quorum loss.
 
 pub(crate) mod boot;
 pub(crate) mod compaction;
@@ -7,5 +7,6 @@ pub(crate) mod digest;
 pub mod identity;
 pub(crate) mod membership;
 pub mod recover;
+pub(crate) mod shard_sizes;
 pub(crate) mod shard_supervisor;
 pub(crate) mod upgrade;

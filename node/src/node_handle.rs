@@ -182,6 +182,8 @@ impl AdminBackend for NodeHandle {
     }
 
     fn shards(&self) -> Vec<ShardStatus> {
+        let config = self.cluster_config();
+        let size_bytes = |group: GroupId| Some(config.as_ref()?.shards.get(&group)?.size.bytes);
         self.assigned_groups()
             .into_iter()
             .map(|group| {
@@ -200,6 +202,7 @@ impl AdminBackend for NodeHandle {
                     term: status.term,
                     applied: status.applied_index.unwrap_or(0),
                     last: status.last_index.unwrap_or(0),
+                    size_bytes: size_bytes(group.id()),
                 }
             })
             .collect()

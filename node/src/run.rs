@@ -38,6 +38,7 @@ use crate::control::compaction::{CompactIndex, Compactor};
 use crate::control::digest;
 use crate::control::identity::{self, KnownPeer};
 use crate::control::membership::{AssetInventory, MembershipController};
+use crate::control::shard_sizes::SizeReporter;
 use crate::control::shard_supervisor::ShardSupervisor;
 use crate::delivery::feed::FeedListener;
 use crate::delivery::push::{ApnsClient, FcmClient, PushHttpClient, PushServices};
@@ -466,7 +467,23 @@ impl RunningNode {
             self.tasks.spawn_finite("address announcement", task);
         }
         self.start_replica_comparison();
+        self.start_size_reports(&access, &meta);
         Ok((access, meta))
+    }
+
+    /// Starts the task that measures the shards that this node leads.
+    fn start_size_reports(&mut self, access: &ShardAccess, meta: &MetaClient) {
+        let reporter = SizeReporter {
+            node: self.node.id,
+            raft: self.node.raft.clone(),
+            meta: meta.clone(),
+            local: access.remote.local().clone(),
+            background: self.background.clone(),
+        };
+        let stop = self.stop.clone();
+        self.tasks.spawn_critical("shard sizes", async move {
+            stop.run_until_cancelled(reporter.run()).await;
+        });
     }
 
     /// Starts the task that detects and repairs diverged replicas.

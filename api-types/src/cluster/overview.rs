@@ -97,6 +97,8 @@ pub struct ClusterSettings {
     pub storage_quota_bytes: u64,
     /// Whether planned moves start automatically.
     pub rebalance: bool,
+    /// The size above which a shard is split; 0 for never.
+    pub shard_split_bytes: u64,
     /// Whether the feature level is raised automatically once all nodes support it.
     #[serde(default)]
     pub upgrade_automatic: bool,
@@ -165,6 +167,11 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub rebalance: Option<bool>,
+    /// The size above which a shard is split: at least 65,536, or 0 for never.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub shard_split_bytes: Option<u64>,
     /// Whether the feature level is raised automatically once all nodes support it.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -33,6 +33,8 @@ pub struct ShardInfo {
     pub splitting: Option<PendingSplit>,
     /// The shard from which this one was split off.
     pub parent: Option<u32>,
+    /// The size that the shard's leader last reported; null for the metadata group.
+    pub size_bytes: Option<u64>,
     /// The leader, if known.
     pub leader: Option<u64>,
     /// The current term.

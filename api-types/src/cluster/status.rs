@@ -112,6 +112,9 @@ pub struct ShardStatus {
     /// The index of the last entry in the log.
     #[serde(default)]
     pub last: u64,
+    /// The size that the shard's leader last reported; absent for the metadata group.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_bytes: Option<u64>,
 }
 
 fn assume_quorum() -> bool {

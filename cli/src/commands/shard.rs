@@ -11,7 +11,7 @@ use crate::admin::{admin_client, admin_client_supporting, join_ids, print_respon
 use crate::args::{AdminArgs, FreezeShardArgs, ShardArgs, SplitShardArgs, TransferShardArgs};
 use crate::commands::status::format_lag;
 use crate::exit::{CommandResult, Exit, Failure};
-use crate::output::{or_dash, print_table};
+use crate::output::{format_bytes, or_dash, print_table};
 use crate::wait;
 
 /// Runs `synod shard show`.
@@ -25,6 +25,7 @@ fn print_shard(ShardResponse { shard, dry_run }: &ShardResponse) {
     let mut rows = vec![
         row!["shard", shard.group],
         row!["slots", shard.slots.map_or("none (metadata group)".to_owned(), range)],
+        row!["size", format_bytes(shard.size_bytes.map(|bytes| bytes as f64))],
         row!["leader", join_ids(shard.leader.as_slice())],
         row!["term", shard.term],
         row!["applied index", or_dash(shard.applied)],

@@ -19,7 +19,7 @@ use crate::context;
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::node_clients::{NodeClients, missing_nodes};
 use crate::operations::{self, StatusReply};
-use crate::output::{counted, print_table};
+use crate::output::{counted, format_bytes, print_table};
 
 /// The next step when nodes cannot reach each other.
 const PARTITION_ADVICE: &str = "run `synod doctor --config FILE` on that node";
@@ -581,14 +581,22 @@ fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
 pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
     let cluster = query_or_fail(&args).await?;
     let shards = cluster.shards();
+    let size_bytes = |group: u32| {
+        let replicas = cluster.responding().flat_map(|node| &node.shards);
+        replicas.filter(|shard| shard.group == group).find_map(|shard| shard.size_bytes)
+    };
     if args.admin.json {
         let list: Vec<Value> = shards
             .iter()
             .map(|(group, (term, leader, nodes))| {
                 let lag = cluster.lag(*group).into_iter();
-                let lag: Vec<Value> =
-                    lag.map(|(node, entries)| json!({ "node": node, "entries": entries })).collect();
-                json!({ "group": group, "term": term, "leader": leader, "nodes": nodes, "lag": lag })
+                let lag: Vec<Value> = lag
+                    .map(|(node, entries)| json!({ "node": node, "entries": entries }))
+                    .collect();
+                json!({
+                    "group": group, "term": term, "leader": leader, "nodes": nodes,
+                    "sizeBytes": size_bytes(*group), "lag": lag,
+                })
             })
             .collect();
         outln!("{}", json!({ "schema": "synod/shards/v1", "shards": list }));
@@ -600,10 +608,11 @@ pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
             term,
             join_ids(leader.as_slice()),
             join_ids(&nodes),
+            format_bytes(size_bytes(group).map(|bytes| bytes as f64)),
             format_lag(cluster.lag(group))
         ]
     });
-    print_table(&["group", "term", "leader", "hosted on", "entries behind"], rows);
+    print_table(&["group", "term", "leader", "hosted on", "size", "entries behind"], rows);
     Ok(Exit::Ok)
 }
 
@@ -637,6 +646,7 @@ mod tests {
             term,
             applied: 1,
             last: 1,
+            size_bytes: None,
         };
         let peer = |id, alive| PeerStatus { id, alive, ..PeerStatus::default() };
         NodeStatus {

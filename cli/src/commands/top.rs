@@ -25,7 +25,7 @@ use crate::commands::status::{self, ClusterStatus};
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::node_clients::NodeClients;
 use crate::operations::{self, StatusWithMetrics};
-use crate::output::table;
+use crate::output::{format_bytes, table};
 use report::{ClusterReport, ClusterSample, GroupReport, NodeReport};
 
 /// Number of groups shown, the busiest first.
@@ -222,13 +222,6 @@ fn format_number(value: Option<f64>) -> String {
 /// Formats a latency, which is the upper bound of a histogram bucket.
 fn format_latency(seconds: Option<f64>) -> String {
     seconds.map_or("-".to_owned(), |seconds| format!("{} ms", seconds * 1e3))
-}
-
-fn format_bytes(value: Option<f64>) -> String {
-    let Some(value) = value else { return "-".to_owned() };
-    let units = [("G", f64::from(1 << 30)), ("M", f64::from(1 << 20)), ("K", 1024.0)];
-    let unit = units.into_iter().find(|(_, size)| value >= *size);
-    unit.map_or(format!("{value:.0}"), |(unit, size)| format!("{:.1}{unit}", value / size))
 }
 
 #[cfg(test)]

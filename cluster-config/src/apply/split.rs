@@ -60,12 +60,14 @@ pub(super) fn finish_split(
     let new = Shard {
         parent: Some(group),
         moves: shard.moves,
+        size: shard.size.of_part(&shard.slots, &split.slots),
         ..Shard::new(split.slots.clone(), replicas)
     };
     let rest = match split.slots.start == shard.slots.start {
         true => split.slots.end..shard.slots.end,
         false => shard.slots.start..split.slots.start,
     };
+    shard.size = shard.size.of_part(&shard.slots, &rest);
     shard.slots = rest;
     let before = config.shards.insert(to, new);
     assert!(before.is_none(), "group ids are never reused");

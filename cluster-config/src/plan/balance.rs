@@ -1,18 +1,30 @@
 //! Balances voters and leaderships over the ready nodes, using only moves that improve the balance.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::voters::{VoteCounts, swapped};
+use super::voters::{NodeLoads, SMALL_SHARD_LOAD, swapped};
 use crate::placement::balance_leaders;
 use crate::{ClusterConfig, GroupId, Node, NodeId, NodeState};
 
 type DesiredVoters = BTreeMap<GroupId, BTreeSet<NodeId>>;
 
+/// The nodes that have given up or received a replica in one plan.
+#[derive(Default)]
+struct MoveRoles {
+    givers: BTreeSet<NodeId>,
+    receivers: BTreeSet<NodeId>,
+}
+
 /// Moves single voters from more loaded to less loaded nodes without worsening zone diversity. Each
 /// move lowers the sorted list of loads, so this terminates. The bound is only a safeguard.
+///
+/// Only some of a plan's moves start before the next plan is made. If sizes differ, no node
+/// therefore both gives and receives in one plan. Each move then lowers the list whichever of the
+/// others are made, so the series of plans terminates too.
 pub(super) fn balance_voters(
     config: &ClusterConfig,
-    counts: &mut VoteCounts<'_>,
+    loads: &mut NodeLoads<'_>,
     desired: &mut DesiredVoters,
 ) {
     let movable = |group: &GroupId| {
@@ -20,13 +32,19 @@ pub(super) fn balance_voters(
         shard.is_some_and(|shard| shard.moving.is_none() && !shard.is_pinned())
     };
     let movable: Vec<GroupId> = desired.keys().copied().filter(movable).collect();
+    let (mut roles, sizes_differ) = (MoveRoles::default(), !loads.are_all_shards_small());
     for _ in 0..movable.len() * config.nodes.len() {
-        let Some((group, out, id)) = find_balancing_move(config, counts, desired, &movable) else {
+        let Some((group, out, id)) = find_balancing_move(config, loads, desired, &movable, &roles)
+        else {
             break;
         };
         let to = swapped(&desired[&group], out, id);
-        counts.record_move(&desired[&group], &to);
+        loads.record_move(group, &desired[&group], &to);
         desired.insert(group, to);
+        if sizes_differ {
+            roles.givers.insert(out);
+            roles.receivers.insert(id);
+        }
     }
 }
 
@@ -34,28 +52,37 @@ pub(super) fn balance_voters(
 /// can take over. Returns the group, the node to remove and the node to add.
 fn find_balancing_move(
     config: &ClusterConfig,
-    counts: &VoteCounts<'_>,
+    loads: &NodeLoads<'_>,
     desired: &DesiredVoters,
     movable: &[GroupId],
+    roles: &MoveRoles,
 ) -> Option<(GroupId, NodeId, NodeId)> {
-    let mut ready: Vec<NodeId> = counts.ready().collect();
-    ready.sort_by_key(|id| (counts.load(*id, 0), *id));
-    for out in ready.iter().rev() {
-        for id in ready.iter().filter(|id| counts.load(**id, 1) < counts.load(*out, 0)) {
+    let mut ready: Vec<NodeId> = loads.ready().collect();
+    ready.sort_by_key(|id| (loads.load(*id, 0), *id));
+    for out in ready.iter().rev().filter(|out| !roles.receivers.contains(*out)) {
+        let limit = loads.receiver_limit(*out);
+        let has_room = |id: NodeId, more: u128| loads.load(id, more) < limit;
+        let receivers = ready.iter().filter(|id| !roles.givers.contains(*id));
+        for id in receivers.filter(|id| has_room(**id, SMALL_SHARD_LOAD)) {
             let can_swap = |group: &&GroupId| {
                 let current = &desired[*group];
                 current.contains(out)
                     && !current.contains(id)
-                    && counts.zone_conflicts(&swapped(current, *out, *id))
-                        <= counts.zone_conflicts(current)
+                    && has_room(*id, loads.shard_load(**group))
+                    && loads.zone_conflicts(&swapped(current, *out, *id))
+                        <= loads.zone_conflicts(current)
             };
-            // Prefer a group that is going to move anyway, then one that the node does not lead.
+            // Prefer a group that is going to move anyway, then the largest, which leaves the fewest
+            // moves to make, then one that the node does not lead.
             let moves = |group: &GroupId| {
                 let current: BTreeSet<NodeId> = config.replicas(*group).iter().copied().collect();
                 current != desired[group]
             };
             let leads = |group: &GroupId| config.replicas(*group).first() == Some(out);
-            let best = movable.iter().filter(can_swap).min_by_key(|g| (!moves(g), leads(g), **g));
+            let best = movable
+                .iter()
+                .filter(can_swap)
+                .min_by_key(|g| (!moves(g), Reverse(loads.shard_load(**g)), leads(g), **g));
             if let Some(group) = best {
                 return Some((*group, *out, *id));
             }

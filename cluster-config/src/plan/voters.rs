@@ -4,33 +4,70 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{ClusterConfig, Node, NodeId, NodeState};
+use super::to_set;
+use crate::size::{TOLERANCE_DIVISOR, small_shard_bytes};
+use crate::{ClusterConfig, GroupId, Node, NodeId, NodeState};
 
-/// The number of shards in which each node votes. The metadata group is not counted, because its
-/// load is negligible.
-pub(super) struct VoteCounts<'a> {
-    pub(super) nodes: &'a BTreeMap<NodeId, Node>,
-    pub(super) count: BTreeMap<NodeId, u64>,
+/// The load of one replica of a small shard. A larger shard has more, in proportion to its size.
+pub(super) const SMALL_SHARD_LOAD: u128 = 1_000_000;
+
+/// The load that the shards put on the nodes that vote in them. The metadata group is not counted,
+/// because its load is negligible.
+pub(super) struct NodeLoads<'a> {
+    nodes: &'a BTreeMap<NodeId, Node>,
+    shard_loads: BTreeMap<GroupId, u128>,
+    totals: BTreeMap<NodeId, NodeTotals>,
 }
 
-impl<'a> VoteCounts<'a> {
-    pub(super) fn from_config(config: &'a ClusterConfig) -> VoteCounts<'a> {
-        let mut count: BTreeMap<NodeId, u64> = config.nodes.keys().map(|id| (*id, 0)).collect();
-        for group in config.shards.keys() {
-            for id in config.target_voters(*group) {
-                *count.entry(*id).or_default() += 1;
-            }
+/// The sums over the shards in which one node votes.
+#[derive(Clone, Copy, Default)]
+struct NodeTotals {
+    shards: u128,
+    load: u128,
+}
+
+impl<'a> NodeLoads<'a> {
+    pub(super) fn from_config(config: &'a ClusterConfig) -> NodeLoads<'a> {
+        let small = small_shard_bytes(&config.settings);
+        let mut loads = NodeLoads {
+            nodes: &config.nodes,
+            shard_loads: BTreeMap::new(),
+            totals: BTreeMap::new(),
+        };
+        for (group, shard) in &config.shards {
+            let bytes = u128::from(shard.planned_bytes.max(small));
+            loads.shard_loads.insert(*group, bytes * SMALL_SHARD_LOAD / u128::from(small));
+            loads.record_move(*group, &BTreeSet::new(), &to_set(config.target_voters(*group)));
         }
-        VoteCounts { nodes: &config.nodes, count }
+        loads
     }
 
-    /// Updates the counts for a group whose voters change from `from` to `to`.
-    pub(super) fn record_move(&mut self, from: &BTreeSet<NodeId>, to: &BTreeSet<NodeId>) {
+    /// Returns the load of one replica of `group`.
+    pub(super) fn shard_load(&self, group: GroupId) -> u128 {
+        self.shard_loads.get(&group).copied().unwrap_or(SMALL_SHARD_LOAD)
+    }
+
+    pub(super) fn are_all_shards_small(&self) -> bool {
+        self.shard_loads.values().all(|load| *load == SMALL_SHARD_LOAD)
+    }
+
+    /// Updates the loads for a shard whose voters change from `from` to `to`.
+    pub(super) fn record_move(
+        &mut self,
+        group: GroupId,
+        from: &BTreeSet<NodeId>,
+        to: &BTreeSet<NodeId>,
+    ) {
+        let load = self.shard_load(group);
         for id in from.difference(to) {
-            *self.count.entry(*id).or_default() -= 1;
+            let totals = self.totals.entry(*id).or_default();
+            totals.shards -= 1;
+            totals.load -= load;
         }
         for id in to.difference(from) {
-            *self.count.entry(*id).or_default() += 1;
+            let totals = self.totals.entry(*id).or_default();
+            totals.shards += 1;
+            totals.load += load;
         }
     }
 
@@ -64,7 +101,13 @@ impl<'a> VoteCounts<'a> {
     }
 
     /// Returns the desired voters of a group with the given current voters.
-    pub(super) fn desired_voters(&self, current: &BTreeSet<NodeId>, max: u32) -> BTreeSet<NodeId> {
+    pub(super) fn desired_voters(
+        &self,
+        group: GroupId,
+        current: &BTreeSet<NodeId>,
+        max: u32,
+    ) -> BTreeSet<NodeId> {
+        let shard_load = self.shard_load(group);
         let count = self.desired_count(current, max);
         let mut to: BTreeSet<NodeId> =
             current.iter().copied().filter(|id| self.may_stay(*id)).collect();
@@ -72,7 +115,7 @@ impl<'a> VoteCounts<'a> {
             self.remove_worst(&mut to);
         }
         while to.len() < count {
-            let Some(next) = self.best_candidate(&to) else { break };
+            let Some(next) = self.best_candidate(&to, shard_load) else { break };
             to.insert(next);
         }
         // A departing voter stays if no node can replace it. Leaving nodes are still reachable, so
@@ -82,14 +125,14 @@ impl<'a> VoteCounts<'a> {
         departing.sort_by_key(|id| (self.state(*id) == Some(NodeState::Lost), *id));
         let missing = count.saturating_sub(to.len());
         to.extend(departing.into_iter().take(missing));
-        self.spread_over_zones(&mut to);
+        self.spread_over_zones(&mut to, shard_load);
         to
     }
 
     /// Returns the best node to add: least used zone, then lowest weighted load, then lowest id.
-    fn best_candidate(&self, to: &BTreeSet<NodeId>) -> Option<NodeId> {
+    fn best_candidate(&self, to: &BTreeSet<NodeId>, shard_load: u128) -> Option<NodeId> {
         let free = self.ready().filter(|id| !to.contains(id));
-        free.min_by_key(|id| (self.zone_peers(*id, to), self.load(*id, 1), *id))
+        free.min_by_key(|id| (self.zone_peers(*id, to), self.load(*id, shard_load), *id))
     }
 
     /// Removes the worst voter by the same criteria, starting with departing nodes.
@@ -102,14 +145,14 @@ impl<'a> VoteCounts<'a> {
     }
 
     /// Swaps voters out of shared zones while that improves zone diversity.
-    fn spread_over_zones(&self, to: &mut BTreeSet<NodeId>) {
-        while let Some((out, id)) = self.best_swap(to) {
+    fn spread_over_zones(&self, to: &mut BTreeSet<NodeId>, shard_load: u128) {
+        while let Some((out, id)) = self.best_swap(to, shard_load) {
             to.remove(&out);
             to.insert(id);
         }
     }
 
-    fn best_swap(&self, to: &BTreeSet<NodeId>) -> Option<(NodeId, NodeId)> {
+    fn best_swap(&self, to: &BTreeSet<NodeId>, shard_load: u128) -> Option<(NodeId, NodeId)> {
         let conflicts = self.zone_conflicts(to);
         if conflicts == 0 {
             return None;
@@ -121,7 +164,7 @@ impl<'a> VoteCounts<'a> {
         let after = |(out, id): &(NodeId, NodeId)| self.zone_conflicts(&swapped(to, *out, *id));
         let better = swaps.map(|swap| (after(&swap), swap)).filter(|(after, _)| *after < conflicts);
         let best = better.min_by_key(|(after, (out, id))| {
-            (*after, self.load(*id, 1), *id, Reverse(self.load(*out, 0)), *out)
+            (*after, self.load(*id, shard_load), *id, Reverse(self.load(*out, 0)), *out)
         });
         best.map(|(_, swap)| swap)
     }
@@ -140,18 +183,30 @@ impl<'a> VoteCounts<'a> {
         to.iter().filter(|other| **other != id && zone(**other) == Some(own_zone)).count()
     }
 
-    /// Returns the node's vote count plus `more`, divided by its weight, in millionths.
+    /// Returns the node's load plus `more`, divided by its weight.
+    pub(super) fn load(&self, id: NodeId, more: u128) -> u128 {
+        self.per_weight(id, self.totals.get(&id).map_or(0, |totals| totals.load) + more)
+    }
+
+    /// Returns the [load](Self::load) that another node must stay below when it takes over a replica
+    /// from `id`. It is that of `id` less a margin, so that small changes of size cannot reverse the
+    /// move. Small shards add nothing to the margin, because their load is constant.
+    pub(super) fn receiver_limit(&self, id: NodeId) -> u128 {
+        let NodeTotals { shards, load } = self.totals.get(&id).copied().unwrap_or_default();
+        let margin = (load - shards * SMALL_SHARD_LOAD) / u128::from(TOLERANCE_DIVISOR);
+        self.per_weight(id, load - margin)
+    }
+
+    /// Divides `load` by the node's weight.
     ///
     /// Zero while fewer than three nodes are ready. Shards of such a cluster have one voter, and
     /// spreading them would make both nodes a single point of failure. With equal loads nothing is
     /// rebalanced, and votes that must move all go to the lowest id.
-    pub(super) fn load(&self, id: NodeId, more: u64) -> u64 {
+    fn per_weight(&self, id: NodeId, load: u128) -> u128 {
         if self.ready().nth(2).is_none() {
             return 0;
         }
-        let weight = self.nodes.get(&id).map_or(1, |node| node.weight.max(1));
-        let count = self.count.get(&id).copied().unwrap_or(0);
-        (count + more) * 1_000_000 / u64::from(weight)
+        load / u128::from(self.nodes.get(&id).map_or(1, |node| node.weight.max(1)))
     }
 }
 

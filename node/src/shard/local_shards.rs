@@ -12,7 +12,7 @@ mod held_tables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Range};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use chat::ConversationId;
 use cluster_config::ClusterConfig;
@@ -41,6 +41,7 @@ struct HeldState {
     replica: Arc<dyn Replica>,
     released: Arc<AtomicBool>,
     applied_index: AtomicU64,
+    growth_bytes: AtomicI64,
 }
 
 impl HeldShard {
@@ -49,7 +50,16 @@ impl HeldShard {
         let guarded = HeldTables::new(tables, slots.clone(), Arc::clone(&released));
         let reader = ShardReader::new(Arc::new(guarded));
         let (replica, applied_index) = (Arc::new(reader.clone()), AtomicU64::new(index));
-        Self(Arc::new(HeldState { group, slots, reader, replica, released, applied_index }))
+        let growth_bytes = AtomicI64::new(0);
+        Self(Arc::new(HeldState {
+            group,
+            slots,
+            reader,
+            replica,
+            released,
+            applied_index,
+            growth_bytes,
+        }))
     }
 
     /// Creates a shard that has all slots and is never released. `tables` has what `reader` reads.
@@ -62,6 +72,7 @@ impl HeldShard {
             replica,
             released: Arc::default(),
             applied_index: AtomicU64::new(1),
+            growth_bytes: AtomicI64::new(0),
         }))
     }
 
@@ -98,6 +109,11 @@ impl HeldShard {
     /// batch ahead.
     pub(crate) fn applied_index(&self) -> u64 {
         self.0.applied_index.load(Ordering::Acquire)
+    }
+
+    /// Returns the bytes of messages that were stored, less those erased, since this handle exists.
+    pub(crate) fn growth_bytes(&self) -> i64 {
+        self.0.growth_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_released(&self) -> bool {
@@ -302,6 +318,12 @@ impl LocalShards {
 }
 
 impl ShardListener for LocalShards {
+    fn on_resized(&self, group: GroupId, bytes: i64) {
+        if let Some(shard) = self.0.state.read().replicas.get(&group) {
+            shard.0.growth_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
     fn on_applied(&self, group: GroupId, index: u64, _conversations: &BTreeSet<ConversationId>) {
         let state = self.0.state.read();
         let Some(shard) = state.replicas.get(&group) else { return };

@@ -120,10 +120,18 @@ impl MetaStateMachine {
         self.tables.write(batch).map_err(fatal)
     }
 
-    fn publish(&self) {
+    /// Publishes a changed config. Wakes the watchers only if `notify` is set.
+    fn publish(&self, notify: bool) {
         if self.is_config_changed() {
-            self.config_sender.send_replace(self.state.clone().map(Arc::new));
+            self.config_sender.send_if_modified(|config| {
+                *config = self.state.clone().map(Arc::new);
+                notify
+            });
         }
+    }
+
+    fn epoch(&self) -> Option<u64> {
+        self.state.as_ref().map(|config| config.epoch)
     }
 
     /// Replaces the audit log with the staged rows if their snapshot was committed, and deletes
@@ -187,7 +195,7 @@ impl StateMachine for MetaStateMachine {
 
     fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError> {
         let mut outcomes = Vec::with_capacity(entries.len());
-        let mut config_changed = false;
+        let (mut config_changed, epoch_before) = (false, self.epoch());
         for entry in entries {
             assert!(self.applied.position.is_none_or(|last| last.index < entry.position.index));
             let mut audit = Vec::new();
@@ -216,7 +224,8 @@ impl StateMachine for MetaStateMachine {
             config_changed = config_changed || self.is_config_changed();
             self.persist(batch, config_changed)?;
         }
-        self.publish();
+        // Within an epoch only the reported shard sizes change, and no task waits for those.
+        self.publish(self.epoch() != epoch_before);
         Ok(outcomes)
     }
 
@@ -255,7 +264,7 @@ impl StateMachine for MetaStateMachine {
         batch.put(keys::installing(GroupId::META), marker);
         self.persist(batch, true)?;
         self.finish_install()?;
-        self.publish();
+        self.publish(true);
         self.tables.flush().map_err(fatal)
     }
 
@@ -270,7 +279,7 @@ fn fatal(error: impl std::fmt::Display) -> FatalError {
 mod tests {
     use std::time::Duration;
 
-    use cluster_config::{Command, Setting};
+    use cluster_config::{Command, Setting, ShardSize, SizeReport};
     use raft::Position;
     use store::tables::MemoryTables;
 
@@ -328,6 +337,23 @@ mod tests {
         assert!(watch.has_changed().expect("open"));
         batched.apply(acts(201..210)).expect("applied");
         assert_eq!(rows(&batched).len(), 1 + 8);
+    }
+
+    #[test]
+    fn size_report_is_stored_without_an_audit_record_or_waking_watchers() {
+        let tables = Arc::default();
+        let (mut machine, watch) = open(&tables);
+        let group = GroupId(1);
+        let shard = |watch: &ClusterConfigWatch| {
+            watch.borrow().as_ref().expect("set").shards[&group].clone()
+        };
+        let size = ShardSize { bytes: 5000, halves: None };
+        let report = SizeReport { group, slots: shard(&watch).slots, size };
+        machine.apply(vec![entry(1, 1, &Command::ReportSizes(vec![report]))]).expect("applied");
+        assert_eq!(shard(&watch).size, size);
+        assert!(!watch.has_changed().expect("open"));
+        assert_eq!(rows(&machine).len(), 1, "only the config");
+        assert_eq!(shard(&open(&tables).1).size, size, "after a restart");
     }
 
     #[test]

@@ -35,6 +35,7 @@ mod pending_batch;
 mod prefetch;
 mod reader;
 mod reports;
+mod size_scan;
 mod snapshot_view;
 mod split;
 mod state_machine;
@@ -45,6 +46,7 @@ pub(crate) use feed::ShardFeed;
 pub(crate) use install::is_installing;
 pub(crate) use outbox::Outbox;
 pub(crate) use reader::ShardReader;
+pub(crate) use size_scan::SizeScan;
 pub(crate) use state_machine::ShardStateMachine;
 
 #[cfg(test)]

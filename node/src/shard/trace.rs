@@ -220,6 +220,10 @@ impl<P: ShardListener> ShardListener for TracingListener<P> {
         self.listener.on_text_changed(conversations);
     }
 
+    fn on_resized(&self, group: GroupId, bytes: i64) {
+        self.listener.on_resized(group, bytes);
+    }
+
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
         self.listener.on_applied(group, index, conversations);
     }

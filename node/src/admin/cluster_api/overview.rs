@@ -12,7 +12,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
 use cluster_config::{
-    ClusterConfig, Command, FeatureLevel, GroupId, Node, NodeId, Refusal, Setting, Settings,
+    ClusterConfig, Command, FeatureLevel, GroupId, Node, NodeId, Refusal, SHARD_SPLIT_BYTES_MIN,
+    Setting, Settings,
 };
 use proto::Problem;
 
@@ -197,6 +198,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         message_retention: settings.message_retention.as_secs(),
         storage_quota_bytes: settings.storage_quota_bytes,
         rebalance: settings.rebalance,
+        shard_split_bytes: settings.shard_split_bytes,
         upgrade_automatic: settings.upgrade_automatic,
     }
 }
@@ -225,6 +227,7 @@ pub(super) async fn change_settings(
             .map(|s| format!("must be from {} to {} seconds", s.start(), s.end()));
         let reason = seconds.unwrap_or_else(|| match out_of_bounds {
             Setting::StorageQuotaBytes(_) => "must be at least 1".to_owned(),
+            Setting::ShardSplitBytes(_) => format!("must be 0 or at least {SHARD_SPLIT_BYTES_MIN}"),
             Setting::CreateGroup(_) | Setting::SetRetention(_) => {
                 "must be anyone or backend".to_owned()
             }
@@ -256,6 +259,7 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
         request.message_retention.map(Duration::from_secs).map(Setting::MessageRetention),
         request.storage_quota_bytes.map(Setting::StorageQuotaBytes),
         request.rebalance.map(Setting::Rebalance),
+        request.shard_split_bytes.map(Setting::ShardSplitBytes),
         request.refresh_token_ttl.map(Duration::from_secs).map(Setting::RefreshTokenTtl),
         request.repair_after.map(Duration::from_secs).map(Setting::RepairAfter),
         request.event_retention.map(Duration::from_secs).map(Setting::EventRetention),
@@ -272,7 +276,12 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 13] = [
+    const SETTING_TESTS: [(&str, &str, &str); 14] = [
+        (
+            "shard_split_bytes",
+            "cluster-config/tests/sizes.rs",
+            "largest_shard_above_the_threshold_is_split_at_its_middle",
+        ),
         (
             "audit_retention",
             "node/src/shard/meta_state_machine.rs",

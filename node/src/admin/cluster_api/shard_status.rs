@@ -60,6 +60,7 @@ pub(super) fn shard_info(
             slots: [split.slots.start, split.slots.end],
         }),
         parent: shard.and_then(|shard| shard.parent).map(|parent| parent.0),
+        size_bytes: shard.map(|shard| shard.size.bytes),
         leader: status.leader.map(|node| node.0),
         term: status.term,
         voters_in_force: status.voters.iter().map(|node| node.0).collect(),

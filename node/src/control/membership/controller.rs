@@ -1,13 +1,13 @@
 //! The control loop of the metadata group's leader.
 //!
 //! It marks nodes as lost when they have been unreachable for too long and as ready when they
-//! return, and proposes the planner's next moves. It removes a decommissioned node only after its
-//! clients have left and other nodes have its assets.
+//! return, and proposes the planner's next splits and moves. It removes a decommissioned node only
+//! after its clients have left and other nodes have its assets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, Command, NodeState, Outcome, PlanLimits, plan};
+use cluster_config::{ClusterConfig, Command, NodeState, Outcome, PlanLimits, plan, plan_split};
 use raft::{GroupId, NodeId};
 use tokio::time::{Instant, timeout};
 
@@ -118,8 +118,8 @@ impl MembershipController {
     }
 }
 
-/// Returns the commands to propose now. Node state changes come first, and no moves are planned
-/// while any is pending.
+/// Returns the commands to propose now. Node state changes come first, and nothing is planned
+/// while any is pending. A split comes before moves, so that they copy the smaller shards.
 fn next_commands(
     config: &ClusterConfig,
     tracker: &mut UnreachableNodes,
@@ -129,6 +129,9 @@ fn next_commands(
         tracker.state_changes(config, |node| controller.is_reachable(node), Instant::now());
     if !state_changes.is_empty() {
         return state_changes;
+    }
+    if let Some(split) = plan_split(config, |node| controller.is_reachable(node)) {
+        return vec![split];
     }
     if !config.settings.rebalance {
         return Vec::new();

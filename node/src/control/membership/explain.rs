@@ -7,7 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api_types::cluster::GroupHealth;
-use cluster_config::{ClusterConfig, Command, GroupId, NodeId, NodeState, PlanLimits, plan};
+use cluster_config::{
+    ClusterConfig, Command, GroupId, NodeId, NodeState, PlanLimits, SHARDS_MAX, SplitObstacle, plan,
+};
 
 use crate::control::digest::Divergence;
 
@@ -96,6 +98,8 @@ pub(crate) enum Verdict {
     SharedZone,
     /// The leader is not the preferred one.
     NonPreferredLeader,
+    /// The shard exceeds the split threshold and cannot be split.
+    Oversized,
     /// No problem was found.
     Healthy,
 }
@@ -128,6 +132,7 @@ impl Verdict {
             Verdict::TooFewNodes => "too_few_nodes",
             Verdict::SharedZone => "shared_zone",
             Verdict::NonPreferredLeader => "non_preferred_leader",
+            Verdict::Oversized => "oversized",
             Verdict::Healthy => "healthy",
         }
     }
@@ -142,6 +147,7 @@ impl Verdict {
             | Verdict::Splitting
             | Verdict::NewVoterLagging
             | Verdict::NonPreferredLeader
+            | Verdict::Oversized
             | Verdict::Healthy => GroupHealth::Good,
             _ => GroupHealth::Degraded,
         }
@@ -171,7 +177,8 @@ pub(crate) fn explain(facts: &GroupFacts<'_>) -> Explanation {
         .or_else(|| facts.check_disk_low())
         .or_else(|| facts.check_lag())
         .or_else(|| facts.check_disk_health())
-        .or_else(|| facts.check_placement());
+        .or_else(|| facts.check_placement())
+        .or_else(|| facts.check_size());
     let (verdict, details, next) = finding.unwrap_or((Verdict::Healthy, Vec::new(), None));
     let mut evidence = vec![facts.summary()];
     evidence.extend(details);
@@ -529,6 +536,29 @@ impl GroupFacts<'_> {
                  over automatically"
         )];
         Some((Verdict::NonPreferredLeader, details, None))
+    }
+
+    /// Checks for a shard that should be split because of its size, but cannot be.
+    fn check_size(&self) -> Finding {
+        let (reason, next) = match self.config.split_obstacle(self.group)? {
+            SplitObstacle::ShardLimit => {
+                (format!("the cluster has the maximum of {SHARDS_MAX} shards"), None)
+            }
+            SplitObstacle::LargeSlot => {
+                ("most of it is in one slot, such as that of one conversation".to_owned(), None)
+            }
+            SplitObstacle::Frozen => (
+                "an operator froze it".to_owned(),
+                Some(format!("synod shard freeze {} --off", self.group)),
+            ),
+        };
+        let bytes = self.config.shards.get(&self.group)?.size.bytes;
+        let threshold = self.config.settings.shard_split_bytes;
+        let details = vec![
+            format!("the shard has {bytes} bytes, more than {threshold} (shard_split_bytes)"),
+            format!("it is not split, because {reason}"),
+        ];
+        Some((Verdict::Oversized, details, next))
     }
 }
 

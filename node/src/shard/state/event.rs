@@ -150,6 +150,11 @@ pub(crate) trait ShardListener: Send + Sync {
         let _ = conversations;
     }
 
+    /// Called with the bytes of the messages that a batch stored, less the content that it erased.
+    fn on_resized(&self, group: GroupId, bytes: i64) {
+        let _ = (group, bytes);
+    }
+
     /// Called once all events up to log `index` have been published. `conversations` are those that
     /// the last batch changed, added to a user's list or removed from one.
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
@@ -195,6 +200,10 @@ impl ShardListener for Vec<Box<dyn ShardListener>> {
 
     fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
         self.iter().for_each(|listener| listener.on_text_changed(conversations));
+    }
+
+    fn on_resized(&self, group: GroupId, bytes: i64) {
+        self.iter().for_each(|listener| listener.on_resized(group, bytes));
     }
 
     fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {

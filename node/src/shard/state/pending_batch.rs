@@ -44,6 +44,8 @@ pub(super) struct PendingBatch {
     overlays: BTreeMap<(ConversationId, Seq), Overlay>,
     /// Messages to be rewritten without their content.
     erased: BTreeMap<(ConversationId, Seq), Arc<Message>>,
+    /// Bytes of the rows of new messages and their deduplication records.
+    pub(super) message_bytes: u64,
     /// Bytes of message content that this batch erases; at least 1 for each erased message.
     pub(super) erased_bytes: u64,
     /// Conversations in which a message was edited or deleted, or has expired.
@@ -222,12 +224,16 @@ impl PendingBatch {
     }
 
     fn put_message(&mut self, put_message: &Message, key: Bytes, record: SendDedupRecord) {
+        let first_row = self.encoded.len();
         self.encoded.put(
             keys::message(put_message.conversation, put_message.seq),
             row::encode_message(put_message),
         );
         self.unindexed_send_dedup.push((self.encoded.len(), record));
         self.encoded.put(key, row::encode_message_ref(&record));
+        for row in &self.encoded.changes()[first_row..] {
+            self.message_bytes += (row.key.len() + row.value.as_ref().map_or(0, Bytes::len)) as u64;
+        }
         for asset in put_message.body.assets() {
             self.encoded.put(
                 keys::attachment(put_message.conversation, asset, put_message.seq),

@@ -138,6 +138,10 @@ impl ShardStateMachine {
         if !pending.text_changed.is_empty() {
             self.listener.on_text_changed(&pending.text_changed);
         }
+        if pending.message_bytes != pending.erased_bytes {
+            let bytes = pending.message_bytes as i64 - pending.erased_bytes as i64;
+            self.listener.on_resized(self.group, bytes);
+        }
         // After the events, so that a listener that has consumed all events posted so far is up to
         // date with this index.
         let index = self.applied.position.map_or(0, |position| position.index);

@@ -13,6 +13,7 @@ mod moderation;
 mod outbox_delivery;
 mod reads;
 mod replay;
+mod sizes;
 mod snapshots;
 mod splits;
 mod worker_events;

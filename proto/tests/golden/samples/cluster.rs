@@ -309,5 +309,32 @@ fn split_samples(bootstrap: cluster_config::Command) -> Vec<Sample> {
         let value = cluster::ClusterCommand { actor: "operator".into(), command };
         sample(name, value, bytes, cluster::decode_cluster_command)
     });
-    commands.chain([config, refused]).collect()
+    commands.chain([config, refused]).chain(size_samples(&bootstrap)).collect()
+}
+
+/// Samples of shard sizes.
+fn size_samples(bootstrap: &cluster_config::Command) -> Vec<Sample> {
+    use cluster_config::{Command, GroupId, Halves, Setting, ShardSize, SizeReport, apply};
+    let mut config = None;
+    apply(&mut config, 0, "system", bootstrap);
+    let group = GroupId(1);
+    let slots = config.as_ref().expect("bootstrapped").shards[&group].slots.clone();
+    let halves = Some(Halves { boundary: 2000, lower_bytes: 300_000, upper_bytes: 400_000 });
+    let report = SizeReport { group, slots, size: ShardSize { bytes: 750_000, halves } };
+    let commands = [
+        ("shard_split_bytes", Command::ChangeSetting(Setting::ShardSplitBytes(1 << 20))),
+        ("report_sizes", Command::ReportSizes(vec![report])),
+    ];
+    for (_, command) in &commands {
+        apply(&mut config, 1_700_000_000_000, "system", command);
+    }
+    let config = config.expect("bootstrapped");
+    let bytes = cluster::encode_cluster_config(&config);
+    let config = sample("config_with_sizes", config, bytes, cluster::decode_cluster_config);
+    let commands = commands.into_iter().map(|(name, command)| {
+        let bytes = cluster::encode_cluster_command("system", &command);
+        let value = cluster::ClusterCommand { actor: "system".into(), command };
+        sample(name, value, bytes, cluster::decode_cluster_command)
+    });
+    commands.chain([config]).collect()
 }

@@ -208,6 +208,13 @@ const RAFT: &[Metric] = &[
         "synod_replica_gc_bytes_total",
         "Bytes of rows deleted because no replica on this node owns them.",
     ),
+    gauge("synod_shards_held_bytes", "Total size of the shards in which this node votes."),
+    gauge("synod_shard_largest_bytes", "Size of the cluster's largest shard."),
+    gauge(
+        "synod_shards_oversized",
+        "Shards of the cluster that exceed the split threshold and cannot be split.",
+    ),
+    counter("synod_shard_scan_bytes_total", "Bytes of rows read to measure the size of shards."),
     gauge("synod_groups", "Raft groups on this node, by its role in them.")
         .with_labels(&[("role", "`leader`, `follower`, `learner`")]),
     gauge("synod_groups_expected", "Groups that this node should serve."),

@@ -78,6 +78,17 @@ type FaultCase = (&'static str, Zones, EditConfig, EditFacts, Verdict, Option<&'
 const FAULTS: &[FaultCase] = &[
     ("nothing", THREE, same_config, same_facts, Verdict::Healthy, None),
     (
+        "one slot exceeds the split threshold",
+        THREE,
+        |config| {
+            let halves = Some(cluster_config::Halves::from_slot_bytes(0, &[100, 5 << 30, 100]));
+            shard(config).size = cluster_config::ShardSize { bytes: 5 << 30, halves };
+        },
+        same_facts,
+        Verdict::Oversized,
+        None,
+    ),
+    (
         "a split is in progress",
         THREE,
         |config| {
@@ -386,7 +397,7 @@ fn single_voter_advice_matches_the_cause() {
 #[test]
 fn every_verdict_is_unique_tested_and_documented() {
     let provoked: BTreeSet<&str> = FAULTS.iter().map(|fault| fault.4.code()).collect();
-    assert_eq!(provoked.len(), 25, "{provoked:?}");
+    assert_eq!(provoked.len(), 26, "{provoked:?}");
     let page = include_str!("../../../../../docs/reference/cluster-api.md");
     let (_, row) = page.split_once("/explanation` |").expect("the route is documented");
     let (_, listed) = row.split_once("`verdict` (").expect("the verdicts are listed");

@@ -1,0 +1,175 @@
+//! Measures the shards that this node leads, and reports their sizes to the metadata group.
+//!
+//! One task scans one shard at a time at a bounded rate, and proposes at most one report per
+//! interval for all of them. `tracker` decides when a shard is scanned and when it is reported.
+//! Nothing is stored here: a new leader starts from the size in the cluster config.
+//!
+//! See `docs/decisions/0072-shard-sizes.md`.
+
+mod tracker;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, Command, GroupId, NodeId, SizeReport};
+use raft::{Raft, ThreadingMode};
+use store::StoreError;
+use tokio::time::{Instant, sleep_until};
+
+use crate::runtime::background::BackgroundRuntime;
+use crate::runtime::blocking::blocking;
+use crate::runtime::byte_rate::ByteRateLimiter;
+use crate::shard::local_shards::{HeldShard, LocalShards};
+use crate::shard::meta::MetaClient;
+use crate::shard::state::SizeScan;
+use tracker::{ReplicaProgress, SizeTracker};
+
+/// The shortest time between two reports of one node.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The rate of all scans on one node together.
+const SCAN_BYTES_PER_SECOND: u64 = 16 << 20;
+
+/// The task that measures and reports.
+pub(crate) struct SizeReporter {
+    pub(crate) node: NodeId,
+    pub(crate) raft: Raft,
+    pub(crate) meta: MetaClient,
+    pub(crate) local: LocalShards,
+    pub(crate) background: BackgroundRuntime,
+}
+
+/// A shard during one term in which this node leads it.
+struct LedShard {
+    replica: HeldShard,
+    term: u64,
+    tracker: SizeTracker,
+    /// The scan in progress, and where the replica was when it began.
+    scan: Option<(SizeScan, ReplicaProgress)>,
+}
+
+type LedShards = BTreeMap<GroupId, LedShard>;
+
+impl SizeReporter {
+    /// Never returns.
+    pub(crate) async fn run(self) {
+        let mut shards = LedShards::new();
+        let mut limiter = ByteRateLimiter::new(SCAN_BYTES_PER_SECOND);
+        loop {
+            let (config, deadline) = (self.meta.config(), Instant::now() + REPORT_INTERVAL);
+            self.export_metrics(&config);
+            self.update_led_shards(&config, &mut shards);
+            let threshold = config.split_threshold();
+            shards.values_mut().for_each(|shard| shard.start_scan_if_due(threshold));
+            while Instant::now() < deadline {
+                // The smallest first, so that it does not wait minutes for a large one.
+                let scanning = shards.values_mut().filter(|shard| shard.scan.is_some());
+                let Some(shard) = scanning.min_by_key(|shard| shard.bytes()) else { break };
+                let bytes = self.advance_scan(shard).await;
+                limiter.throttle(bytes).await;
+            }
+            self.report(&mut shards, threshold).await;
+            sleep_until(deadline).await;
+        }
+    }
+
+    /// Makes `shards` those that this node leads, except any whose slots are changing.
+    fn update_led_shards(&self, config: &ClusterConfig, shards: &mut LedShards) {
+        let mut before = std::mem::take(shards);
+        for replica in self.local.served() {
+            let group = replica.group();
+            let status = self.raft.group(group).map(|group| group.status());
+            let (Some(status), Some(shard)) = (status, config.shards.get(&group)) else { continue };
+            if !status.is_leader || shard.splitting.is_some() || shard.slots != replica.slots() {
+                continue;
+            }
+            let known = before.remove(&group);
+            let known = known.filter(|led| led.term == status.term && !led.replica.is_released());
+            let led = known.unwrap_or_else(|| {
+                let tracker = SizeTracker::new(shard.size, progress(&replica), Instant::now());
+                LedShard { replica, term: status.term, tracker, scan: None }
+            });
+            shards.insert(group, led);
+        }
+    }
+
+    /// Takes one step of the shard's scan, and returns the bytes that it read.
+    async fn advance_scan(&self, shard: &mut LedShard) -> usize {
+        let Some((mut scan, start)) = shard.scan.take() else { return 0 };
+        let step = move || scan.step().map(|bytes| (scan, bytes));
+        let stepped = match self.raft.threading() {
+            ThreadingMode::Simulation => step(),
+            ThreadingMode::Dedicated(_) | ThreadingMode::Shared => {
+                self.background.run(blocking(step)).await
+            }
+        };
+        let (scan, bytes) = match stepped {
+            Ok(stepped) => stepped,
+            // The shard was split or has moved away.
+            Err(StoreError::NotHeld { .. }) => return 0,
+            Err(error) => {
+                let group = shard.replica.group();
+                tracing::warn!(%group, %error, "cannot measure the size of a shard; will retry");
+                return 0;
+            }
+        };
+        metrics::counter!("synod_shard_scan_bytes_total").increment(bytes as u64);
+        match scan.result() {
+            Some(halves) => {
+                shard.tracker.record_scan(halves, start..progress(&shard.replica), Instant::now());
+            }
+            None => shard.scan = Some((scan, start)),
+        }
+        bytes
+    }
+
+    /// Reports the sizes that have changed enough. After a failure they are due again.
+    async fn report(&self, shards: &mut LedShards, threshold: Option<u64>) {
+        let mut reports = Vec::new();
+        for (group, shard) in shards.iter() {
+            if let Some(size) = shard.tracker.size_to_report(progress(&shard.replica), threshold) {
+                reports.push(SizeReport { group: *group, slots: shard.replica.slots(), size });
+            }
+        }
+        if reports.is_empty() {
+            return;
+        }
+        let command = Command::ReportSizes(reports.clone());
+        if let Err(error) = self.meta.propose("system", &command).await {
+            tracing::debug!(%error, "cannot report shard sizes; will retry");
+            return;
+        }
+        for report in reports {
+            if let Some(shard) = shards.get_mut(&report.group) {
+                shard.tracker.record_report(report.size);
+            }
+        }
+    }
+
+    fn export_metrics(&self, config: &ClusterConfig) {
+        let held = config.shards.values().filter(|shard| shard.replicas.contains(&self.node));
+        let held_bytes: f64 = held.map(|shard| shard.size.bytes as f64).sum();
+        let largest_bytes = config.shards.values().map(|shard| shard.size.bytes).max();
+        let oversized = config.groups().filter_map(|group| config.split_obstacle(group)).count();
+        metrics::gauge!("synod_shards_held_bytes").set(held_bytes);
+        metrics::gauge!("synod_shard_largest_bytes").set(largest_bytes.unwrap_or(0) as f64);
+        metrics::gauge!("synod_shards_oversized").set(oversized as f64);
+    }
+}
+
+impl LedShard {
+    fn bytes(&self) -> u64 {
+        self.tracker.size(progress(&self.replica)).bytes
+    }
+
+    fn start_scan_if_due(&mut self, threshold: Option<u64>) {
+        let start = progress(&self.replica);
+        if self.scan.is_none() && self.tracker.is_scan_due(start, threshold, Instant::now()) {
+            let scan = SizeScan::new(self.replica.reader().clone(), self.replica.slots());
+            self.scan = Some((scan, start));
+        }
+    }
+}
+
+fn progress(replica: &HeldShard) -> ReplicaProgress {
+    ReplicaProgress { applied_index: replica.applied_index(), growth_bytes: replica.growth_bytes() }
+}
