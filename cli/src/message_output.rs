@@ -24,7 +24,12 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
                 outln!("{line}");
             }
         }
+        ClientEvent::ChannelHead(head) if head.skipped_messages || head.skipped_changes => {
+            let channel = sanitize(head.group.as_str());
+            eprintln!("synod: skipped posts or changes in {channel}: use `synod history`");
+        }
         ClientEvent::Connected { .. }
+        | ClientEvent::ChannelHead(_)
         | ClientEvent::CaughtUp
         | ClientEvent::Left { .. }
         | ClientEvent::DeliveryStatus { .. }

@@ -6,8 +6,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use api_types::conversations::ConversationPage;
-use api_types::groups::Group;
+use api_types::groups::{Group, MemberPage};
 use api_types::messages::SearchPage;
+use chat::limits::CHANNEL_BATCH_MAX;
 use chat::{Body, ConversationId, GroupId, Seq, UserId};
 use proto::frame::SendRequest;
 use proto::frames::{self, read_history};
@@ -238,7 +239,8 @@ impl Client {
     }
 
     /// Confirms all messages up to and including `seq` as delivered and, if `read` is set, also as
-    /// read. Returns the device's cursors in the conversation.
+    /// read. Returns the device's cursors in the conversation. In a channel, only a confirmation
+    /// with `read` is sent to the cluster.
     ///
     /// # Errors
     /// A [`RequestError`]. It is [`RequestError::Refused`] with the code `beyond_end` if `seq` is
@@ -337,18 +339,59 @@ impl Client {
         .await
     }
 
-    /// Adds users to a group. If the group is encrypted, their devices are also given its keys.
+    /// Creates a channel with this user as its owner and only member. If `channel` is `None`, the
+    /// cluster chooses the id. Only owners and admins post, and members can read all messages.
+    ///
+    /// A channel is addressed like a group, in this and all other methods.
     ///
     /// # Errors
-    /// A [`RestError`] if the request fails.
-    pub async fn add_members(&self, group: &GroupId, members: &[UserId]) -> Result<(), RestError> {
+    /// A [`RestError`], with the code `name_taken` if a user or group with this id exists.
+    pub async fn create_channel(
+        &self,
+        channel: Option<&GroupId>,
+        name: &str,
+    ) -> Result<GroupIds, RestError> {
         self.with_token(
-            |rest, token| async move { rest.add_members(&token, group, members).await },
+            |rest, token| async move { rest.create_channel(&token, channel, name).await },
         )
-        .await?;
-        #[cfg(feature = "mls")]
-        self.share_keys(ConversationId::group(group), members).await;
+        .await
+    }
+
+    /// Adds users to a group or channel, 1,000 per request. If the group is encrypted, their
+    /// devices are also given its keys.
+    ///
+    /// # Errors
+    /// A [`RestError`] if a request fails. The users of earlier requests remain members, and
+    /// repeating the call is safe.
+    pub async fn add_members(&self, group: &GroupId, members: &[UserId]) -> Result<(), RestError> {
+        for batch in members.chunks(CHANNEL_BATCH_MAX) {
+            self.with_token(
+                |rest, token| async move { rest.add_members(&token, group, batch).await },
+            )
+            .await?;
+            #[cfg(feature = "mls")]
+            self.share_keys(ConversationId::group(group), batch).await;
+        }
         Ok(())
+    }
+
+    /// Lists at most `limit` (up to 1,000) members of a group or channel, in ascending order of
+    /// user id. For the next page, pass the page's `next` as `after`.
+    ///
+    /// # Errors
+    /// A [`RestError`]. In a channel, only owners and admins may list the members.
+    pub async fn members(
+        &self,
+        group: &GroupId,
+        after: Option<&str>,
+        limit: u32,
+    ) -> Result<MemberPage, RestError> {
+        let group = rest::encode_segment(group.as_str());
+        let mut path = format!("/v1/groups/{group}/members?limit={limit}");
+        if let Some(after) = after {
+            path = format!("{path}&after={}", rest::encode_segment(after));
+        }
+        self.fetch_json(&path).await
     }
 
     /// Removes a user from a group. To leave the group, pass this client's own user.
@@ -429,7 +472,8 @@ impl Client {
         Ok(response)
     }
 
-    /// Returns a group's name, members and settings.
+    /// Returns a group's name, members and settings. Of a channel's members it lists only the
+    /// owners and admins; see [`Client::members`].
     ///
     /// # Errors
     /// A [`RestError`], with the code `no_such_conversation` if there is no such group, or

@@ -12,12 +12,13 @@
 //! 2. The messages of a conversation are written in order, and never ahead of one that must be
 //!    retried.
 //! 3. Each message is delivered to the application once, in seq order. Gaps are filled by reading
-//!    history.
+//!    history. In a channel, delivery skips to each head that a node announces ([`channels`]).
 //! 4. All state is bounded by the constants in [`limits`].
 
 mod action;
 mod backoff;
 mod changes;
+mod channels;
 mod confirmations;
 mod connections;
 mod delivery;
@@ -34,11 +35,11 @@ mod session;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use chat::{ConversationId, UserId};
+use chat::{ConversationId, Seq, UserId};
 use proto::frame::SendRequest;
 
 use crate::store::Record;
-use crate::{ClientEvent, Config, Credentials, RequestError, SendError};
+use crate::{ClientEvent, Config, Credentials, Cursors, RequestError, SendError};
 
 pub(crate) use action::{Action, AddressSource, Completion, Ticket};
 pub(crate) use confirmations::Confirmation;
@@ -48,6 +49,7 @@ pub(crate) use reads::HistoryRequest;
 
 use backoff::Jitter;
 use changes::ChangeTracker;
+use channels::ChannelSet;
 use confirmations::ConfirmationTracker;
 use connections::ConnectionSet;
 use delivery::DeliveryTracker;
@@ -78,6 +80,7 @@ pub(crate) struct Core {
     reads: HistoryReads,
     delivery: DeliveryTracker,
     changes: ChangeTracker,
+    channels: ChannelSet,
     history_check: HistoryCheck,
     persistence: Persistence,
     encryption: EncryptionState,
@@ -115,6 +118,7 @@ impl Core {
             confirmations: ConfirmationTracker::default(),
             reads: HistoryReads::default(),
             changes: ChangeTracker::default(),
+            channels: ChannelSet::default(),
             history_check: HistoryCheck::default(),
             persistence: Persistence::default(),
             encryption: EncryptionState::default(),
@@ -170,7 +174,15 @@ impl Core {
         mut confirmation: Confirmation,
     ) {
         confirmation.seq = self.clamp_to_decrypted(conversation, confirmation.seq);
-        if !confirmation.read {
+        if !confirmation.read && self.channels.contains(conversation) {
+            // The cluster has no delivery cursor in a channel, so there is nothing to send.
+            if ticket.is_none() {
+                return;
+            }
+            let cursors = Cursors { delivered: confirmation.seq, read: Seq(0) };
+            let completions = self.confirmations.acknowledge(conversation, cursors);
+            self.complete_all(completions);
+        } else if !confirmation.read {
             confirmation.seq = self.delivery.confirmable(conversation, confirmation.seq);
         }
         let refused = match (self.stopped, self.confirmations.is_full()) {
@@ -190,15 +202,17 @@ impl Core {
         }
     }
 
-    /// Confirms all changes up to and including `number`.
+    /// Confirms all changes up to and including `number`. Does nothing in a channel.
     pub(crate) fn confirm_changes(
         &mut self,
         now: Duration,
         conversation: ConversationId,
         number: u64,
     ) {
-        self.changes.confirm(conversation, number);
-        self.flush(now);
+        if !self.channels.contains(conversation) {
+            self.changes.confirm(conversation, number);
+            self.flush(now);
+        }
     }
 
     /// Replaces the presence watch list, which is sent on this and every later connection.

@@ -3,7 +3,7 @@
 
 use api_types::conversations::ConversationPage;
 use api_types::encryption::KeyPackageList;
-use api_types::groups::{Member, Role};
+use api_types::groups::{GroupKind, Member, Role};
 use chat::limits::ENCRYPTED_MEMBERS_MAX;
 use chat::{ConversationId, GroupId, UserId};
 use proto::frame::SendTarget;
@@ -37,7 +37,7 @@ impl Client {
     /// is given by its id is not checked.
     ///
     /// # Errors
-    /// [`EncryptError::NoRecipients`], [`EncryptError::NotAllowed`],
+    /// [`EncryptError::NoRecipients`], [`EncryptError::NotAllowed`], [`EncryptError::Channel`],
     /// [`EncryptError::TooManyMembers`] or [`EncryptError::Unreachable`].
     pub async fn check_can_encrypt(&self, to: &Recipient) -> Result<(), EncryptError> {
         let others = match to {
@@ -65,6 +65,9 @@ impl Client {
             RestError::Refused { .. } => EncryptError::NotAllowed,
             _ => EncryptError::Unreachable,
         })?;
+        if response.kind == GroupKind::Channel {
+            return Err(EncryptError::Channel);
+        }
         let (own, others): (Vec<Member>, Vec<Member>) =
             response.members.into_iter().partition(|member| member.user_id.0 == self.user.as_str());
         if own.iter().all(|member| member.role == Role::Member) {

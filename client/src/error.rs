@@ -43,6 +43,15 @@ pub enum SendError {
 }
 
 impl SendError {
+    /// Returns the problem code of a permanent refusal, such as
+    /// [`ProblemCode::PostingNotAllowed`], if this version of the client knows it.
+    pub fn code(&self) -> Option<ProblemCode> {
+        match self {
+            SendError::Refused(problem) => problem.known_code(),
+            _ => None,
+        }
+    }
+
     /// Returns whether the message may have been stored.
     pub fn certainty(&self) -> Certainty {
         match self {
@@ -90,6 +99,9 @@ pub enum EncryptError {
     /// fetch. Nothing was changed.
     #[error("a group of more than {} members cannot be encrypted", ENCRYPTED_MEMBERS_MAX)]
     TooManyMembers,
+    /// The conversation is a channel, whose messages are never encrypted.
+    #[error("a channel cannot be encrypted")]
+    Channel,
     /// No node could be reached to check the preconditions. Nothing was changed.
     #[error("no node could be reached, so nothing was changed")]
     Unreachable,

@@ -50,8 +50,8 @@ pub use entropy::new_message_id;
 pub use error::{Certainty, EncryptError, RequestError, RestError, Retry, SendError};
 pub use inbox::Inbox;
 pub use message::{
-    ClientEvent, Consistency, Cursors, GroupIds, HistoryQuery, MessagePage, OutgoingMessage,
-    Recipient, SendReceipt,
+    ChannelHead, ClientEvent, Consistency, Cursors, GroupIds, HistoryQuery, MessagePage,
+    OutgoingMessage, Recipient, SendReceipt,
 };
 pub use persistence::StartError;
 pub use token_callback::{TokenCallback, login_with_token};

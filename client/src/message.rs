@@ -91,7 +91,8 @@ impl SendReceipt {
 /// This device's delivery and read cursors in one conversation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Cursors {
-    /// The device has received all messages up to and including this seq.
+    /// The device has received all messages up to and including this seq. In a channel it may have
+    /// skipped them.
     pub delivered: Seq,
     /// The user has read all messages up to and including this seq.
     pub read: Seq,
@@ -101,8 +102,12 @@ pub struct Cursors {
 #[expect(clippy::large_enum_variant, reason = "nearly all events are messages")]
 #[derive(Debug, Clone, PartialEq)]
 pub enum ClientEvent {
-    /// The next message of a conversation. Messages arrive exactly once, in order and without gaps.
+    /// The next message of a conversation. Messages arrive exactly once, in order and without gaps,
+    /// except that a channel continues after each [`ClientEvent::ChannelHead`].
     Message(frames::Message),
+    /// Live delivery in a channel starts or continues after this head. Emitted for every channel on
+    /// each connection, on joining one, and after the client has fallen far behind.
+    ChannelHead(ChannelHead),
     /// The delivery status of this user's messages advanced. It never moves backwards.
     DeliveryStatus {
         /// The conversation that the status applies to.
@@ -175,6 +180,26 @@ pub enum ClientEvent {
         /// A human-readable explanation.
         reason: String,
     },
+}
+
+/// Where live delivery in a channel starts. Earlier messages are not delivered; read them with
+/// [`Client::history`](crate::Client::history).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChannelHead {
+    /// The id of the channel's conversation.
+    pub conversation: ConversationId,
+    /// The id of the channel.
+    pub group: GroupId,
+    /// The seq of the channel's last message, or 0.
+    pub last_seq: Seq,
+    /// The user has read all messages up to and including this seq, on some device.
+    pub read: Seq,
+    /// Messages since the channel's previous head were not delivered. False for the first head
+    /// after starting the client or joining.
+    pub skipped_messages: bool,
+    /// The same for changes: messages that were received earlier may have been edited or deleted,
+    /// so the application should read them again.
+    pub skipped_changes: bool,
 }
 
 /// Selects a page of a conversation's history.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use api_types::accounts::{LoginRequest, RefreshRequest, RegisterRequest};
 use api_types::groups::{
     AcceptInvitationRequest, AddMembersRequest, CreateGroupRequest, CreateInvitationRequest,
-    HistoryVisibility,
+    GroupKind, HistoryVisibility,
 };
 use api_types::scalars::{InvitationToken, Name};
 use api_types::users::UpdateSettingsRequest;
@@ -175,6 +175,24 @@ impl RestClient {
             name: Some(name.to_owned()),
             members: Some(user_ids(members)),
             history: full_history.then_some(HistoryVisibility::All),
+        };
+        let response_body = self.execute(post("/v1/groups", Some(access), body, false)).await?;
+        response::parse_group(&response_body)
+    }
+
+    pub(crate) async fn create_channel(
+        &self,
+        access: &str,
+        channel: Option<&GroupId>,
+        name: &str,
+    ) -> Result<crate::GroupIds, RestError> {
+        let body = CreateGroupRequest {
+            kind: Some(GroupKind::Channel),
+            custom: None,
+            group_id: channel.map(Into::into),
+            name: Some(name.to_owned()),
+            members: None,
+            history: None,
         };
         let response_body = self.execute(post("/v1/groups", Some(access), body, false)).await?;
         response::parse_group(&response_body)

@@ -110,6 +110,15 @@ pub enum Record {
     /// Applies a change received from a node. Changes arrive in order per conversation, but may be
     /// repeated.
     Change(Box<frames::Change>),
+    /// Notes that a channel's changes continue after `last_change`. Unless that is the last change
+    /// that was applied, deletes the channel's messages, which may have been edited or deleted.
+    /// Outbox messages, cursors and the order counter remain.
+    ChannelHead {
+        /// The channel's conversation.
+        conversation: ConversationId,
+        /// The number of the channel's last change, or 0.
+        last_change: u64,
+    },
     /// Deletes expired messages.
     Expired {
         /// The conversation to delete from.
@@ -248,8 +257,10 @@ pub struct StoredConversation {
 pub struct StoredPage {
     /// The messages, in ascending order of seq.
     pub messages: Vec<frames::Message>,
-    /// Whether the messages have no gaps and reach up to the requested `before`. Missing messages
-    /// were never delivered to this device or have expired; read them from the cluster.
+    /// Whether the messages have no gaps and reach up to the requested `before` or, without one,
+    /// to the delivery cursor, which in a channel is at least the latest head. Missing messages
+    /// were never delivered to this device, were discarded or have expired; read them from the
+    /// cluster.
     pub complete: bool,
 }
 
@@ -409,14 +420,14 @@ fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
     }
 }
 
-/// Returns whether a page has no gaps and reaches up to `before`. Seqs are consecutive, so a gap
-/// means a missing message.
-fn is_complete(messages: &[frames::Message], before: Option<Seq>) -> bool {
+/// Returns whether a page has no gaps and reaches up to `before`, or else to the delivery cursor.
+/// Seqs are consecutive, so a gap means a missing message.
+fn is_complete(messages: &[frames::Message], before: Option<Seq>, delivered: Seq) -> bool {
     let contiguous = messages.windows(2).all(|pair| pair[0].seq + 1 == pair[1].seq);
     let reaches_end = match (before, messages.last()) {
         (Some(before), Some(last)) => last.seq + 1 == before.0,
         (Some(before), None) => before.0 <= 1,
-        (None, _) => true,
+        (None, last) => last.map_or(0, |last| last.seq) >= delivered.0,
     };
     contiguous && reaches_end
 }

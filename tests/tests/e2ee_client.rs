@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use chat::{DeviceId, GroupId, UserId};
+use chat::{DeviceId, GroupId, Seq, UserId};
 use client::store::{SqliteStore, Store as _, StoreOwner};
 use client::{
-    Client, ClientEvent, Config, Credentials, EncryptError, EncryptionStatus, Inbox,
-    OutgoingMessage, Recipient,
+    ChannelHead, Client, ClientEvent, Config, Consistency, Credentials, EncryptError,
+    EncryptionStatus, HistoryQuery, Inbox, OutgoingMessage, Recipient,
 };
 use serde_json::json;
 use store::{DataCipher, FsDisk, Journal, JournalConfig, NodeKey, SystemEntropy, journal};
@@ -77,6 +77,15 @@ impl E2eeDevice {
                 && message.sender == sender
             {
                 return;
+            }
+        }
+    }
+
+    async fn wait_for_channel_head(&mut self) -> ChannelHead {
+        loop {
+            let item = with_timeout(self.inbox.next()).await.expect("the client is running");
+            if let ClientEvent::ChannelHead(head) = item {
+                return head;
             }
         }
     }
@@ -290,6 +299,46 @@ async fn invited_device_joins_the_mls_group_itself_and_reads_later_messages() {
     anna_device.send_text(to(), "welcome").await;
     cara_device.wait_for_text("welcome").await;
     assert_eq!(cara_device.decrypted, ["welcome"], "only messages sent after she joined");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn channel_member_pages_back_and_cannot_post_and_nobody_can_encrypt() {
+    let nodes = SharedCluster::acquire().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = nodes.create_user(1, "news-anna").await;
+    let ben = nodes.create_user(2, "news-ben").await;
+    let mut owner = E2eeDevice::open(&nodes, 0, &anna, &dir.path().join("anna.db"));
+    let ids = owner.client.create_channel(None, "News").await.expect("created");
+    let to = || Recipient::Group(ids.group.clone());
+    owner.client.add_members(&ids.group, &[user_id("news-ben")]).await.expect("added");
+    let first = owner.client.members(&ids.group, None, 1).await.expect("listed");
+    let second = owner.client.members(&ids.group, first.next.as_deref(), 1).await.expect("listed");
+    let names = [&first, &second].map(|page| page.members[0].user_id.0.as_str());
+    assert_eq!(names, ["news-anna", "news-ben"]);
+    owner.wait_for_channel_head().await;
+    assert_eq!(owner.client.check_can_encrypt(&to()).await, Err(EncryptError::Channel));
+    assert_eq!(owner.client.encrypt(to()).await, Err(EncryptError::Channel));
+    owner.send_text(to(), "one").await;
+
+    let mut member = E2eeDevice::open(&nodes, 1, &ben, &dir.path().join("ben.db"));
+    assert_eq!(member.wait_for_channel_head().await.group, ids.group);
+    owner.send_text(to(), "two").await;
+    let is_second = |item| matches!(item, ClientEvent::Message(message) if message.seq == 2);
+    while !is_second(with_timeout(member.inbox.next()).await.expect("the client is running")) {}
+    let query = HistoryQuery {
+        conversation: to(),
+        after: Seq(0),
+        before: Some(Seq(2)),
+        limit: 100,
+        consistency: Consistency::Linearizable,
+    };
+    member.client.history(query).await.expect("a page");
+    let stored = member.client.stored_history(ids.conversation, None, 100).await.expect("stored");
+    assert_eq!((stored.messages.len(), stored.complete), (2, true));
+    let cursors = member.client.confirm(ids.conversation, Seq(2), true).await.expect("confirmed");
+    assert_eq!(cursors.read, Seq(2));
+    let error = member.client.send(to(), "three").await.expect_err("only the owner may post");
+    assert_eq!(error.code(), Some(proto::ProblemCode::PostingNotAllowed));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -72,7 +72,9 @@ fn encrypt_failure(error: EncryptError) -> Failure {
             Failure::unavailable(format!("{error}. New messages are queued until then"))
         }
         EncryptError::Unreachable => Failure::unavailable(error),
-        EncryptError::NoKeys | EncryptError::TooManyMembers => Failure::new(Exit::Rejected, error),
+        EncryptError::NoKeys | EncryptError::TooManyMembers | EncryptError::Channel => {
+            Failure::new(Exit::Rejected, error)
+        }
         EncryptError::NotAllowed | EncryptError::Stopped => Failure::new(Exit::NotAllowed, error),
     }
 }

@@ -72,6 +72,21 @@ impl ChangeTracker {
         }
     }
 
+    /// Whether a change up to `number` has not been delivered.
+    pub(super) fn is_behind(&self, conversation: ConversationId, number: u64) -> bool {
+        self.conversations.get(&conversation).map_or(0, |state| state.delivered) < number
+    }
+
+    /// Continues a channel after change `number`, without the changes that are missing up to it.
+    /// The position moves backwards only if `rewind` is set.
+    pub(super) fn start_after(&mut self, conversation: ConversationId, number: u64, rewind: bool) {
+        let state = self.conversations.entry(conversation).or_default();
+        let start = if rewind { number } else { number.max(state.delivered) };
+        state.delivered = start;
+        state.buffered.retain(|buffered, _| *buffered > start);
+        state.overflowed = false;
+    }
+
     /// Handles a change, which may be a duplicate. `has_gap` means that earlier messages are still
     /// missing.
     pub(super) fn on_change(

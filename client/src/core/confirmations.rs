@@ -108,6 +108,25 @@ impl ConfirmationTracker {
         self.complete_acknowledged(conversation)
     }
 
+    /// Treats `cursors` as acknowledged without a request, for a channel. Returns the completions
+    /// of the waiters that this satisfies.
+    pub(super) fn acknowledge(
+        &mut self,
+        conversation: ConversationId,
+        cursors: Cursors,
+    ) -> Vec<Completion> {
+        let state = self.conversations.entry(conversation).or_default();
+        let before = (state.target, state.confirmed);
+        state.advance(Confirmation { seq: cursors.delivered, read: false });
+        state.advance(Confirmation { seq: cursors.read, read: true });
+        state.confirmed.delivered = state.target.delivered;
+        state.confirmed.read = state.confirmed.read.max(cursors.read);
+        if before != (state.target, state.confirmed) {
+            self.unpersisted.insert(conversation);
+        }
+        self.complete_acknowledged(conversation)
+    }
+
     /// Returns the delivery cursor, including confirmations that are not acknowledged yet.
     pub(super) fn delivered(&self, conversation: ConversationId) -> Seq {
         self.conversations

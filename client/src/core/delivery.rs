@@ -79,6 +79,30 @@ impl DeliveryTracker {
         self.gaps.remove(&conversation);
     }
 
+    /// Whether a message up to `seq` has not been received.
+    pub(super) fn is_behind(&self, conversation: ConversationId, seq: Seq) -> bool {
+        let received = self.conversations.get(&conversation).and_then(|state| state.received);
+        received.unwrap_or(0) < seq.0
+    }
+
+    /// Continues a channel after `seq`, without the messages that are missing up to it. The
+    /// position moves backwards only if `rewind` is set.
+    pub(super) fn start_after(
+        &mut self,
+        conversation: ConversationId,
+        seq: Seq,
+        rewind: bool,
+        incoming: &mut VecDeque<ClientEvent>,
+    ) {
+        let state = self.conversations.entry(conversation).or_default();
+        let start = if rewind { seq.0 } else { seq.0.max(state.received.unwrap_or(0)) };
+        state.received = Some(start);
+        state.last_delivered = state.last_delivered.min(start);
+        state.buffered.retain(|buffered, _| *buffered > start);
+        state.advance(incoming);
+        self.update_gap_index(conversation);
+    }
+
     /// Handles a message, which may be a duplicate or early. Returns its conversation if it is the
     /// device's own.
     pub(super) fn on_message(

@@ -118,6 +118,9 @@ impl Core {
             let error = if self.stopped { EncryptError::Stopped } else { EncryptError::NoKeys };
             return self.complete(Completion::Encrypted(ticket, Err(error)));
         }
+        if self.channels.contains(conversation) {
+            return self.complete(Completion::Encrypted(ticket, Err(EncryptError::Channel)));
+        }
         self.with_keys(|keys| keys.require_encryption(conversation, to));
         self.encryption.waiters.insert(ticket, conversation);
         self.persistence.needs_sync = true;
@@ -262,6 +265,9 @@ impl Core {
         self.encryption.waiters.retain(|ticket, conversation| {
             let result = match (keys.has_keys(*conversation), keys.has_given_up(*conversation)) {
                 (true, _) => Ok(()),
+                // The request stays in effect, or a node could obtain plaintext by claiming that a
+                // conversation is a channel.
+                (false, _) if self.channels.contains(*conversation) => Err(EncryptError::Channel),
                 (false, true) => Err(EncryptError::NoRecipients),
                 (false, false) => return true,
             };

@@ -117,6 +117,7 @@ impl Core {
                 self.on_caught_up();
                 self.incoming.push_back(ClientEvent::CaughtUp);
             }
+            ServerFrame::ChannelHeads(frame) => self.on_channel_heads(frame.heads),
             ServerFrame::Status(status) => self.delivery.on_status(&status, &mut self.incoming),
             ServerFrame::Confirmed(confirmed) => self.on_confirmed(now, id, confirmed),
             ServerFrame::HistoryPage(page) => self.on_history_page(now, id, page),
@@ -127,6 +128,7 @@ impl Core {
             ServerFrame::Presence(presence) => self.on_presence(presence),
             ServerFrame::Left(left) => {
                 if let Ok(conversation) = ConversationId::from_bytes(&left.conversation) {
+                    self.channels.remove(conversation);
                     self.incoming.push_back(ClientEvent::Left { conversation });
                 }
             }
@@ -276,6 +278,7 @@ impl Core {
         }
         self.incoming.push_back(ClientEvent::Connected { node: welcome.node });
         self.clear_invalidated();
+        self.channels.may_rewind = welcome.reset;
         // A connection without a resume token is treated like a reset.
         if welcome.reset || self.resume_token.is_empty() {
             self.start_history_check();
@@ -300,6 +303,9 @@ impl Core {
     /// Confirms the device's own messages, if there are at least `at_least` of them and the
     /// application has confirmed everything that it was delivered.
     fn confirm_own(&mut self, conversation: ConversationId, at_least: u64) {
+        if self.channels.contains(conversation) {
+            return;
+        }
         let last_delivered = self.delivery.last_delivered(conversation);
         let seq = self.delivery.confirmable(conversation, last_delivered);
         let confirmed = self.confirmations.delivered(conversation);
@@ -359,6 +365,7 @@ impl Core {
         match &completion {
             Some(Completion::Sent(ticket, Ok(receipt))) => {
                 let epoch = self.take_send_epoch(*ticket, receipt.conversation);
+                self.refetch_if_before_head(receipt);
                 let receipt = Box::new(receipt.clone());
                 self.record(Record::Sent { ticket: *ticket, receipt, epoch });
             }

@@ -60,6 +60,12 @@ impl HistoryCheck {
         self.queue.push_back((conversation, step));
     }
 
+    /// Fetches the page that ends at `seq` again, which updates the stored messages.
+    pub(super) fn refetch(&mut self, conversation: ConversationId, seq: Seq) {
+        let step = CheckStep::Refill { below: Seq(seq.0.saturating_add(1)), pages_left: 1 };
+        self.queue.push_back((conversation, step));
+    }
+
     /// Whether all comparisons have finished. Nothing is confirmed until then, because a seq from a
     /// different history is meaningless.
     pub(super) fn is_verified(&self) -> bool {

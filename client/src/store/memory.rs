@@ -113,7 +113,9 @@ impl Store for MemoryStore {
         let mut messages: Vec<_> =
             range.rev().take(limit).map(|(_, stored)| stored.clone()).collect();
         messages.reverse();
-        Ok(StoredPage { complete: super::is_complete(&messages, before), messages })
+        let progress = state.progress.get(&conversation);
+        let delivered = progress.map_or(Seq(0), |progress| progress.local.delivered);
+        Ok(StoredPage { complete: super::is_complete(&messages, before, delivered), messages })
     }
 
     fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {
@@ -180,6 +182,13 @@ impl MemoryState {
             }
             Record::Message(message) => return self.store_message(message),
             Record::Change(change) => self.apply_change(change),
+            Record::ChannelHead { conversation, last_change } => {
+                let applied = self.last_change.insert(*conversation, *last_change);
+                if applied.unwrap_or(0) != *last_change {
+                    self.delete_up_to(*conversation, u64::MAX);
+                }
+                self.progress_mut(*conversation);
+            }
             Record::Expired { conversation, up_to } => self.delete_up_to(*conversation, up_to.0),
             Record::ResumeToken(token) => self.resume_token.clone_from(token),
             Record::Nodes(nodes) => self.nodes.clone_from(nodes),

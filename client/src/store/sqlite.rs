@@ -233,7 +233,8 @@ impl Store for SqliteStore {
         limit: usize,
     ) -> Result<StoredPage, StoreError> {
         let messages = read::history(&self.connection, conversation, before, limit)?;
-        Ok(StoredPage { complete: super::is_complete(&messages, before), messages })
+        let delivered = read::delivery_cursor(&self.connection, conversation)?;
+        Ok(StoredPage { complete: super::is_complete(&messages, before, delivered), messages })
     }
 
     fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {

@@ -329,6 +329,35 @@ fn cursors_resume_token_and_nodes_are_restored_by_load() {
 }
 
 #[test]
+fn channel_head_discards_messages_only_after_missed_changes() {
+    for_each_store(|store| {
+        let conversation = direct_with("ben");
+        let head = |last_change| Record::ChannelHead { conversation, last_change };
+        let queued = Record::Queued { ticket: 1, conversation, request: request("a") };
+        commit_durably(store, &[head(4), message_record(1), message_record(2), queued]);
+        commit_durably(store, &[change_record(5, "ben", reacted(1, "+1")), head(5)]);
+        assert_eq!(history(store).messages.len(), 2, "no change was missed");
+        commit_durably(store, &[head(6)]);
+        assert!(history(store).messages.is_empty(), "change 6 may have deleted a message");
+        assert_eq!(store.pending().expect("read succeeds").len(), 1);
+        commit_durably(store, &[message_record(2), head(6)]);
+        assert_eq!(history(store).messages.len(), 1, "a message that was read again is current");
+    });
+}
+
+#[test]
+fn newest_page_is_incomplete_until_it_reaches_the_delivery_cursor() {
+    for_each_store(|store| {
+        let local = Cursors { delivered: Seq(2), read: Seq(0) };
+        let cursors = Record::Cursors { conversation: direct_with("ben"), local, confirmed: local };
+        commit_durably(store, &[message_record(1), cursors]);
+        assert!(!history(store).complete);
+        commit_durably(store, &[message_record(2)]);
+        assert!(history(store).complete);
+    });
+}
+
+#[test]
 fn old_and_expired_messages_are_deleted() {
     for_each_store(|store| {
         commit_durably(

@@ -50,8 +50,8 @@ impl StoreWriter {
         StoreWriter { enabled: store.is_some(), store, ..StoreWriter::default() }
     }
 
-    /// Buffers the messages and changes in a frame. They are valid even if the connection then
-    /// fails, and storing them twice is harmless.
+    /// Buffers the messages, changes and channel heads in a frame. They are valid even if the
+    /// connection then fails, and storing them twice is harmless.
     pub(super) fn record_frame(&mut self, frame: &ServerFrame) {
         if !self.enabled {
             return;
@@ -67,6 +67,12 @@ impl StoreWriter {
             ServerFrame::Changes(changes) => {
                 let change = |change: &frames::Change| Record::Change(Box::new(change.clone()));
                 self.received.extend(changes.changes.iter().map(change));
+            }
+            ServerFrame::ChannelHeads(frame) => {
+                self.received.extend(frame.heads.iter().filter_map(|head| {
+                    let conversation = ConversationId::from_bytes(&head.conversation).ok()?;
+                    Some(Record::ChannelHead { conversation, last_change: head.last_change })
+                }));
             }
             _ => {}
         }

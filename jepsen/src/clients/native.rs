@@ -210,6 +210,7 @@ impl NativeClient {
             }
             // The workloads do not check these events for native clients.
             ClientEvent::Change(_)
+            | ClientEvent::ChannelHead(_)
             | ClientEvent::Left { .. }
             | ClientEvent::Presence { .. }
             | ClientEvent::Partial(_)

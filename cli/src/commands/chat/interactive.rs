@@ -253,7 +253,10 @@ impl<'a> ChatApp<'a> {
             chat_pane.members = names.map(str::to_owned).collect();
             chat_pane.channel_size =
                 (group.kind == GroupKind::Channel).then_some(group.member_count);
-            self.watch_presence().await;
+            // Sharing a channel shows nobody's presence.
+            if group.kind == GroupKind::Group {
+                self.watch_presence().await;
+            }
         }
     }
 
@@ -287,6 +290,10 @@ impl<'a> ChatApp<'a> {
                     self.request_list();
                 }
             }
+            // The node sends no earlier posts, and the store may have discarded its own.
+            ClientEvent::ChannelHead(head) if self.is_open(head.group.as_str()) => {
+                self.request_pane_data();
+            }
             ClientEvent::Disconnected { reason } => self.ui.offline_reason = Some(reason),
             ClientEvent::HistoryRewritten { .. } | ClientEvent::Left { .. } => {
                 self.request_pane_data()
@@ -295,6 +302,7 @@ impl<'a> ChatApp<'a> {
             // in order were confirmed.
             ClientEvent::CaughtUp => self.confirmed_read = Seq(0),
             ClientEvent::Change(_)
+            | ClientEvent::ChannelHead(_)
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::StoreFailed { .. }
@@ -445,9 +453,13 @@ impl<'a> ChatApp<'a> {
             Some((true, _)) => format!("{name} (online)"),
             _ => name.clone(),
         };
-        match chat_pane.members.is_empty() {
-            true => "the member list has not been loaded from a node yet".to_owned(),
-            false => chat_pane.members.iter().map(member).collect::<Vec<_>>().join(", "),
+        let names = chat_pane.members.iter().map(member).collect::<Vec<_>>().join(", ");
+        match chat_pane.channel_size {
+            Some(count) => format!("{count} members; owners and admins: {names}"),
+            None if names.is_empty() => {
+                "the member list has not been loaded from a node yet".to_owned()
+            }
+            None => names,
         }
     }
 

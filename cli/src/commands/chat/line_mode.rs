@@ -124,6 +124,7 @@ fn belongs_to(conversation: ConversationId, incoming: &ClientEvent) -> bool {
     let id = match incoming {
         ClientEvent::Message(message) => &message.conversation,
         ClientEvent::Change(change) => &change.conversation,
+        ClientEvent::ChannelHead(head) => return head.conversation == conversation,
         _ => return true,
     };
     id.as_ref() == conversation.as_bytes()

@@ -81,6 +81,7 @@ fn is_reversible(code: ProblemCode) -> bool {
         ProblemCode::NotAMember
             | ProblemCode::Blocked
             | ProblemCode::NotAllowed
+            | ProblemCode::PostingNotAllowed
             | ProblemCode::NoSuchConversation
             | ProblemCode::NoSuchMessage
             | ProblemCode::AssetNotAccessible

@@ -95,6 +95,15 @@ pub(super) fn progress(connection: &Connection) -> Result<Vec<ConversationProgre
     })
 }
 
+pub(super) fn delivery_cursor(
+    connection: &Connection,
+    conversation: ConversationId,
+) -> Result<Seq, StoreError> {
+    let sql = "SELECT delivered FROM lane WHERE conversation = ?1";
+    let seq = |row: &Row<'_>| row.get(0).map(Seq).map_err(store_error);
+    Ok(query_rows(connection, sql, [conversation.as_bytes()], seq)?.pop().unwrap_or_default())
+}
+
 pub(super) fn outbox(connection: &Connection) -> Result<Vec<OutboxMessage>, StoreError> {
     let sql = "SELECT ticket, conversation, send, send_order FROM outbox ORDER BY ticket";
     query_rows(connection, sql, [], decode_outbox_message)

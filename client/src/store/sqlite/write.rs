@@ -85,6 +85,9 @@ fn apply_simple_record(connection: &Connection, record: &Record) -> Result<()> {
             execute(connection, sql, params![ticket, order.map(|order| order.0)])
         }
         Record::Refused { ticket, problem } => move_to_refused(connection, *ticket, problem),
+        Record::ChannelHead { conversation, last_change } => {
+            apply_channel_head(connection, *conversation, *last_change)
+        }
         Record::Expired { conversation, up_to } => {
             let sql = "DELETE FROM message WHERE conversation = ?1 AND seq <= ?2";
             execute(connection, sql, params![conversation.as_bytes(), up_to.0])
@@ -153,6 +156,25 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
         }
         _ => unreachable!("the callers handle all other records"),
     }
+}
+
+/// Deletes a channel's messages unless `last_change` is the last change that was applied to them.
+fn apply_channel_head(
+    connection: &Connection,
+    conversation: ConversationId,
+    last_change: u64,
+) -> Result<()> {
+    if i64::try_from(last_change).is_err() {
+        return Ok(());
+    }
+    ensure_progress_row(connection, conversation)?;
+    let id = conversation.as_bytes();
+    let sql =
+        "UPDATE lane SET changes_applied = ?2 WHERE conversation = ?1 AND changes_applied != ?2";
+    if connection.prepare_cached(sql)?.execute(params![id, last_change])? == 0 {
+        return Ok(());
+    }
+    execute(connection, "DELETE FROM message WHERE conversation = ?1", [id])
 }
 
 fn move_to_refused(connection: &Connection, ticket: u64, problem: &frames::Problem) -> Result<()> {

@@ -1,0 +1,78 @@
+//! Channels: groups without delivery cursors, in which a node sends nothing that the device missed.
+//!
+//! Instead the node announces a head, after which live delivery starts. The core moves its
+//! positions there without reading the messages in between, and tells the application, which pages
+//! back as far as it needs. Only read markers are confirmed to the cluster.
+
+use std::collections::BTreeMap;
+
+use chat::{ConversationId, GroupId, Seq};
+use proto::frames;
+
+use super::Core;
+use crate::{ChannelHead, ClientEvent, Cursors, SendReceipt};
+
+/// The conversations that nodes have announced as channels in this run.
+#[derive(Debug, Default)]
+pub(super) struct ChannelSet {
+    /// The last seq in each channel's latest head.
+    heads: BTreeMap<ConversationId, Seq>,
+    /// The active connection was not resumed, so the cluster may have been restored from a backup.
+    /// Otherwise a head behind the client's position comes from a lagging node.
+    pub(super) may_rewind: bool,
+}
+
+impl ChannelSet {
+    pub(super) fn contains(&self, conversation: ConversationId) -> bool {
+        self.heads.contains_key(&conversation)
+    }
+
+    pub(super) fn remove(&mut self, conversation: ConversationId) {
+        self.heads.remove(&conversation);
+    }
+}
+
+impl Core {
+    pub(super) fn on_channel_heads(&mut self, heads: Vec<frames::ChannelHead>) {
+        for head in heads {
+            self.on_channel_head(&head);
+        }
+    }
+
+    fn on_channel_head(&mut self, head: &frames::ChannelHead) {
+        let Ok(conversation) = ConversationId::from_bytes(&head.conversation) else { return };
+        let Ok(group) = GroupId::parse(&head.group) else { return };
+        // No real cluster counts this far, and a store could not hold the numbers.
+        if i64::try_from(head.last_seq.max(head.last_change).max(head.read)).is_err() {
+            return;
+        }
+        let (last_seq, last_change, read) = (Seq(head.last_seq), head.last_change, Seq(head.read));
+        let is_known = self.channels.heads.insert(conversation, last_seq).is_some();
+        let rewind = !is_known || self.channels.may_rewind;
+        let skipped_messages = is_known && self.delivery.is_behind(conversation, last_seq);
+        let skipped_changes = is_known && self.changes.is_behind(conversation, last_change);
+        self.incoming.push_back(ClientEvent::ChannelHead(ChannelHead {
+            conversation,
+            group,
+            last_seq,
+            read,
+            skipped_messages,
+            skipped_changes,
+        }));
+        self.delivery.start_after(conversation, last_seq, rewind, &mut self.incoming);
+        self.changes.start_after(conversation, last_change, rewind);
+        // The store compares its newest message with this delivery cursor to notice missing ones.
+        let cursors = Cursors { delivered: last_seq, read };
+        let completions = self.confirmations.acknowledge(conversation, cursors);
+        self.complete_all(completions);
+    }
+
+    /// Reads an own post back into the store if it precedes the head. An earlier attempt stored it,
+    /// and the node does not send the edits or the deletion that may have followed.
+    pub(super) fn refetch_if_before_head(&mut self, receipt: &SendReceipt) {
+        let head = self.channels.heads.get(&receipt.conversation);
+        if self.persistence.enabled && head.is_some_and(|head| receipt.seq <= *head) {
+            self.history_check.refetch(receipt.conversation, receipt.seq);
+        }
+    }
+}
