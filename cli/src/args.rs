@@ -31,8 +31,8 @@ pub(crate) use backup::{
     RestoreArgs,
 };
 pub(crate) use bench::{
-    BenchAssetArgs, BenchCommand, BenchConnectArgs, BenchFanoutArgs, BenchHistoryArgs,
-    BenchLoginArgs, BenchSendArgs, ReaderMode,
+    BenchAssetArgs, BenchChannelArgs, BenchCommand, BenchConnectArgs, BenchFanoutArgs,
+    BenchHistoryArgs, BenchLoginArgs, BenchSendArgs, ReaderMode,
 };
 pub(crate) use cert::{CertCommand, RotateCertArgs};
 pub(crate) use chat::{

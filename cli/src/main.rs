@@ -171,6 +171,9 @@ fn dispatch_diagnostics(command: DiagnosticsGroup) -> CommandResult {
         DiagnosticsGroup::Bench(BenchCommand::Fanout(args)) => {
             block_on(commands::bench::fanout(args))
         }
+        DiagnosticsGroup::Bench(BenchCommand::Channel(args)) => {
+            block_on(commands::bench::channel(args))
+        }
         DiagnosticsGroup::Bench(BenchCommand::Connect(args)) => {
             block_on(commands::bench::connect(args))
         }

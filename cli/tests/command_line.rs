@@ -230,6 +230,11 @@ const CLUSTER_CASES: &[JsonCase<'static>] = &[
     ("search", "hello", "synod/search/v1"),
     ("bench send", "--clients 1 --duration 1s --warmup 0s", "synod/bench/v1"),
     ("bench fanout", "--members 1 --duration 1s --warmup 0s", "synod/bench/v1"),
+    (
+        "bench channel",
+        "--members 3 --connected 2 --posts 2 --pause 0s --no-memory",
+        "synod/bench/v1",
+    ),
     ("bench history", "--clients 1 --pages 1 --duration 1s --warmup 0s", "synod/bench/v1"),
     ("bench login", "--conversations 2 --logins 3", "synod/bench/v1"),
     ("backup now", "", "synod/backup-finished/v1"),

@@ -27,11 +27,15 @@ const CURVE_LOADS: [f64; 7] = [0.1, 0.25, 0.5, 0.75, 1.0, 1.5, 2.0];
 /// One round of filling the cluster.
 const FILL_ROUND: &str = "send --clients 256 --in-flight 8 --warmup 0s";
 const FILL_ROUND_SECONDS: u32 = 30;
+/// The sizes of the channels in the workload `channel`.
+const CHANNEL_MEMBERS: [u32; 2] = [10_000, 100_000];
+/// How many members of each channel are connected.
+const CHANNEL_CONNECTED: u32 = 10_000;
 
 /// The options of `cargo xtask perf`.
 #[derive(Args)]
 pub(crate) struct PerfOptions {
-    /// Run only these workloads; by default, all but `fill`.
+    /// Run only these workloads; by default, all but `fill` and `channel`.
     workloads: Vec<Workload>,
     /// Measure this `synod` binary instead of building one.
     #[arg(long)]
@@ -74,6 +78,8 @@ enum Workload {
     Curve,
     /// Rate, memory and restart time after many messages, on a cluster of its own.
     Fill,
+    /// Posts to 10,000 connected members of a channel, on clusters of their own.
+    Channel,
 }
 
 impl Workload {
@@ -97,7 +103,7 @@ impl Workload {
                 let run = |load: f64| (format!("Offered {load} × top rate"), open_loop(load));
                 return CURVE_LOADS.map(run).into();
             }
-            Self::Fill => return Vec::new(),
+            Self::Fill | Self::Channel => return Vec::new(),
         };
         vec![(title.to_owned(), arguments)]
     }
@@ -130,6 +136,12 @@ fn measure(options: &PerfOptions) -> Result<()> {
         println!("{text}");
         update_page("fill", &text)?;
     }
+    if options.workloads.contains(&Workload::Channel) {
+        for members in CHANNEL_MEMBERS {
+            let cluster = Cluster::start(&binary, options)?;
+            println!("{}", cluster.bench_channel(members, CHANNEL_CONNECTED)?);
+        }
+    }
     Ok(())
 }
 
@@ -146,7 +158,7 @@ fn build() -> Result<PathBuf> {
 fn select(named: &[Workload]) -> Vec<Workload> {
     let needs_top_rate = named.contains(&Workload::Search) || named.contains(&Workload::Curve);
     let is_selected = |workload: &Workload| match workload {
-        Workload::Fill => false,
+        Workload::Fill | Workload::Channel => false,
         Workload::Many if needs_top_rate => true,
         _ => named.is_empty() || named.contains(workload),
     };
@@ -204,8 +216,8 @@ mod tests {
     fn selection_adds_the_top_rate_where_it_is_needed() {
         assert_eq!(select(&[Workload::Curve]), [Workload::Many, Workload::Curve]);
         assert_eq!(select(&[Workload::Few, Workload::One]), [Workload::One, Workload::Few]);
-        assert_eq!(select(&[Workload::Fill]), []);
-        assert_eq!(select(&[]).len(), Workload::value_variants().len() - 1);
+        assert_eq!(select(&[Workload::Fill, Workload::Channel]), []);
+        assert_eq!(select(&[]).len(), Workload::value_variants().len() - 2);
     }
 
     #[test]

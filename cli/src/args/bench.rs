@@ -13,6 +13,9 @@ pub(crate) enum BenchCommand {
     Send(BenchSendArgs),
     /// Measure delivery to one group whose members are all connected
     Fanout(BenchFanoutArgs),
+    /// Measure how long a post takes to reach the connected members of a channel, and the nodes'
+    /// memory per connection (exit 12 if a member misses a post)
+    Channel(BenchChannelArgs),
     /// Measure the memory and CPU cost of many idle connections to one node
     Connect(BenchConnectArgs),
     /// Measure the throughput and latency of reading history pages
@@ -133,6 +136,37 @@ pub(crate) struct BenchFanoutArgs {
     pub(crate) confirm: bool,
     #[command(flatten)]
     pub(crate) timing: TimingArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BenchChannelArgs {
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+    /// Read a node's memory usage from this operations port; repeat it for every node
+    #[arg(long = "operations", value_name = "HOST:PORT")]
+    pub(crate) operations: Vec<Address>,
+    /// Number of members, not counting the owner who posts
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) members: u32,
+    /// Number of members that are connected, spread over the nodes; by default, all. A node accepts
+    /// 4,096 connections from one address by default
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) connected: Option<u32>,
+    /// Number of posts; the next is sent after one has reached every connected member
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub(crate) posts: u32,
+    /// Wait this long before each post
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = parse_duration)]
+    pub(crate) pause: Duration,
+    /// Size of each post's text, in bytes
+    #[arg(long, value_name = "BYTES", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    pub(crate) size: u32,
+    /// Do not measure memory, which saves waiting twice for it to settle
+    #[arg(long)]
+    pub(crate) no_memory: bool,
+    /// Print the result as JSON on the last line of stdout
+    #[arg(long)]
+    pub(crate) json: bool,
 }
 
 #[derive(Debug, Args)]

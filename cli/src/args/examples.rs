@@ -206,6 +206,10 @@ pub(super) const EXAMPLES: &[Example] = &[
         "Send to a group of 100 members, four messages at a time",
         "synod bench fanout --members 100 --in-flight 4",
     ),
+    (
+        "Post to a channel of 100,000 members, of whom 10,000 are connected",
+        "synod bench channel --members 100000 --connected 10000",
+    ),
     ("Hold 2,000 idle connections", "synod bench connect --connections 2000"),
     (
         "Read a conversation of 40 pages with 16 clients",

@@ -8,6 +8,7 @@
 mod accounts;
 mod arrivals;
 mod asset;
+mod channel;
 mod connect;
 mod driver;
 mod fanout;
@@ -27,6 +28,7 @@ mod wire;
 mod workers;
 
 pub(crate) use asset::asset;
+pub(crate) use channel::channel;
 pub(crate) use connect::connect;
 pub(crate) use fanout::fanout;
 pub(crate) use history::history;

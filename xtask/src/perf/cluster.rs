@@ -220,6 +220,18 @@ impl Cluster {
         }
     }
 
+    /// Runs `synod bench channel` and returns its JSON output.
+    pub(super) fn bench_channel(&self, members: u32, connected: u32) -> Result<Value> {
+        let arguments =
+            format!("bench channel --members {members} --connected {connected} --transport ws");
+        eprintln!("synod {arguments}");
+        let mut command = self.client_command(&arguments);
+        for node in 0..NODES {
+            command.arg("--operations").arg(self.address(node, OPERATIONS_PORT));
+        }
+        json_output(&mut command)
+    }
+
     fn read_counters(&self) -> Result<Counters> {
         let mut counters = Counters::read(self.nodes.iter().map(Child::id), &self.dir)?;
         for node in 0..NODES {

@@ -6,7 +6,7 @@ use api_types::accounts::{LoginRequest, RegisterRequest, SessionTokens};
 use api_types::groups::{CreateGroupRequest, GroupIds, HistoryVisibility};
 use api_types::{problem::Problem, scalars::Name};
 use bytes::Bytes;
-use chat::limits::DEVICES_MAX;
+use chat::limits::{CHANNEL_BATCH_MAX, DEVICES_MAX};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use serde_json::json;
@@ -22,8 +22,8 @@ use crate::{
 
 /// Concurrent requests. Each login costs a password hash on a node that may share this machine.
 const CONCURRENCY: usize = 8;
-/// Concurrent requests that create groups, which need no password hash.
-const GROUP_CONCURRENCY: usize = 32;
+/// Concurrent requests that need no password hash.
+const CONCURRENCY_WITHOUT_HASH: usize = 32;
 /// Retries of a request that gets 429 or 503.
 const RETRIES_MAX: u32 = 50;
 /// Retry delay if the response has no `retry_after_ms`.
@@ -46,16 +46,16 @@ pub(super) struct Provisioner<'a> {
     pub(super) prefix: String,
     password: String,
     admin_token: Option<&'a str>,
-    /// `admin_token`, once the cluster has refused a registration.
-    closed: OnceLock<&'a str>,
+    /// `admin_token`, once users are created with it instead of by registration.
+    creation_token: OnceLock<&'a str>,
 }
 
 impl<'a> Provisioner<'a> {
     pub(super) fn new(http: Client, target: &'a TargetCluster) -> Provisioner<'a> {
         let prefix = format!("bench-{}", random::generate_secret(6));
         let (nodes, admin_token) = (&target.config.nodes, target.admin_token.as_deref());
-        let (password, closed) = (random::generate_secret(16), OnceLock::new());
-        Provisioner { http, nodes, prefix, password, admin_token, closed }
+        let (password, creation_token) = (random::generate_secret(16), OnceLock::new());
+        Provisioner { http, nodes, prefix, password, admin_token, creation_token }
     }
 
     /// Registers and logs in `count` users.
@@ -79,6 +79,47 @@ impl<'a> Provisioner<'a> {
             .await
     }
 
+    /// Creates `count` users and logs in the first `logged_in`. Uses the admin API if there is a
+    /// token for it, which needs no password hashes and is not subject to the sign-in rate limits.
+    pub(super) async fn create_many_users(
+        &self,
+        count: usize,
+        logged_in: usize,
+    ) -> Result<Vec<Account>, Failure> {
+        let concurrency = match self.admin_token {
+            Some(token) => {
+                self.creation_token.get_or_init(|| token);
+                CONCURRENCY_WITHOUT_HASH
+            }
+            None => CONCURRENCY,
+        };
+        futures::stream::iter((0..count).map(|number| self.register(number)))
+            .buffer_unordered(concurrency)
+            .try_collect::<Vec<()>>()
+            .await?;
+        futures::stream::iter((0..logged_in).map(|number| self.log_in(number)))
+            .buffered(concurrency)
+            .try_collect()
+            .await
+    }
+
+    /// Creates a channel of `owner` and adds the users numbered 1 to `members`. Returns its ID.
+    pub(super) async fn create_channel(
+        &self,
+        owner: &Account,
+        members: usize,
+    ) -> Result<String, Failure> {
+        let body = json!({ "kind": "channel", "groupId": format!("{}-channel", self.prefix) });
+        let channel = self.post_group(owner, &body).await?;
+        let path = format!("/v1/groups/{channel}/members");
+        let names: Vec<String> = (1..=members).map(|number| self.user_details(number).1).collect();
+        for batch in names.chunks(CHANNEL_BATCH_MAX) {
+            let body = json!({ "members": batch });
+            self.call(Method::POST, owner.node, &path, Some(&owner.token), &body).await?;
+        }
+        Ok(channel)
+    }
+
     async fn create_account(&self, number: usize) -> Result<Account, Failure> {
         self.register(number).await?;
         self.log_in(number).await
@@ -91,7 +132,7 @@ impl<'a> Provisioner<'a> {
 
     async fn register(&self, number: usize) -> Result<(), Failure> {
         let (node, user) = self.user_details(number);
-        let token = match self.closed.get() {
+        let token = match self.creation_token.get() {
             Some(token) => *token,
             None => {
                 let body = RegisterRequest {
@@ -106,7 +147,7 @@ impl<'a> Provisioner<'a> {
                     let advice = "use an operator's context, or pass an operator's token or an API key with --token-file";
                     Failure::new(Exit::NotAllowed, format!("registration is closed; {advice}"))
                 })?;
-                *self.closed.get_or_init(|| token)
+                *self.creation_token.get_or_init(|| token)
             }
         };
         let path = format!("/v1/admin/users/{user}");
@@ -120,7 +161,7 @@ impl<'a> Provisioner<'a> {
             password: self.password.clone(),
             device_name: Some("bench".to_owned()),
         };
-        let response = match self.closed.get() {
+        let response = match self.creation_token.get() {
             Some(token) => {
                 let (path, body) =
                     (format!("/v1/admin/users/{user}/sessions"), json!({ "deviceName": "bench" }));
@@ -175,9 +216,12 @@ impl<'a> Provisioner<'a> {
             members: Some(members.collect()),
             history: Some(HistoryVisibility::All),
         };
-        let owner = &accounts[conversation.members[0]];
+        self.post_group(&accounts[conversation.members[0]], &body).await
+    }
+
+    async fn post_group(&self, owner: &Account, body: &impl Serialize) -> Result<String, Failure> {
         let response =
-            self.call(Method::POST, owner.node, "/v1/groups", Some(&owner.token), &body).await?;
+            self.call(Method::POST, owner.node, "/v1/groups", Some(&owner.token), body).await?;
         let ids: GroupIds = serde_json::from_slice(&response).map_err(|e| {
             Failure::internal(format!("{} returned an invalid group: {e}", owner.node))
         })?;
@@ -198,12 +242,13 @@ impl<'a> Provisioner<'a> {
                 }
                 self.create_group(accounts, conversation).await.map(Some)
             })
-            .buffered(GROUP_CONCURRENCY)
+            .buffered(CONCURRENCY_WITHOUT_HASH)
             .try_collect()
             .await
     }
 
-    async fn call(
+    /// Sends a request, and repeats it after a 429 or 503. Returns the body of a 2xx response.
+    pub(super) async fn call(
         &self,
         method: Method,
         node: SocketAddr,
