@@ -6,7 +6,8 @@ use crate::CustomData;
 use crate::chain::Digest;
 use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithOverlay};
 use crate::conversation::{
-    Blocks, CleanupCommand, Departure, HistoryVisibility, InvitationId, Retention, Role,
+    Blocks, ChannelMember, CleanupCommand, Departure, HistoryVisibility, InvitationId, Retention,
+    Role, Usage,
 };
 use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, MessageId, UserId};
@@ -33,6 +34,8 @@ pub enum Command {
         passive: bool,
         /// The application's own data.
         custom: Option<CustomData>,
+        /// Whether the group is a channel.
+        channel: bool,
     },
     /// Adds users to a group. Existing members are unaffected.
     AddMembers {
@@ -232,6 +235,12 @@ pub struct PrefetchedRows {
     pub target: Option<MessageWithOverlay>,
     /// For an expiry: all messages to expire, in ascending order.
     pub expiring: Vec<MessageWithOverlay>,
+    /// The stored rows of
+    /// [`channel_members_to_prefetch`](crate::Conversation::channel_members_to_prefetch).
+    pub channel_members: BTreeMap<UserId, ChannelMember>,
+    /// The stored row of
+    /// [`channel_usage_to_prefetch`](crate::Conversation::channel_usage_to_prefetch).
+    pub channel_usage: Option<Usage>,
 }
 
 impl PrefetchedRows {

@@ -11,6 +11,7 @@
 mod admission;
 mod blocks;
 mod changes;
+mod channel;
 mod cleanup;
 mod confirm;
 mod encryption;
@@ -35,8 +36,10 @@ use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
 pub use admission::{Departure, InvitationId};
 pub use blocks::Blocks;
+pub use channel::{ChannelHead, ChannelMember};
 pub use cleanup::{CleanupCommand, EndedDevices};
 pub use encryption::EncryptionState;
+use membership::NewGroup;
 pub use progress::{LowestTwo, ReceiptFloors, UserProgress};
 pub use retention::{Retention, RetentionSpan};
 pub use usage::{Usage, UsageReport};
@@ -50,7 +53,7 @@ pub use view::{ConversationView, MEMBERS_WITHOUT_SUMMARY_MAX, ReceiptSummary, Se
 pub struct Conversation {
     /// The metadata that every message updates.
     pub head: ConversationHead,
-    /// The current members.
+    /// The current members. Of a channel, only its owners and admins.
     pub members: BTreeMap<UserId, Member>,
     /// The send state of each device that has sent a message here.
     pub producers: BTreeMap<DeviceId, Producer>,
@@ -58,7 +61,8 @@ pub struct Conversation {
     pub cursors: BTreeMap<DeviceId, Cursor>,
     /// What remains of each user's ended devices.
     pub ended_devices: BTreeMap<UserId, EndedDevices>,
-    /// The bytes that each user stores here, including former members.
+    /// The bytes that each user stores here, including former members. Of a channel, only those
+    /// who are or were owners or admins.
     pub usage: BTreeMap<UserId, Usage>,
     /// Derived from members and cursors.
     progress: progress::Progress,
@@ -93,11 +97,37 @@ pub struct ConversationHead {
     pub deleted: bool,
     /// The end-to-end encryption state; `None` while the conversation is unencrypted.
     pub encryption: Option<EncryptionState>,
+    /// Set if the group is a channel.
+    pub channel: Option<ChannelHead>,
 }
 
 impl ConversationHead {
+    /// Creates the head of a conversation without messages or changes.
+    fn new(kind: ConversationKind, at: Timestamp) -> Self {
+        Self {
+            kind,
+            last_seq: Seq(0),
+            last_at: at,
+            chain: Chain::default(),
+            created_at: at,
+            last_change: ChangeNumber(0),
+            last_change_at: Timestamp(0),
+            retention: None,
+            retention_spans: Vec::new(),
+            expired: Seq(0),
+            deleted: false,
+            encryption: None,
+            channel: None,
+        }
+    }
+
     fn first_visible_seq(&self, member: &Member) -> Seq {
         self.history_start(member).max(self.expired.next())
+    }
+
+    /// The highest seq that can count as delivered or read. A channel has no receipts.
+    fn last_receipt_seq(&self) -> Seq {
+        if self.is_channel() { Seq(0) } else { self.last_seq }
     }
 
     /// The first seq that the history visibility allows the member to see, ignoring expiry.
@@ -160,7 +190,8 @@ pub struct Member {
     pub role: Role,
     /// The conversation's last seq when the member joined.
     pub joined_at: Seq,
-    /// The change that added the member; 0 for initial members.
+    /// The change that added the member; 0 for initial members. In a channel, where joining is no
+    /// change, the number of the first change after it.
     pub joined_change: ChangeNumber,
     /// Another user made them a member, and they have not written here since. Such a membership
     /// does not reveal their presence.
@@ -225,7 +256,7 @@ impl Conversation {
         conversation
     }
 
-    /// Returns whether `user` is currently a member.
+    /// Returns whether `user` is currently a member; in a channel, an owner or admin.
     pub fn is_member(&self, user: &UserId) -> bool {
         self.members.contains_key(user)
     }
@@ -289,7 +320,7 @@ impl Conversation {
 
     /// Returns an owned summary of how far all members have received and read.
     pub fn floors(&self) -> ReceiptFloors {
-        self.progress.floors(self.head.last_seq)
+        self.progress.floors(self.head.last_receipt_seq())
     }
 
     /// Returns the seq up to which all members other than `except` have received everything, or the
@@ -356,8 +387,13 @@ impl Conversation {
         assert!(self.head.expired <= last_seq, "only existing messages expire");
         self.head.encryption.iter().for_each(|encryption| encryption.assert_invariants(&self.head));
         let last_change = self.head.last_change;
+        let last_join = if self.head.is_channel() { last_change.next() } else { last_change };
+        if let Some(channel) = self.head.channel {
+            assert!(self.members.len() as u64 <= channel.member_count, "every member is counted");
+            assert!(self.cursors.is_empty(), "a channel has no cursors");
+        }
         for member in self.members.values() {
-            assert!(member.joined_at <= last_seq && member.joined_change <= last_change);
+            assert!(member.joined_at <= last_seq && member.joined_change <= last_join);
         }
         for cursor in self.cursors.values() {
             assert!(cursor.public_read <= cursor.read && cursor.read <= cursor.delivered);
@@ -384,15 +420,36 @@ pub fn apply(
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     let before = state.as_ref().map(|conversation| HeadBefore::from_head(&conversation.head));
-    let invitee = match &command {
-        Command::AcceptInvitation { user, .. } => Some(user.clone()),
+    let payer = match &command {
+        Command::AcceptInvitation { user, .. } | Command::AddMembers { by: user, .. } => {
+            Some(user.clone())
+        }
         _ => None,
     };
-    let mut applied = match command {
-        Command::CreateGroup { group, name, owner, members, history, passive, custom } => {
+    let usage_of =
+        state.as_mut().and_then(|loaded| channel::load_members(loaded, &command, prefetched));
+    let mut applied = dispatch(state, id, at, command, prefetched);
+    if let Some(conversation) = state {
+        usage::update_usage(conversation, id, at, payer.as_ref(), prefetched, &mut applied);
+        if conversation.head.is_channel() {
+            channel::unload_members(conversation, usage_of, prefetched, &mut applied);
+        }
+    }
+    assert_transition(before, state.as_ref(), &applied);
+    applied
+}
+
+fn dispatch(
+    state: &mut Option<Conversation>,
+    id: ConversationId,
+    at: Timestamp,
+    command: Command,
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    match command {
+        Command::CreateGroup { group, name, owner, members, history, passive, custom, channel } => {
             let (group, name, owner, members) = (&group, &name, &owner, &members);
-            let new =
-                membership::NewGroup { group, name, owner, members, history, passive, custom };
+            let new = NewGroup { group, name, owner, members, history, passive, custom, channel };
             membership::create_group(state, id, at, &new, prefetched)
         }
         Command::AddMembers { by, members, passive } => if_exists(state, |group| {
@@ -439,17 +496,12 @@ pub fn apply(
         Command::Change(change) => changes::apply_op(state, id, at, &change, prefetched),
         Command::Confirm { user, device, seq, read, hidden } => if_exists(state, |conversation| {
             let read = confirm::ReadMode::from_flags(read, hidden);
-            confirm::confirm(conversation, &user, device, seq, read)
+            confirm::confirm(conversation, (&user, device), seq, read, prefetched)
         }),
         Command::ConfirmChanges { user, device, change } => if_exists(state, |conversation| {
             confirm::confirm_changes(conversation, &user, device, change)
         }),
-    };
-    if let Some(conversation) = state {
-        usage::update_usage(conversation, id, at, invitee.as_ref(), prefetched, &mut applied);
     }
-    assert_transition(before, state.as_ref(), &applied);
-    applied
 }
 
 /// Runs `apply` on the conversation, or refuses the command if there is none.

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use crate::change::{Change, ChangeWriteSet};
 use crate::command::SendDedupRecord;
 use crate::conversation::{
-    Blocks, Cursor, Departure, InvitationId, ReceiptFloors, UsageReport, UserProgress,
+    Blocks, ChannelMember, Cursor, Departure, InvitationId, ReceiptFloors, Usage, UsageReport,
+    UserProgress,
 };
 use crate::id::{DeviceId, GroupId, UserId};
 use crate::message::Message;
@@ -63,8 +64,26 @@ pub enum Event {
     GroupCreated,
     /// A group was deleted.
     GroupDeleted {
-        /// Its members until then.
+        /// Its members until then. Of a channel, only its owners and admins.
         members: BTreeSet<UserId>,
+    },
+    /// A channel was created, or users joined or left it.
+    ChannelMembers {
+        /// The new members.
+        added: Vec<UserId>,
+        /// The former members.
+        removed: Vec<UserId>,
+        /// The change that made an admin the owner, because the last owner left.
+        promotion: Option<Arc<Change>>,
+    },
+    /// The read marker of a channel's member advanced.
+    ChannelRead {
+        /// The member.
+        user: UserId,
+        /// The device on which they read.
+        device: DeviceId,
+        /// The new read marker.
+        read: Seq,
     },
 }
 
@@ -102,8 +121,12 @@ pub struct WriteSet {
     /// Whether the retention period changed.
     pub retention: bool,
     /// The users whose membership changed. The row of a user who is no longer a member must be
-    /// deleted.
+    /// deleted. In a channel, only those who are or were owners or admins.
     pub members: BTreeSet<UserId>,
+    /// The member rows of a channel that changed; `None` deletes one.
+    pub channel_members: BTreeMap<UserId, Option<ChannelMember>>,
+    /// The new usage of a channel's member who has never been an owner or admin.
+    pub channel_usage: Option<(UserId, Usage)>,
     /// The new blocks between the two users.
     pub blocks: Option<Blocks>,
     /// The departures that changed. The row of a default value must be deleted.

@@ -8,7 +8,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::change::ChangeKind;
-use crate::conversation::{Conversation, ConversationKind};
+use crate::conversation::Conversation;
 use crate::event::{ApplyResult, Event};
 use crate::id::UserId;
 use crate::slot::{CanonicalId, ConversationId};
@@ -136,9 +136,13 @@ pub fn conversation_events(
     let message = |seq| CanonicalId { conversation: id, seq };
     if !existed {
         push(EventType::ConversationCreated, EventSubject::Conversation(id));
-        if matches!(after.head.kind, ConversationKind::Group { .. }) {
+        if matches!(event, Some(Event::GroupCreated)) {
             after.members.keys().for_each(|user| push(EventType::MemberAdded, member(user)));
         }
+    }
+    if let Some(Event::ChannelMembers { added, removed, .. }) = event {
+        added.iter().for_each(|user| push(EventType::MemberAdded, member(user)));
+        removed.iter().for_each(|user| push(EventType::MemberRemoved, member(user)));
     }
     if let Some(Event::GroupDeleted { .. }) = event {
         push(EventType::ConversationDeleted, EventSubject::Conversation(id));

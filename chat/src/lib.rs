@@ -58,10 +58,11 @@ pub use change::{
 };
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
-    Blocks, CleanupCommand, Conversation, ConversationHead, ConversationKind, ConversationView,
-    Cursor, Departure, EncryptionState, EndedDevices, HistoryVisibility, InvitationId, LowestTwo,
-    MEMBERS_WITHOUT_SUMMARY_MAX, Member, Producer, ReceiptFloors, ReceiptSummary, Retention,
-    RetentionSpan, Role, SeqHistogram, Usage, UsageReport, UserProgress, apply,
+    Blocks, ChannelHead, ChannelMember, CleanupCommand, Conversation, ConversationHead,
+    ConversationKind, ConversationView, Cursor, Departure, EncryptionState, EndedDevices,
+    HistoryVisibility, InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member, Producer,
+    ReceiptFloors, ReceiptSummary, Retention, RetentionSpan, Role, SeqHistogram, Usage,
+    UsageReport, UserProgress, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{

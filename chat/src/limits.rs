@@ -33,6 +33,14 @@ pub const KEY_PACKAGE_BYTES_MAX: usize = 2048;
 /// members.
 pub const MEMBERS_MAX: usize = 1024;
 
+/// Number of ordinary members at which a channel admits no more. It can have up to [`MEMBERS_MAX`]
+/// owners and admins besides. Bounds the list updates and notifications that one channel causes.
+pub const CHANNEL_MEMBERS_MAX: usize = 100_000;
+
+/// Maximum number of users that one command adds to a channel, or purges from a deleted one. Each
+/// costs a few rows.
+pub const CHANNEL_BATCH_MAX: usize = 1000;
+
 /// Maximum number of devices per user. Each adds a cursor and a producer to every conversation it
 /// takes part in.
 pub const DEVICES_MAX: usize = 10;
@@ -188,6 +196,10 @@ const _: () = assert!(
 const _: () = assert!(
     NOTIFICATIONS_OUTSTANDING_MAX <= NOTIFICATIONS_RETAINED as u64,
     "outstanding notifications must be retained"
+);
+const _: () = assert!(
+    CHANNEL_BATCH_MAX < MEMBERS_MAX,
+    "the creation of a channel must be no larger than that of the largest group"
 );
 const _: () = assert!(MEMBERS_MAX >= 2, "a direct conversation has two members");
 const _: () = assert!(DEVICES_MAX >= 1, "a user needs a device to send messages");

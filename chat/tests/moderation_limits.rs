@@ -67,6 +67,7 @@ fn revoked_invitations_are_bounded() {
         history: HistoryVisibility::All,
         passive: true,
         custom: None,
+        channel: false,
     };
     apply(&mut state, id, at, create, &rows);
     let filled = fill(|number| {

@@ -13,6 +13,8 @@
 //! [slot u16] 0x10 [conversation 14] 0x05                           receipt summary
 //! [slot u16] 0x10 [conversation 14] 0x07 [user]                    ended devices
 //! [slot u16] 0x10 [conversation 14] 0x09 [user]                    usage
+//! [slot u16] 0x10 [conversation 14] 0x80 [user]                    channel member
+//! [slot u16] 0x10 [conversation 14] 0x81 [user]                    usage of a channel member
 //! [slot u16] 0x20 [conversation 14] [seq u64]                      message
 //! [slot u16] 0x30 [conversation 14] [message id] 0x00 [device]     message id index
 //! [slot u16] 0x38 [conversation 14] [asset 16] [seq u64]           attachment index
@@ -68,6 +70,7 @@ mod attachment;
 mod audit;
 mod change;
 mod change_ref;
+mod channel;
 mod cleanup;
 mod cluster_config;
 mod cursor;
@@ -109,6 +112,7 @@ pub use attachment::{attachment, attachment_range, decode_attachment};
 pub use audit::{AuditId, audit, audit_range, decode_audit};
 pub use change::{change, change_range, decode_change};
 pub use change_ref::{change_ref, decode_change_ref};
+pub use channel::{channel_member, channel_member_range, channel_usage, decode_channel_member};
 pub use cleanup::{
     decode_ended_devices, decode_former_link, decode_pending_cleanup, ended_devices, former_link,
     former_link_range, pending_cleanup, pending_cleanup_range,
@@ -151,7 +155,7 @@ pub use storage::{
 pub use usage::{usage, usage_report};
 
 use chat::ConversationId;
-use encoding::{KeyBuilder, RESERVED, STATE, successor};
+use encoding::{CHANNEL_MEMBER, KeyBuilder, RESERVED, STATE, successor};
 
 const _: () = assert!(
     chat::SLOTS == cluster_config::CLUSTER_SLOTS,
@@ -160,9 +164,15 @@ const _: () = assert!(
 const _: () = assert!(chat::SLOTS < RESERVED, "the reserved prefix must sort after all slots");
 
 /// Returns the key range of a conversation's state: its head, members, producers, cursors and
-/// blocks. Messages and their ids are not included.
+/// blocks. Messages, their ids and the rows of a channel's members are not included.
 pub fn conversation_range(conversation: ConversationId) -> Range<Bytes> {
-    KeyBuilder::conversation(STATE, conversation).prefix_range()
+    let prefix = || KeyBuilder::conversation(STATE, conversation);
+    prefix().finish()..prefix().byte(CHANNEL_MEMBER).finish()
+}
+
+/// Returns the key from which the states of later conversations follow.
+pub fn after_conversation(conversation: ConversationId) -> Bytes {
+    KeyBuilder::conversation(STATE, conversation).prefix_range().end
 }
 
 /// Returns the key range of all rows in the slots `from..to`. It never includes the reserved

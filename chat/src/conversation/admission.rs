@@ -24,13 +24,18 @@ pub struct Departure {
     /// The user left, so other users cannot add them.
     pub left: bool,
     /// The change in which another member removed them; 0 if none did. Invitations from before it
-    /// do not admit them.
+    /// do not admit them. In a channel it is a membership epoch.
     pub removed: ChangeNumber,
     /// Nothing admits the user.
     pub banned: bool,
 }
 
 impl Departure {
+    /// The departure of a member who has `left`, or else was removed in change or epoch `number`.
+    pub(super) fn after_removal(left: bool, number: ChangeNumber) -> Self {
+        Self { left, removed: if left { ChangeNumber(0) } else { number }, banned: false }
+    }
+
     /// Checks that the user may be added, by another user or else by the application's backend.
     ///
     /// # Errors
@@ -49,7 +54,7 @@ impl Departure {
 pub struct InvitationId {
     /// When it expires.
     pub expires_at: Timestamp,
-    /// The group's last change when it was created.
+    /// The group's [invitation epoch](crate::ConversationHead::invitation_epoch) when it was created.
     pub change: ChangeNumber,
 }
 

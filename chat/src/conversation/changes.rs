@@ -9,6 +9,7 @@
 //! 4. A deleted message stays deleted. A second deletion is a duplicate of the first.
 //! 5. Only the sender may edit, and a system message only from their backend device. The sender and
 //!    a group's admins and owners may delete. Any member who can see the message may react.
+//!    In a channel, a sender who may no longer post may not edit either.
 //! 6. Size and count limits are enforced.
 //! 7. In an encrypted conversation, plaintext edits and reactions are refused and handshakes cannot
 //!    be deleted.
@@ -170,7 +171,7 @@ fn check_op(
         MessageOp::Edit(_) if overlay.edits.len() >= EDITS_MAX => {
             Err(Refusal::TooManyEdits { limit: EDITS_MAX as u64 })
         }
-        MessageOp::Edit(_) => Ok(()),
+        MessageOp::Edit(_) => conversation.check_may_post(&command.by),
         MessageOp::Delete if own || may_delete(conversation, &command.by) => Ok(()),
         MessageOp::Delete => Err(Refusal::NotAllowed),
         MessageOp::React(reaction) if reaction.len() > REACTION_BYTES_MAX => {

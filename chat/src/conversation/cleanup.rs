@@ -1,13 +1,17 @@
 //! Applies the commands that the cluster issues on its own authority: a moderator's deletion, the
-//! erasure of a deleted user's content, and the removal of ended devices (decision 0064).
+//! erasure of a deleted user's content, the removal of ended devices (decision 0064), and the removal
+//! of a deleted channel's members.
 //!
 //! None of them needs a membership or a role, and each is idempotent.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::progress::{Progress, UserProgress};
 use super::{
-    Conversation, ConversationKind, Cursor, Producer, changes, head_info, outcome_only, refused,
+    Conversation, ConversationKind, Cursor, Producer, changes, channel, head_info, outcome_only,
+    refused,
 };
 use crate::change::{MessageOp, MessageWithOverlay};
 use crate::command::PrefetchedRows;
@@ -39,6 +43,16 @@ pub enum CleanupCommand {
         /// The deleted user.
         user: UserId,
     },
+    /// Removes a deleted user from a channel, even if it then has no owner.
+    LeaveChannel {
+        /// The deleted user.
+        user: UserId,
+    },
+    /// Deletes member rows of a deleted channel, and removes it from those users' lists.
+    PurgeMembers {
+        /// At most [`CHANNEL_BATCH_MAX`](crate::limits::CHANNEL_BATCH_MAX) former members.
+        members: BTreeSet<UserId>,
+    },
     /// Folds the rows of a device without a session into its user's [`EndedDevices`].
     ///
     /// Refused ([`Refusal::NotAllowed`]) if the rows differ from those given, so that a delayed
@@ -60,7 +74,10 @@ impl CleanupCommand {
     pub fn target(&self) -> Option<Seq> {
         match self {
             Self::DeleteMessage { seq } | Self::EraseReaction { seq, .. } => Some(*seq),
-            Self::CloseDirect { .. } | Self::RemoveDevice { .. } => None,
+            Self::CloseDirect { .. }
+            | Self::LeaveChannel { .. }
+            | Self::PurgeMembers { .. }
+            | Self::RemoveDevice { .. } => None,
         }
     }
 }
@@ -101,7 +118,7 @@ impl Conversation {
                 Some((device, CleanupCommand::RemoveDevice { user, device, cursor, producer }))
             }
         };
-        devices.collect::<std::collections::BTreeSet<_>>().into_iter().filter_map(removal).collect()
+        devices.collect::<BTreeSet<_>>().into_iter().filter_map(removal).collect()
     }
 
     fn device_rows(&self, user: &UserId, device: DeviceId) -> (Option<&Cursor>, Option<&Producer>) {
@@ -142,6 +159,12 @@ pub(super) fn apply(
             applied
         }
         (CleanupCommand::CloseDirect { user }, _) => close_direct(conversation, user),
+        (CleanupCommand::LeaveChannel { user }, _) => {
+            channel::remove_deleted_user(conversation, id, at, &user)
+        }
+        (CleanupCommand::PurgeMembers { members }, _) => {
+            channel::purge_members(conversation, id, members, prefetched)
+        }
         (CleanupCommand::RemoveDevice { user, device, cursor, producer }, _) => {
             match conversation.device_rows(&user, device) {
                 (None, None) => no_op(conversation),

@@ -5,8 +5,11 @@
 //!
 //! A hidden read advances the read position that the user's own devices see, but not the public
 //! one. Other members see such messages as delivered only.
+//!
+//! A channel has no cursors, only a read marker for each member.
 
-use super::{Conversation, Cursor, outcome_only, refused};
+use super::{Conversation, Cursor, channel, outcome_only, refused};
+use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::number::{ChangeNumber, Seq};
@@ -67,7 +70,7 @@ pub(super) fn confirm_changes(
         change: cursor.changes.max(change),
         ..CommitInfo::default()
     });
-    if change <= cursor.changes {
+    if change <= cursor.changes || conversation.head.is_channel() {
         return outcome_only(outcome);
     }
     cursor.changes = change;
@@ -79,16 +82,20 @@ pub(super) fn confirm_changes(
 
 pub(super) fn confirm(
     conversation: &mut Conversation,
-    user: &UserId,
-    device: DeviceId,
+    (user, device): (&UserId, DeviceId),
     seq: Seq,
     read: ReadMode,
+    prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if let Err(refusal) = conversation.check_member(user) {
         return refused(refusal);
     }
     if seq > conversation.head.last_seq {
         return refused(Refusal::BeyondEnd { last: conversation.head.last_seq });
+    }
+    if conversation.head.is_channel() {
+        let is_read = read != ReadMode::Unread;
+        return channel::confirm(&conversation.head, (user, device), (seq, is_read), prefetched);
     }
     let Some(before) = device_cursor(conversation, user, device) else {
         return refused(Refusal::NoSuchDevice);

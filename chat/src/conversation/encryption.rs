@@ -127,7 +127,11 @@ fn check_handshake(
 
 /// Checks the first handshake. In a group it must come from an owner or admin, and the group must
 /// be within the encrypted member limit. Either user of a direct conversation may send it.
+/// A channel cannot be encrypted.
 fn check_first_handshake(conversation: &Conversation, sender: &UserId) -> Result<(), Refusal> {
+    if conversation.head.is_channel() {
+        return Err(Refusal::NotAllowed);
+    }
     let role = conversation.members.get(sender).map(|member| member.role);
     if matches!(conversation.head.kind, ConversationKind::Group { .. }) && role < Some(Role::Admin)
     {

@@ -3,22 +3,24 @@
 //! These commands use no seq. Changes to a group go into the change log, and their position in the
 //! Raft log determines who may send and see which messages. A change that is already in effect is
 //! accepted without being recorded, so retries are harmless.
+//!
+//! Where a channel differs, the permission is checked here and [`channel`] does the rest.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::changes::{self, append_change};
 use super::{
-    Conversation, ConversationHead, ConversationKind, Departure, HistoryVisibility, Member, Role,
-    encryption, head_info, outcome_only, refused,
+    ChannelHead, Conversation, ConversationHead, ConversationKind, Departure, HistoryVisibility,
+    Member, Role, channel, encryption, head_info, outcome_only, refused,
 };
 use crate::CustomData;
-use crate::chain::Chain;
 use crate::change::{Change, ChangeKind, ChangeWriteSet};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, LinkTarget, MemberDeparture, OutboxOp, WriteSet};
 use crate::id::{GroupId, UserId};
-use crate::limits::{MEMBERS_MAX, NAME_BYTES_MAX};
+use crate::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX, NAME_BYTES_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
@@ -32,6 +34,7 @@ pub(super) struct NewGroup<'a> {
     pub(super) history: HistoryVisibility,
     pub(super) passive: bool,
     pub(super) custom: Option<CustomData>,
+    pub(super) channel: bool,
 }
 
 pub(super) fn create_group(
@@ -59,27 +62,17 @@ pub(super) fn create_group(
     let members = new.members.iter().map(|user| (user.clone(), member(Role::Member)));
     let mut members: BTreeMap<_, _> = members.collect();
     members.insert(new.owner.clone(), member(Role::Owner));
+    if new.channel && members.len() - 1 > CHANNEL_BATCH_MAX {
+        return refused(Refusal::TooManyMembers { limit: CHANNEL_BATCH_MAX as u64 });
+    }
     if members.len() > MEMBERS_MAX {
         return refused(Refusal::TooManyMembers { limit: MEMBERS_MAX as u64 });
     }
-    let head = ConversationHead {
-        kind: ConversationKind::Group {
-            group: new.group.clone(),
-            name: new.name.to_owned(),
-            history: new.history,
-        },
-        last_seq: Seq(0),
-        last_at: at,
-        chain: Chain::default(),
-        created_at: at,
-        last_change: ChangeNumber(0),
-        last_change_at: Timestamp(0),
-        retention: None,
-        retention_spans: Vec::new(),
-        expired: Seq(0),
-        deleted: false,
-        encryption: None,
-    };
+    let (group, name) = (new.group.clone(), new.name.to_owned());
+    let kind = ConversationKind::Group { group, name, history: new.history };
+    let (member_count, membership_epoch) = (members.len() as u64, ChannelHead::FIRST_EPOCH);
+    let channel = new.channel.then_some(ChannelHead { member_count, membership_epoch });
+    let head = ConversationHead { channel, ..ConversationHead::new(kind, at) };
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
     let outbox = link_ops(id, new.group, &member_ids);
     let outcome = Outcome::Accepted(head_info(&head));
@@ -109,6 +102,9 @@ pub(super) fn add_members(
     if let Err(refusal) = authorize(conversation, by, Role::Admin) {
         return refused(refusal);
     }
+    if conversation.head.is_channel() && members.len() > CHANNEL_BATCH_MAX {
+        return refused(Refusal::TooManyMembers { limit: CHANNEL_BATCH_MAX as u64 });
+    }
     let new: BTreeSet<_> =
         members.iter().filter(|user| !conversation.members.contains_key(*user)).cloned().collect();
     if new.is_empty() {
@@ -133,6 +129,26 @@ pub(super) fn admit(
         unreachable!("authorize only passes for groups")
     };
     let outbox = link_ops(id, group, &new);
+    let returning = new.iter().filter(|user| prefetched.departures.contains_key(*user));
+    let departures = returning.map(|user| (user.clone(), Departure::default())).collect();
+    let mut applied = match conversation.head.is_channel() {
+        true => channel::admit(conversation, (new, passive), outbox),
+        false => admit_to_group(conversation, id, at, by, (new, passive), outbox),
+    };
+    if matches!(applied.outcome, Outcome::Accepted(_)) {
+        applied.writes.departures = departures;
+    }
+    applied
+}
+
+fn admit_to_group(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    by: &UserId,
+    (new, passive): (BTreeSet<UserId>, bool),
+    outbox: Vec<OutboxOp>,
+) -> ApplyResult {
     let limit = encryption::members_max(&conversation.head);
     if conversation.members.len() + new.len() > limit {
         return refused(Refusal::TooManyMembers { limit: limit as u64 });
@@ -144,11 +160,7 @@ pub(super) fn admit(
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
     conversation.progress.members_changed(&conversation.members);
     assert!(conversation.members.len() <= MEMBERS_MAX && outbox.len() == new.len());
-    let returning = new.iter().filter(|user| prefetched.departures.contains_key(*user));
-    let departures = returning.map(|user| (user.clone(), Departure::default())).collect();
-    let mut applied = group_changed(change, new, outbox);
-    applied.writes.departures = departures;
-    applied
+    group_changed(change, new, outbox)
 }
 
 pub(super) fn remove_member(
@@ -166,6 +178,9 @@ pub(super) fn remove_member(
     if let Err(refusal) = authorize(conversation, by, required) {
         return refused(refusal);
     }
+    if conversation.head.is_channel() {
+        return channel::remove_member(conversation, id, at, (by, user), prefetched);
+    }
     let Some(member) = conversation.members.remove(user) else {
         // Removing a user who has left is recorded once, to defeat the invitations created so far.
         let before = prefetched.departure(user);
@@ -180,7 +195,7 @@ pub(super) fn remove_member(
         }
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     };
-    let promoted = promote_successor(&mut conversation.members);
+    let promoted = promote_successor(&mut conversation.members, Role::Member);
     conversation.progress.members_changed(&conversation.members);
     let members = promoted.iter().chain([user]).cloned().collect();
     assert!(!conversation.is_member(user), "a removed user is not a member");
@@ -191,10 +206,7 @@ pub(super) fn remove_member(
     let (progress, joined_at) = (conversation.user_progress(user), member.joined_at);
     let (delivered, read) =
         (progress.delivered.max(joined_at), progress.public_read.max(joined_at));
-    let stored = match by == user {
-        true => Departure { left: true, ..Departure::default() },
-        false => Departure { removed: change.number, ..Departure::default() },
-    };
+    let stored = Departure::after_removal(by == user, change.number);
     let mut applied = group_changed(Arc::clone(&change), members, outbox);
     applied.writes.departures.insert(user.clone(), stored);
     let (user, floors) = (user.clone(), conversation.floors());
@@ -202,7 +214,8 @@ pub(super) fn remove_member(
     ApplyResult { event: Some(Event::MemberLeft(Box::new(departure))), ..applied }
 }
 
-/// Deletes a group. It records no change, because nobody is left to read one.
+/// Deletes a group. It records no change, because nobody is left to read one. The members of a
+/// channel are unlinked later, by [`channel::purge_members`].
 pub(super) fn delete_group(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -218,9 +231,10 @@ pub(super) fn delete_group(
         name.clear();
     }
     let unlink = |user: &UserId| OutboxOp::Unlink { user: user.clone(), conversation: id };
+    let is_channel = conversation.head.is_channel();
     ApplyResult {
         outcome: Outcome::Accepted(head_info(&conversation.head)),
-        outbox: members.iter().map(unlink).collect(),
+        outbox: members.iter().filter(|_| !is_channel).map(unlink).collect(),
         event: Some(Event::GroupDeleted { members: members.clone() }),
         writes: WriteSet {
             head: true,
@@ -274,6 +288,7 @@ pub(super) fn set_role(
         return refused(refusal);
     }
     let owners = conversation.members.values().filter(|member| member.role == Role::Owner).count();
+    let is_full = conversation.owner_and_admin_count() >= MEMBERS_MAX;
     let Some(member) = conversation.members.get_mut(user) else {
         return refused(Refusal::NoSuchUser);
     };
@@ -283,6 +298,10 @@ pub(super) fn set_role(
     if member.role == Role::Owner && owners == 1 {
         return refused(Refusal::NotAllowed);
     }
+    // Only a channel can have an ordinary member besides as many owners and admins.
+    if member.role == Role::Member && is_full {
+        return refused(Refusal::TooManyMembers { limit: MEMBERS_MAX as u64 });
+    }
     member.role = role;
     let change =
         append_change(conversation, id, at, by, ChangeKind::RoleSet { member: user.clone(), role });
@@ -290,7 +309,7 @@ pub(super) fn set_role(
 }
 
 /// Builds the result of an accepted group change.
-fn group_changed(
+pub(super) fn group_changed(
     change: Arc<Change>,
     members: BTreeSet<UserId>,
     outbox: Vec<OutboxOp>,
@@ -336,17 +355,27 @@ pub(super) fn authorize(
     }
 }
 
-/// Promotes a member to owner if no owner is left, preferring the highest role, then the earliest
-/// to join, then the lowest id.
-fn promote_successor(members: &mut BTreeMap<UserId, Member>) -> Option<UserId> {
+/// Promotes the [`successor`] among the members with at least the `eligible` role, if no owner is
+/// left.
+pub(super) fn promote_successor(
+    members: &mut BTreeMap<UserId, Member>,
+    eligible: Role,
+) -> Option<UserId> {
     if members.values().any(|member| member.role == Role::Owner) {
         return None;
     }
-    let (user, member) = members.iter_mut().min_by_key(|(user, member)| {
-        (std::cmp::Reverse(member.role), member.joined_change, (*user).clone())
-    })?;
-    member.role = Role::Owner;
-    Some(user.clone())
+    let user = successor(members.iter().filter(|(_, member)| member.role >= eligible))?.clone();
+    members.get_mut(&user)?.role = Role::Owner;
+    Some(user)
+}
+
+/// Returns the candidate who follows the last owner, preferring the highest role, then the earliest
+/// to join, then the lowest id.
+pub(super) fn successor<'a>(
+    candidates: impl Iterator<Item = (&'a UserId, &'a Member)>,
+) -> Option<&'a UserId> {
+    let ranks = candidates.map(|(user, member)| (Reverse(member.role), member.joined_change, user));
+    ranks.min().map(|(_, _, user)| user)
 }
 
 fn link_ops(

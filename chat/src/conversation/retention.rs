@@ -72,10 +72,12 @@ impl ConversationHead {
     }
 
     /// Returns the latest period under which messages may still expire, even if it was turned off.
-    /// A deleted group has the shortest period until all its messages are erased.
+    /// A deleted group has the shortest period until all its messages are erased, and a deleted
+    /// channel also until its member rows are.
     pub fn pending_retention(&self) -> Option<Retention> {
         if self.deleted {
-            return (self.expired < self.last_seq).then_some(Retention(1));
+            let has_rows = self.expired < self.last_seq || self.has_members_to_purge();
+            return has_rows.then_some(Retention(1));
         }
         self.retention.or(self.retention_spans.last().map(|span| span.retention))
     }

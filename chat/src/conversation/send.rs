@@ -7,7 +7,8 @@
 //!    wrongly promise that nothing was written.
 //! 2. A non-member is refused, without learning whether a direct conversation exists. So is a user
 //!    whom the receiver has blocked.
-//!    A direct conversation with a deleted user refuses both sides.
+//!    A direct conversation with a deleted user refuses both sides, and a channel refuses its
+//!    ordinary members.
 //! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
 //! 4. A reused message id is a conflict.
 //! 5. A message that is too large, or refers to a message that does not exist, is refused.
@@ -29,7 +30,6 @@ use super::{
     Conversation, ConversationHead, ConversationKind, Member, Producer, Role, encryption,
     outcome_only, refused,
 };
-use crate::chain::Chain;
 use crate::command::{PrefetchedRows, SendDedupRecord, SendMessage};
 use crate::event::{ApplyResult, Event, LinkTarget, OutboxOp, WriteSet};
 use crate::fingerprint::Fingerprint;
@@ -85,6 +85,7 @@ fn check_send(
     if !planted::bug(planted::Bug::MembershipNotChecked) {
         conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
     }
+    conversation.check_may_post(&command.sender).map_err(Outcome::Refused)?;
     if command.receiver.is_some()
         && command.receiver.as_ref() != conversation.peer_of(&command.sender)
     {
@@ -228,20 +229,8 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
         passive: false,
     };
     let members: BTreeMap<_, _> = [(low.clone(), member), (high.clone(), member)].into();
-    let head = ConversationHead {
-        kind: ConversationKind::Direct { low: low.clone(), high: high.clone() },
-        last_seq: Seq(0),
-        last_at: at,
-        chain: Chain::default(),
-        created_at: at,
-        last_change: ChangeNumber(0),
-        last_change_at: Timestamp(0),
-        retention: None,
-        retention_spans: Vec::new(),
-        expired: Seq(0),
-        deleted: false,
-        encryption: None,
-    };
+    let kind = ConversationKind::Direct { low: low.clone(), high: high.clone() };
+    let head = ConversationHead::new(kind, at);
     let mut conversation = Conversation {
         head,
         members,
@@ -330,7 +319,8 @@ fn accept(
         }
     }
     // Without other members, the message counts as delivered and read immediately.
-    let reached = if conversation.members.len() == 1 { message.seq } else { Seq(0) };
+    let is_alone = conversation.members.len() == 1;
+    let reached = if is_alone { conversation.head.last_receipt_seq() } else { Seq(0) };
     let (seq, at) = (message.seq, message.at);
     let info =
         CommitInfo { seq, at, order, delivered: reached, read: reached, ..CommitInfo::default() };

@@ -61,13 +61,13 @@ impl Conversation {
 }
 
 /// Charges and refunds what an applied command stored and erased, and adds the resulting rows and
-/// reports to `applied`. An `invitee` pays for their own admission, although the change names the
-/// inviter: otherwise they could use up the inviter's quota by joining and leaving.
+/// reports to `applied`. `payer` is charged for new members. An invitee pays for their own
+/// admission: otherwise they could use up the inviter's quota by joining and leaving.
 pub(super) fn update_usage(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    invitee: Option<&UserId>,
+    payer: Option<&UserId>,
     prefetched: &PrefetchedRows,
     applied: &mut ApplyResult,
 ) {
@@ -110,8 +110,11 @@ pub(super) fn update_usage(
         let rows = conversation.members.len() as u64 * ROW_OVERHEAD_BYTES;
         adjust_row(owner, GROUP_OVERHEAD_BYTES + rows + custom as u64, 0);
     }
+    if let (Some(Event::ChannelMembers { added, .. }), Some(payer)) = (&*event, payer) {
+        adjust_row(payer, added.len() as u64 * ROW_OVERHEAD_BYTES, 0);
+    }
     if let Some(written) = &writes.change {
-        adjust_row(invitee.unwrap_or(&written.change.by), change_bytes(&written.change.kind), 0);
+        adjust_row(payer.unwrap_or(&written.change.by), change_bytes(&written.change.kind), 0);
         if let (Some(_), Some(target)) = (&written.erased_message, &prefetched.target) {
             adjust_row(&target.message.sender, 0, erasable_bytes(target));
         }
@@ -169,6 +172,7 @@ mod tests {
             history: HistoryVisibility::All,
             passive: true,
             custom: None,
+            channel: false,
         });
         let invitation = InvitationId { expires_at: Timestamp(2), change: ChangeNumber(0) };
         let accept =

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::progress::{LowestTwo, ReceiptFloors, UserProgress};
-use super::{Conversation, ConversationHead, Member};
+use super::{ChannelMember, Conversation, ConversationHead, Member};
 use crate::id::UserId;
 use crate::number::Seq;
 
@@ -65,11 +65,14 @@ pub struct ConversationView {
 impl Conversation {
     /// Returns whether the conversation stores its [`ReceiptSummary`] and its members' progress.
     pub fn stores_receipts(&self) -> bool {
-        self.members.len() > MEMBERS_WITHOUT_SUMMARY_MAX
+        !self.head.is_channel() && self.members.len() > MEMBERS_WITHOUT_SUMMARY_MAX
     }
 
     /// Summarises the members' progress, in one pass over them.
     pub fn receipt_summary(&self) -> ReceiptSummary {
+        if self.head.is_channel() {
+            return ReceiptSummary::default();
+        }
         let [mut visible_after, mut delivered, mut read] =
             [(); 3].map(|()| Vec::with_capacity(self.members.len()));
         // Both maps are sorted by user, so a merge replaces one lookup per member.
@@ -93,7 +96,7 @@ impl Conversation {
         }
     }
 
-    /// Returns the view for `users`.
+    /// Returns the view for `users`. For a channel, use [`ConversationView::of_channel`].
     pub fn view<'a>(&self, users: impl IntoIterator<Item = &'a UserId>) -> ConversationView {
         let entry = |user: &UserId| {
             Some((user.clone(), (*self.members.get(user)?, self.user_progress(user))))
@@ -104,9 +107,29 @@ impl Conversation {
 }
 
 impl ConversationView {
+    /// Builds the view of a channel from its head and from member `rows` that were read after it.
+    /// What the rows say about later messages than the head's is ignored.
+    pub fn of_channel(
+        head: ConversationHead,
+        rows: impl IntoIterator<Item = (UserId, ChannelMember)>,
+    ) -> Self {
+        let entry = |(user, ChannelMember { member, read }): (UserId, ChannelMember)| {
+            let read = read.min(head.last_seq);
+            let progress = UserProgress { delivered: read, read, public_read: Seq(0) };
+            let is_member = !head.deleted && member.joined_at <= head.last_seq;
+            is_member.then_some((user, (member, progress)))
+        };
+        let members = rows.into_iter().filter_map(entry).collect();
+        Self { head, receipts: ReceiptSummary::default(), members }
+    }
+
     /// Returns the number of members of the conversation.
     pub fn member_count(&self) -> usize {
-        self.receipts.visible_after.count_at_or_above(Seq(0)) as usize
+        match self.head.channel {
+            Some(_) if self.head.deleted => 0,
+            Some(channel) => channel.member_count as usize,
+            None => self.receipts.visible_after.count_at_or_above(Seq(0)) as usize,
+        }
     }
 
     /// Returns the first seq that `user` may see, or `None` for a non-member.
@@ -124,7 +147,7 @@ impl ConversationView {
         ReceiptFloors {
             delivered: self.receipts.delivered_floor.clone(),
             read: self.receipts.read_floor.clone(),
-            last_seq: self.head.last_seq,
+            last_seq: self.head.last_receipt_seq(),
         }
     }
 
@@ -143,6 +166,9 @@ impl ConversationView {
         seq: Seq,
         position: impl Fn(&UserProgress) -> Seq,
     ) -> Vec<&UserId> {
+        if self.head.is_channel() {
+            return Vec::new();
+        }
         let reached = self.members.iter().filter(|(_, (member, progress))| {
             self.head.first_visible_seq(member) <= seq && position(progress) >= seq
         });

@@ -42,6 +42,7 @@ fn create(others: usize) -> Command {
         history: HistoryVisibility::All,
         passive: false,
         custom: None,
+        channel: false,
     }
 }
 

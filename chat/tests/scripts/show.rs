@@ -103,6 +103,7 @@ fn event(event: &Event) -> String {
         ),
         Event::Changed(change) => format!("  event: {}", self::change(change)),
         Event::MemberLeft(departure) => format!("  event: {}", self::change(&departure.change)),
+        Event::ChannelMembers { .. } | Event::ChannelRead { .. } => format!("  event: {event:?}"),
         Event::GroupCreated => "  event: group created".to_owned(),
         Event::GroupDeleted { members } => format!("  event: group deleted for {}", names(members)),
     }

@@ -301,6 +301,7 @@ impl World {
                 history,
                 passive: false,
                 custom: None,
+                channel: false,
             },
         )
     }

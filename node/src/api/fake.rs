@@ -5,6 +5,7 @@
 //! immediately. Tests can inject faults.
 
 mod assets;
+mod channels;
 mod events;
 mod feed;
 mod fixtures;
@@ -69,6 +70,7 @@ use crate::shard::trace::MessageTracer;
 #[derive(Default)]
 struct FakeState {
     conversations: BTreeMap<ConversationId, Conversation>,
+    channels: channels::ChannelRows,
     messages: BTreeMap<(ConversationId, Seq), Message>,
     earlier: BTreeMap<(ConversationId, MessageId, DeviceId), SendDedupRecord>,
     changes: BTreeMap<(ConversationId, ChangeNumber), Change>,
@@ -453,13 +455,18 @@ impl FakeCluster {
         let mut prefetched = state.prefetch(id, command);
         state.moderation.prefetch(id, command, &mut prefetched);
         let mut current = state.conversations.remove(&id);
+        if let Some(conversation) = &current {
+            state.channels.prefetch((id, conversation), command, &mut prefetched);
+        }
         let applied = chat::apply(&mut current, id, self.clock.now(), command.clone(), &prefetched);
         state.moderation.store(id, &applied.writes);
+        state.channels.store(id, &applied.writes);
         let mut events = Vec::new();
         if let Some(conversation) = current {
             let audience = Arc::new(Audience {
                 kind: conversation.head.kind.clone(),
                 members: conversation.members.clone(),
+                is_channel: conversation.head.is_channel(),
             });
             events.extend(
                 applied

@@ -500,6 +500,7 @@ async fn invitation_respects_member_limit_of_plain_and_encrypted_groups() {
             history: chat::HistoryVisibility::All,
             passive: false,
             custom: None,
+            channel: false,
         };
         fake.apply(id, &create);
         if name == "encrypted" {

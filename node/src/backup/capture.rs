@@ -422,6 +422,8 @@ fn is_user_row(key: &Key) -> bool {
         | Key::DeadLetter(..) => true,
         Key::Head(_)
         | Key::Member(..)
+        | Key::ChannelMember(..)
+        | Key::ChannelUsage(..)
         | Key::Blocks(_)
         | Key::Receipts(_)
         | Key::Departure(..)

@@ -50,6 +50,7 @@ struct ConversationProgress {
     seq: Seq,
     chain: Chain,
     change: ChangeNumber,
+    channel_members: u64,
 }
 
 /// The state of one pass over the rows.
@@ -150,6 +151,7 @@ impl StateChecker<'_> {
             Key::Head(_)
             | Key::Producer(..)
             | Key::Usage(..)
+            | Key::ChannelUsage(..)
             | Key::Cursor(..)
             | Key::EndedDevices(..)
             | Key::Message(..)
@@ -162,16 +164,10 @@ impl StateChecker<'_> {
             | Key::GroupCustom(_)
             | Key::GroupInfo(_) => self.check_conversation_row(parsed, value),
             Key::Member(id, user) => {
-                let decoded = row::decode_member(value).map(drop);
-                self.require_conversation(id, "a member");
-                if self.tables.get(&keys::user(&user))?.is_none() && (self.is_held)(user.slot()) {
-                    self.add_problem(format_args!(
-                        "conversation {id} has a member without an account"
-                    ));
-                }
-                self.ensure_listed(id, &user)?;
-                decoded
+                self.check_member(id, &user)?;
+                row::decode_member(value).map(drop)
             }
+            Key::ChannelMember(id, user) => self.check_channel_member(id, &user, value)?,
             Key::Device(user, _) => {
                 self.require_account(&user, "a device");
                 self.reconcile_device(key, value)?
@@ -205,18 +201,53 @@ impl StateChecker<'_> {
         })
     }
 
+    fn check_member(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
+        self.require_conversation(id, "a member");
+        if self.tables.get(&keys::user(user))?.is_none() && (self.is_held)(user.slot()) {
+            self.add_problem(format_args!("conversation {id} has a member without an account"));
+        }
+        self.ensure_listed(id, user)
+    }
+
+    fn check_channel_member(
+        &mut self,
+        id: ConversationId,
+        user: &UserId,
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
+        if let Some(progress) = self.conversations.get_mut(&id) {
+            progress.channel_members += 1;
+        }
+        let stored = match row::decode_channel_member(value) {
+            Ok(stored) => stored,
+            Err(error) => return Ok(Err(error)),
+        };
+        self.require_seq_exists(id, stored.read, "a read marker");
+        // An owner or admin has been checked as a member of the conversation.
+        if stored.member.role == chat::Role::Member {
+            self.check_member(id, user)?;
+        }
+        Ok(Ok(()))
+    }
+
     fn check_conversation_row(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
         match key {
             Key::Head(id) => {
                 let head = row::decode_head(value)?;
                 let (seq, change) = (Seq(0), ChangeNumber(0));
-                let progress = ConversationProgress { head, seq, chain: Chain::default(), change };
+                let progress = ConversationProgress {
+                    head,
+                    seq,
+                    chain: Chain::default(),
+                    change,
+                    channel_members: 0,
+                };
                 self.conversations.insert(id, progress);
                 self.report.conversations += 1;
             }
             Key::Message(id, seq) => self.check_message(id, seq, value)?,
             Key::Change(id, number) => self.check_change(id, number, value)?,
-            Key::Usage(id, _) => {
+            Key::Usage(id, _) | Key::ChannelUsage(id, _) => {
                 row::decode_usage(value)?;
                 self.require_conversation(id, "a usage entry");
             }
@@ -433,7 +464,7 @@ impl StateChecker<'_> {
         let (to, at) = (LinkTarget::Group(group.clone()), head.created_at);
         let link = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
         let key = keys::link(user, id);
-        if self.tables.get(&key)?.is_none() {
+        if !head.deleted && self.tables.get(&key)?.is_none() {
             self.queue_fix(&key, row::encode_list_entry(&link));
         }
         Ok(())
@@ -465,6 +496,13 @@ impl StateChecker<'_> {
             } else if progress.chain != head.chain {
                 self.add_problem(format_args!(
                     "conversation {id}: the final chain hash does not match the head"
+                ));
+            }
+            let member_count = head.channel.map_or(0, |channel| channel.member_count);
+            if progress.channel_members != member_count {
+                self.add_problem(format_args!(
+                    "conversation {id}: has {} channel members instead of {member_count}",
+                    progress.channel_members
                 ));
             }
             if progress.change != head.last_change {

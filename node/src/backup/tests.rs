@@ -92,6 +92,7 @@ fn head(chain: Chain) -> ConversationHead {
         expired: Seq(0),
         deleted: false,
         encryption: None,
+        channel: None,
     }
 }
 

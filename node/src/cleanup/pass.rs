@@ -186,6 +186,9 @@ impl CleanupWorker {
             ConversationKind::Direct { .. } => {
                 Command::Cleanup(CleanupCommand::CloseDirect { user: user.clone() })
             }
+            ConversationKind::Group { .. } if participation.view.head.is_channel() => {
+                Command::Cleanup(CleanupCommand::LeaveChannel { user: user.clone() })
+            }
             ConversationKind::Group { .. } => {
                 Command::RemoveMember { by: user.clone(), member: user.clone() }
             }

@@ -20,7 +20,7 @@ use crate::{DecodeError, change, convert, frames, row, wire};
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
         Command::Send(send) => return encode_send(id, send),
-        Command::CreateGroup { group, name, owner, members, history, passive, custom } => {
+        Command::CreateGroup { group, name, owner, members, history, passive, custom, channel } => {
             Wire::CreateGroup(log::CreateGroup {
                 group: group.as_str().to_owned(),
                 name: name.clone(),
@@ -29,6 +29,7 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
                 history_all: *history == HistoryVisibility::All,
                 passive: *passive,
                 custom: convert::custom_text(custom.as_ref()).to_owned(),
+                channel: *channel,
             })
         }
         Command::AddMembers { by, members, passive } => Wire::AddMembers(log::AddMembers {
@@ -145,6 +146,12 @@ fn cleanup_to_wire(command: &CleanupCommand) -> Wire {
         CleanupCommand::CloseDirect { user } => {
             Wire::CloseDirect(log::CloseDirect { user: user.to_string() })
         }
+        CleanupCommand::LeaveChannel { user } => {
+            Wire::LeaveChannel(log::LeaveChannel { user: user.to_string() })
+        }
+        CleanupCommand::PurgeMembers { members } => {
+            Wire::PurgeMembers(log::PurgeMembers { members: users_to_wire(members) })
+        }
         CleanupCommand::RemoveDevice { user, device, cursor, producer } => {
             Wire::RemoveDevice(log::RemoveDevice {
                 user: user.to_string(),
@@ -199,6 +206,7 @@ pub(super) fn from_wire(
             name: create.name,
             passive: create.passive,
             custom: convert::custom_field("create_group.custom", &create.custom)?,
+            channel: create.channel,
         },
         Wire::AddMembers(add) => Command::AddMembers {
             by: convert::user("add_members.by", &add.by)?,
@@ -263,6 +271,12 @@ pub(super) fn from_wire(
         }),
         Wire::CloseDirect(close) => Command::Cleanup(CleanupCommand::CloseDirect {
             user: convert::user("close_direct.user", &close.user)?,
+        }),
+        Wire::LeaveChannel(leave) => Command::Cleanup(CleanupCommand::LeaveChannel {
+            user: convert::user("leave_channel.user", &leave.user)?,
+        }),
+        Wire::PurgeMembers(purge) => Command::Cleanup(CleanupCommand::PurgeMembers {
+            members: users_from_wire("purge_members.members", &purge.members)?,
         }),
         Wire::RemoveDevice(remove) => Command::Cleanup(CleanupCommand::RemoveDevice {
             user: convert::user("remove_device.user", &remove.user)?,

@@ -20,10 +20,11 @@ fn users() -> impl Strategy<Value = BTreeSet<chat::UserId>> {
 }
 
 fn chat_command() -> impl Strategy<Value = Chat> {
-    let create = (group(), text(20), user(), users(), any::<bool>()).prop_map(
-        |(group, name, owner, members, all)| {
+    let create = (group(), text(20), user(), users(), any::<[bool; 2]>()).prop_map(
+        |(group, name, owner, members, [all, channel])| {
             let history = if all { HistoryVisibility::All } else { HistoryVisibility::SinceJoin };
-            Chat::CreateGroup { group, name, owner, members, history, passive: false, custom: None }
+            let (passive, custom) = (false, None);
+            Chat::CreateGroup { group, name, owner, members, history, passive, custom, channel }
         },
     );
     let numbers = (0..5_u64, 0..3_u64, proptest::option::of(0..3_u64));
@@ -101,6 +102,8 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
         (user(), seq(), any::<u64>().prop_map(ChangeNumber))
             .prop_map(|(user, seq, change)| Cleanup::EraseReaction { user, seq, change }),
         user().prop_map(|user| Cleanup::CloseDirect { user }),
+        user().prop_map(|user| Cleanup::LeaveChannel { user }),
+        users().prop_map(|members| Cleanup::PurgeMembers { members }),
         (user(), device(), seq(), any::<[bool; 2]>()).prop_map(removal),
     ]
 }

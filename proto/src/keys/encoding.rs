@@ -81,6 +81,9 @@ pub(super) const CURSOR: u8 = 0x03;
 pub(super) const BLOCKS: u8 = 0x04;
 pub(super) const RECEIPTS: u8 = 0x05;
 pub(super) const ENDED_DEVICES: u8 = 0x07;
+/// This and higher subkinds are not loaded with the conversation.
+pub(super) const CHANNEL_MEMBER: u8 = 0x80;
+pub(super) const CHANNEL_USAGE: u8 = 0x81;
 
 /// Subkinds of [`CHANGES`].
 pub(super) const CHANGE: u8 = 0x00;

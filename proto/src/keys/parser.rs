@@ -11,7 +11,7 @@ use super::encoding::{
     PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING,
     STATE, STORAGE, USAGE, USER,
 };
-use super::encoding::{FEED, WEBHOOKS};
+use super::encoding::{CHANNEL_MEMBER, CHANNEL_USAGE, FEED, WEBHOOKS};
 use super::moderation;
 use super::usage::{CONVERSATION_USAGE, USAGE_REPORT, decode_usage, decode_usage_report};
 use crate::DecodeError;
@@ -23,6 +23,10 @@ pub enum Key {
     Head(ConversationId),
     /// A member of a conversation.
     Member(ConversationId, UserId),
+    /// A member of a channel.
+    ChannelMember(ConversationId, UserId),
+    /// The bytes that an ordinary member stores in a channel.
+    ChannelUsage(ConversationId, UserId),
     /// A device's producer state.
     Producer(ConversationId, DeviceId),
     /// A device's cursor.
@@ -178,6 +182,12 @@ fn parse_state(key: &[u8]) -> Result<Key, DecodeError> {
         [super::encoding::RECEIPTS] => reader.finish(Key::Receipts(conversation)),
         [HEAD] => super::decode_head(key).map(Key::Head),
         [MEMBER] => super::decode_member(key).map(|(id, user)| Key::Member(id, user)),
+        [CHANNEL_MEMBER] => {
+            Ok(Key::ChannelMember(conversation, moderation::trailing_user(&mut reader)?))
+        }
+        [CHANNEL_USAGE] => {
+            Ok(Key::ChannelUsage(conversation, moderation::trailing_user(&mut reader)?))
+        }
         [ENDED_DEVICES] => {
             super::decode_ended_devices(key).map(|(id, user)| Key::EndedDevices(id, user))
         }

@@ -24,6 +24,8 @@ fn sample_keys(
     vec![
         (Key::Head(id), head(id)),
         (Key::Member(id, user_id.clone()), member(id, &user_id)),
+        (Key::ChannelMember(id, user_id.clone()), channel_member(id, &user_id)),
+        (Key::ChannelUsage(id, user_id.clone()), channel_usage(id, &user_id)),
         (Key::Producer(id, device), producer(id, device)),
         (Key::Cursor(id, device), cursor(id, device)),
         (Key::EndedDevices(id, user_id.clone()), ended_devices(id, &user_id)),
@@ -142,6 +144,7 @@ proptest! {
         id in conversation(), a in user(), b in user(),
     ) {
         prop_assert_eq!(member(id, &a).cmp(&member(id, &b)), a.cmp(&b));
+        prop_assert_eq!(within(&channel_member_range(id, Some(&a)), &channel_member(id, &b)), a < b);
         let by_slot = (a.slot(), &a).cmp(&(b.slot(), &b));
         prop_assert_eq!(super::user(&a).cmp(&super::user(&b)), by_slot);
     }
@@ -162,6 +165,7 @@ proptest! {
             );
             prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);
             prop_assert_eq!(within(&member_range(id), &bytes), matches!(key, Key::Member(..)));
+            prop_assert_eq!(within(&channel_member_range(id, None), &bytes), matches!(key, Key::ChannelMember(..)));
             prop_assert_eq!(within(&producer_range(id), &bytes), matches!(key, Key::Producer(..)));
             prop_assert_eq!(within(&cursor_range(id), &bytes), matches!(key, Key::Cursor(..)));
             prop_assert_eq!(within(&all_messages_range(id), &bytes), matches!(key, Key::Message(..)));

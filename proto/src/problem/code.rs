@@ -60,6 +60,8 @@ codes! {
     NotAMember = "not_a_member", 403, false, "Not a member of this conversation";
     /// The caller's role does not permit the operation.
     NotAllowed = "not_allowed", 403, false, "Not allowed";
+    /// The caller is a member of the channel, but neither an owner nor an admin.
+    PostingNotAllowed = "posting_not_allowed", 403, false, "Only owners and admins may post in this channel";
     /// The creator of the invitation is no longer allowed to add members to the group.
     InviterNotAllowed = "inviter_not_allowed", 403, false, "The inviter is no longer allowed to invite";
     /// The message refers to an asset that its sender may not read.

@@ -14,7 +14,10 @@ impl From<&Refusal> for ProblemCode {
             Refusal::WrongPredecessor { .. } => ProblemCode::WrongPredecessor,
             Refusal::BeyondEnd { .. } => ProblemCode::BeyondEnd,
             Refusal::NameTaken => ProblemCode::NameTaken,
-            Refusal::NotAllowed | Refusal::RemovedSinceInvitation => ProblemCode::NotAllowed,
+            Refusal::NotAllowed | Refusal::RemovedSinceInvitation | Refusal::LastOwner => {
+                ProblemCode::NotAllowed
+            }
+            Refusal::PostingNotAllowed => ProblemCode::PostingNotAllowed,
             Refusal::Blocked => ProblemCode::Blocked,
             Refusal::Banned => ProblemCode::Banned,
             Refusal::LeftGroup => ProblemCode::LeftGroup,
@@ -98,6 +101,9 @@ impl From<&Refusal> for Problem {
             Refusal::RemovedSinceInvitation => {
                 "you were removed from the group after this invitation was created; ask for a new one".to_owned()
             }
+            Refusal::LastOwner => {
+                "you are the channel's last owner; make another member an owner or admin first, or delete the channel".to_owned()
+            }
             Refusal::NoSuchAsset => "there is no such asset".to_owned(),
             Refusal::AssetNotAccessible
             | Refusal::StaleGrant
@@ -105,6 +111,7 @@ impl From<&Refusal> for Problem {
             | Refusal::NoSuchConversation
             | Refusal::NameTaken
             | Refusal::NotAllowed
+            | Refusal::PostingNotAllowed
             | Refusal::Blocked
             | Refusal::Banned
             | Refusal::LeftGroup

@@ -4,9 +4,9 @@
 
 use bytes::Bytes;
 use chat::{
-    ChangeNumber, ConversationHead, ConversationKind, Cursor, EncryptionState, EndedDevices, Epoch,
-    Fingerprint, HistoryVisibility, Member, Message, Order, Producer, Retention, Seq, Timestamp,
-    UserProgress,
+    ChangeNumber, ChannelHead, ChannelMember, ConversationHead, ConversationKind, Cursor,
+    EncryptionState, EndedDevices, Epoch, Fingerprint, HistoryVisibility, Member, Message, Order,
+    Producer, Retention, Seq, Timestamp, UserProgress,
 };
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -50,6 +50,12 @@ pub fn encode_head(head: &ConversationHead) -> Bytes {
             wire::uint64(out, 1, encryption.epoch.0);
             wire::uint64(out, 2, encryption.oldest.0);
             wire::uint64(out, 3, encryption.removal.0);
+        });
+    }
+    if let Some(channel) = &head.channel {
+        wire::nested(&mut out, 40, |out| {
+            wire::uint64(out, 1, channel.member_count);
+            wire::uint64(out, 2, channel.membership_epoch.0);
         });
     }
     wire::boolean(&mut out, 80, head.deleted);
@@ -101,6 +107,10 @@ pub fn decode_head(bytes: &[u8]) -> Result<ConversationHead, DecodeError> {
             epoch: Epoch(row.epoch),
             oldest: Epoch(row.oldest_epoch),
             removal: ChangeNumber(row.last_removal),
+        }),
+        channel: row.channel.map(|row| ChannelHead {
+            member_count: row.member_count,
+            membership_epoch: ChangeNumber(row.membership_epoch),
         }),
     })
 }
@@ -212,6 +222,20 @@ pub fn decode_member_progress(bytes: &[u8]) -> Result<(Member, UserProgress), De
     };
     let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
     Ok((member, UserProgress { delivered, read, public_read }))
+}
+
+/// Encodes a member of a channel.
+pub fn encode_channel_member(row: &ChannelMember) -> Bytes {
+    encode_member_progress(&row.member, UserProgress { read: row.read, ..UserProgress::default() })
+}
+
+/// Decodes a member of a channel.
+///
+/// # Errors
+/// [`DecodeError`] naming the invalid field.
+pub fn decode_channel_member(bytes: &[u8]) -> Result<ChannelMember, DecodeError> {
+    let (member, progress) = decode_member_progress(bytes)?;
+    Ok(ChannelMember { member, read: progress.read })
 }
 
 /// Encodes a device's producer state. It is written for every message, so it is encoded by hand to

@@ -54,6 +54,10 @@ fn head() -> impl Strategy<Value = ConversationHead> {
                     expired: extra.1,
                     deleted: last_seq.0 % 2 == 1,
                     encryption: extra.2,
+                    channel: (last_change.0 % 2 == 1).then_some(chat::ChannelHead {
+                        member_count: last_seq.0,
+                        membership_epoch: ChangeNumber(extra.1.0),
+                    }),
                 }
             },
         )
@@ -118,6 +122,8 @@ proptest! {
         let joined_change = ChangeNumber(other.0);
         let member = Member { role, joined_at: one, joined_change, passive: false };
         prop_assert_eq!(decode_member(&encode_member(&member)), Ok(member));
+        let in_channel = chat::ChannelMember { member, read: other };
+        prop_assert_eq!(decode_channel_member(&encode_channel_member(&in_channel)), Ok(in_channel));
         let producer = Producer { user: user.clone(), last_order: Order(one.0), last_message: chat::Fingerprint(!one.0), usage: chat::Usage { reported: one.0, ..Default::default() } };
         prop_assert_eq!(decode_producer(&encode_producer(&producer)), Ok(producer));
         let changes = ChangeNumber(one.0);

@@ -36,6 +36,8 @@ fn key_kind(key: &Key) -> &'static str {
     match key {
         Key::Head(_) => "head",
         Key::Member(..) => "member",
+        Key::ChannelMember(..) => "channel-member",
+        Key::ChannelUsage(..) => "channel-usage",
         Key::Producer(..) => "producer",
         Key::Cursor(..) => "cursor",
         Key::EndedDevices(..) => "ended-devices",

@@ -49,6 +49,13 @@ pub(super) fn to_shard_events(
             let members = members(Vec::new(), former.into_iter().collect());
             return vec![members, ShardEvent::GroupDeleted(conversation)];
         }
+        Event::ChannelMembers { added, removed, promotion } => {
+            let change = promotion.map(|change| ShardEvent::Change { change, audience });
+            return [members(added, removed)].into_iter().chain(change).collect();
+        }
+        Event::ChannelRead { user, device, read } => {
+            ShardEvent::ChannelRead { conversation, user, device, read }
+        }
         Event::GroupCreated => {
             let added = match audience.kind {
                 ConversationKind::Group { .. } => audience.members.keys().cloned().collect(),

@@ -46,6 +46,7 @@ impl FakeCluster {
                 history,
                 passive: false,
                 custom: None,
+                channel: false,
             },
         );
         id

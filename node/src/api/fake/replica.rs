@@ -4,16 +4,31 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use chat::{
-    Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId,
-    EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer, PushId,
-    PushRegistration, Seq, StorageUsage, UserId,
+    Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
+    ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
+    DeviceId, EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer,
+    PushId, PushRegistration, Seq, StorageUsage, UserId,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
 
 use super::FakeCluster;
 use crate::shard::history::{Direction, MessageLocation, MessageRange, Replica};
+
+impl FakeCluster {
+    fn view_of<'a>(
+        &self,
+        id: ConversationId,
+        conversation: &Conversation,
+        users: impl Iterator<Item = &'a UserId>,
+    ) -> ConversationView {
+        if !conversation.head.is_channel() {
+            return conversation.view(users);
+        }
+        let rows = self.state.lock().channels.members(id, users);
+        ConversationView::of_channel(conversation.head.clone(), rows)
+    }
+}
 
 impl Replica for FakeCluster {
     fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError> {
@@ -28,16 +43,14 @@ impl Replica for FakeCluster {
         id: ConversationId,
         users: &[&UserId],
     ) -> Result<Option<ConversationView>, StoreError> {
-        Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
+        Ok(self.conversation(id)?.map(|loaded| self.view_of(id, &loaded, users.iter().copied())))
     }
 
     fn view_of_all_members(
         &self,
         id: ConversationId,
     ) -> Result<Option<ConversationView>, StoreError> {
-        Ok(self
-            .conversation(id)?
-            .map(|conversation| conversation.view(conversation.members.keys())))
+        Ok(self.conversation(id)?.map(|loaded| self.view_of(id, &loaded, loaded.members.keys())))
     }
 
     fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
@@ -47,8 +60,12 @@ impl Replica for FakeCluster {
 
     fn member(&self, id: ConversationId, user: &UserId) -> Result<Option<Member>, StoreError> {
         self.members_read.fetch_add(1, Ordering::Relaxed);
-        let member = |stored: &Conversation| stored.members.get(user).copied();
-        let member = self.state.lock().conversations.get(&id).and_then(member);
+        let state = self.state.lock();
+        let stored = state.conversations.get(&id).filter(|stored| !stored.head.deleted);
+        let in_channel = || state.channels.member(id, user).map(|row| row.member);
+        let member =
+            stored.and_then(|stored| stored.members.get(user).copied().or_else(in_channel));
+        drop(state);
         self.run_pending_removal();
         Ok(member)
     }
@@ -151,6 +168,15 @@ impl Replica for FakeCluster {
         Ok(state.conversations.get(&id).map(|stored| stored.members.clone()).unwrap_or_default())
     }
 
+    fn channel_member_rows(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError> {
+        Ok(self.state.lock().channels.page(id, after, limit))
+    }
+
     fn settings(&self, user: &UserId) -> Result<Settings, StoreError> {
         Ok(self.state.lock().users.get(user).map(Settings::from).unwrap_or_default())
     }
@@ -197,7 +223,9 @@ impl Replica for FakeCluster {
     ) -> Result<Vec<ConversationId>, StoreError> {
         let state = self.state.lock();
         let joined = state.conversations.iter().filter(|(id, conversation)| {
-            Some(**id) > after && (conversation.is_member(user) || conversation.sent_by(user) > 0)
+            let is_member =
+                conversation.is_member(user) || state.channels.member(**id, user).is_some();
+            Some(**id) > after && (is_member || conversation.sent_by(user) > 0)
         });
         Ok(joined.map(|(id, _)| *id).take(limit).collect())
     }

@@ -64,7 +64,9 @@ impl Repairer<'_> {
                     last_at = last_at.max(head.last_at);
                     self.ensure_listed(id, &head, repairs)?;
                 }
-                Ok(Key::Member(_, user)) => _ = self.ensure_account(&user, repairs)?,
+                Ok(Key::Member(_, user) | Key::ChannelMember(_, user)) => {
+                    self.ensure_account(&user, repairs)?;
+                }
                 Ok(Key::Asset(id)) => {
                     let Ok(asset) = row::decode_asset(&value) else { continue };
                     self.collect_asset(id, asset, repairs)?;

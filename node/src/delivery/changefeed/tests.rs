@@ -308,7 +308,7 @@ fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
     let message = fake.messages(id, MessageRange::single(Seq(1))).expect("memory").remove(0);
     let kind: ConversationKind = fake.head(id).expect("memory").expect("it exists").kind;
     let members: BTreeMap<_, Member> = fake.members(id).expect("memory");
-    let audience = Arc::new(Audience { kind, members });
+    let audience = Arc::new(Audience { kind, members, is_channel: false });
     let event = ShardEvent::Message { message: Arc::new(message), audience };
     assert!(FeedEvent::select(&event, &[user("carol")].into()).is_none());
     let selected = FeedEvent::select(&event, &[user("bob"), user("carol")].into());

@@ -297,6 +297,7 @@ mod tests {
                 history,
                 passive: false,
                 custom: None,
+                channel: false,
             },
         );
         let read = |reader: &Identity, seq: u64| {

@@ -66,7 +66,7 @@ fn from_bob(seq: u64) -> Message {
 
 fn hint(message: Message) -> Hint {
     let members = BTreeMap::new();
-    let audience = Arc::new(Audience { kind: (*kind()).clone(), members });
+    let audience = Arc::new(Audience { kind: (*kind()).clone(), members, is_channel: false });
     Hint::Message(Arc::new(SharedMessage::new(Arc::new(message), audience)))
 }
 

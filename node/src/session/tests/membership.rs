@@ -27,6 +27,7 @@ async fn removed_member_gets_nothing_more_and_new_one_starts_at_join() {
             history: HistoryVisibility::SinceJoin,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     fake.send_in(id, &alice, None, "one");
@@ -57,6 +58,7 @@ async fn rejoined_member_does_not_get_messages_sent_in_between() {
         history,
         passive: false,
         custom: None,
+        channel: false,
     };
     fake.apply(id, &create);
     let (mut bob_conn, _) = connect_caught_up(&context, &bob).await;
@@ -92,6 +94,7 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     fake.send_in(id, &alice, None, "one");
@@ -165,6 +168,7 @@ async fn binary_session_stays_idle_until_last_member_confirms() {
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     let seq = fake.send_in(id, &alice, None, "one");

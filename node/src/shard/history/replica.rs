@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use chat::{
-    Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationKind, ConversationListEntry, ConversationView, Cursor, Device,
-    DeviceId, EndedDevices, Fence, HistoryVisibility, Member, Message, MessageId, NameClaim,
-    Overlay, Producer, PushId, PushRegistration, Seq, StorageUsage, UserId,
+    Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
+    ConversationHead, ConversationId, ConversationKind, ConversationListEntry, ConversationView,
+    Cursor, Device, DeviceId, EndedDevices, Fence, HistoryVisibility, Member, Message, MessageId,
+    NameClaim, Overlay, Producer, PushId, PushRegistration, Seq, StorageUsage, UserId,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
@@ -55,7 +55,7 @@ impl MessageRange {
 /// A method fails only on a storage error, which is never the caller's fault.
 pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
     /// Returns a conversation's full state, without its messages. Reads a row per member and
-    /// device, so prefer [`Replica::view`].
+    /// device, so prefer [`Replica::view`]. It has only the owners and admins of a channel.
     fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError>;
     /// Returns a conversation's head and receipts, with the membership and progress of `users`.
     /// The number of rows read does not grow with the size of a group.
@@ -65,6 +65,7 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
         users: &[&UserId],
     ) -> Result<Option<ConversationView>, StoreError>;
     /// Like [`Replica::view`], for all members. In a large group it reads no row of a device.
+    /// It has only the owners and admins of a channel.
     fn view_of_all_members(
         &self,
         id: ConversationId,
@@ -109,8 +110,26 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
     /// Returns the MLS group info that a device needs to join an encrypted conversation, or `None`
     /// if the conversation is not encrypted.
     fn group_info(&self, id: ConversationId) -> Result<Option<GroupInfo>, StoreError>;
-    /// Returns all members.
+    /// Returns all members. Of a channel, only its owners and admins.
     fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError>;
+    /// Returns the first `limit` members of a channel after `after`, ascending by user id. They
+    /// include its owners and admins.
+    fn channel_members(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError> {
+        let rows = self.channel_member_rows(id, after, limit)?;
+        Ok(if self.head(id)?.is_some_and(|head| !head.deleted) { rows } else { Vec::new() })
+    }
+    /// Like [`Replica::channel_members`], but also finds the rows that a deleted channel still has.
+    fn channel_member_rows(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError>;
     /// Returns a user's settings.
     fn settings(&self, user: &UserId) -> Result<Settings, StoreError>;
     /// Returns the messages with this client message id, one for each device that used it.
@@ -300,6 +319,15 @@ impl Replica for ShardReader {
 
     fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
         Self::members(self, id)
+    }
+
+    fn channel_member_rows(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError> {
+        Self::channel_member_rows(self, id, after, limit)
     }
 
     fn settings(&self, user: &UserId) -> Result<Settings, StoreError> {

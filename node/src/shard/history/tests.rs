@@ -110,6 +110,7 @@ async fn non_members_and_removed_members_cannot_read() {
             history: HistoryVisibility::All,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     fake.send_in(id, &alice, None, "hello");
@@ -139,6 +140,7 @@ async fn new_member_sees_only_messages_since_joining() {
             history: HistoryVisibility::SinceJoin,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     fake.send_in(id, &alice, None, "before");

@@ -59,7 +59,19 @@ pub(crate) enum ShardEvent {
         /// The removed members.
         removed: Vec<UserId>,
     },
-    /// A group was deleted. Follows the `Members` event that removes its members.
+    /// The read marker of a channel's member advanced.
+    ChannelRead {
+        /// The channel.
+        conversation: ConversationId,
+        /// The member.
+        user: UserId,
+        /// The device on which they read.
+        device: DeviceId,
+        /// The new read marker.
+        read: Seq,
+    },
+    /// A group was deleted. Follows the `Members` event that removes its members, which for a
+    /// channel lists only the owners and admins.
     GroupDeleted(ConversationId),
     /// The message just stored is the conversation's only unexpired one, or the only one under its
     /// current retention period. No older message tells when it expires.
@@ -111,8 +123,11 @@ impl ShardEvent {
 pub(crate) struct Audience {
     /// The kind of conversation: direct or group.
     pub(crate) kind: ConversationKind,
-    /// Every member, with their role and the seq at which they joined.
+    /// Every member, with their role and the seq at which they joined. Of a channel, only its
+    /// owners and admins.
     pub(crate) members: BTreeMap<UserId, Member>,
+    /// Whether the group is a channel.
+    pub(crate) is_channel: bool,
 }
 
 impl Audience {

@@ -67,7 +67,7 @@ impl CachedConversation {
         let state = self.state.as_ref().expect("a conversation that emits an event exists");
         let audience = self.audience.get_or_insert_with(|| {
             let (kind, members) = (state.head.kind.clone(), state.members.clone());
-            Arc::new(Audience { kind, members })
+            Arc::new(Audience { kind, members, is_channel: state.head.is_channel() })
         });
         Arc::clone(audience)
     }
@@ -219,6 +219,9 @@ impl CommandExecutor {
         prefetched.name_taken = name_taken;
         prefetched.blocks = cached.blocks;
         prefetch::for_admission(tables, pending, id, &command, &mut prefetched)?;
+        if let Some(state) = &cached.state {
+            prefetch::for_channel(tables, pending, (id, state), &command, &mut prefetched)?;
+        }
         let members_before = cached.state.as_ref().map(|state| state.members.len());
         let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
         if let Some(state) = &cached.state {
@@ -502,6 +505,13 @@ fn push_shard_events(
         Event::GroupDeleted { members: former } => {
             events.push(members(Vec::new(), former.into_iter().collect()));
             events.push(ShardEvent::GroupDeleted(id));
+        }
+        Event::ChannelMembers { added, removed, promotion } => {
+            events.push(members(added, removed));
+            events.extend(promotion.map(|change| ShardEvent::Change { change, audience }));
+        }
+        Event::ChannelRead { user, device, read } => {
+            events.push(ShardEvent::ChannelRead { conversation: id, user, device, read });
         }
         Event::GroupCreated => {
             events.push(members(audience.members.keys().cloned().collect(), Vec::new()));

@@ -300,6 +300,8 @@ impl AtomicUnit {
         match key {
             Key::Head(id)
             | Key::Member(id, _)
+            // Otherwise a removed member could read up to the new head.
+            | Key::ChannelMember(id, _)
             | Key::Producer(id, _)
             | Key::Cursor(id, _)
             | Key::Blocks(id)

@@ -65,7 +65,7 @@ pub(super) struct PendingBatch {
     devices: BTreeSet<(UserId, DeviceId)>,
     links: BTreeSet<(UserId, ConversationId)>,
     block_list_entries: BTreeSet<(UserId, UserId)>,
-    /// Rarely used rows that commands read from the tables every time, by key; `None` deletes one.
+    /// Rows that commands read from the tables every time, by key; `None` deletes one.
     pub(super) uncached_rows: BTreeMap<Bytes, Option<Bytes>>,
     /// Changes to assets, storage usage and fences.
     pub(super) assets: PendingAssetWrites,
@@ -163,6 +163,7 @@ impl PendingBatch {
             self.text_changed.insert(id);
         }
         self.record_moderation(id, changed);
+        self.record_channel_rows(id, changed);
         if let Some(custom) = &changed.group_custom {
             self.encoded.put(keys::group_custom(id), row::encode_group_custom(custom));
         }
@@ -182,6 +183,9 @@ impl PendingBatch {
         (members_before, state): (usize, &Conversation),
         applied: &ApplyResult,
     ) {
+        if state.head.is_channel() {
+            return;
+        }
         let (stored_before, stores) =
             (members_before > MEMBERS_WITHOUT_SUMMARY_MAX, state.stores_receipts());
         if stored_before != stores {
@@ -205,6 +209,17 @@ impl PendingBatch {
     /// writing the row, so its value at the end of the batch would depend on where batches end.
     pub(super) fn put_usage(&mut self, id: ConversationId, user: &UserId, usage: Option<&Usage>) {
         put_or_delete(&mut self.encoded, keys::usage(id, user), usage.map(row::encode_usage));
+    }
+
+    fn record_channel_rows(&mut self, id: ConversationId, changed: &WriteSet) {
+        for (user, member) in &changed.channel_members {
+            let row = member.as_ref().map(row::encode_channel_member);
+            self.uncached_rows.insert(keys::channel_member(id, user), row);
+        }
+        if let Some((user, usage)) = &changed.channel_usage {
+            let row = Some(row::encode_usage(usage));
+            self.uncached_rows.insert(keys::channel_usage(id, user), row);
+        }
     }
 
     fn record_moderation(&mut self, id: ConversationId, changed: &WriteSet) {

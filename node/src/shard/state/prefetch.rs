@@ -194,6 +194,27 @@ pub(super) fn for_admission(
     Ok(())
 }
 
+/// Prefetches the rows of the channel members that a command names. Reads nothing for any other
+/// conversation.
+pub(super) fn for_channel(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    (id, state): (ConversationId, &Conversation),
+    command: &Command,
+    prefetched: &mut PrefetchedRows,
+) -> Result<(), FatalError> {
+    for user in state.channel_members_to_prefetch(command) {
+        let key = keys::channel_member(id, user);
+        let member = read_current_row(tables, pending, &key, row::decode_channel_member)?;
+        prefetched.channel_members.extend(member.map(|member| (user.clone(), member)));
+    }
+    if let Some(user) = state.channel_usage_to_prefetch(command) {
+        let key = keys::channel_usage(id, user);
+        prefetched.channel_usage = read_current_row(tables, pending, &key, row::decode_usage)?;
+    }
+    Ok(())
+}
+
 fn read_message(
     tables: &dyn Tables,
     pending: &PendingBatch,

@@ -10,10 +10,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{
-    Asset, AssetCharge, AssetId, Change, ChangeNumber, Conversation, ConversationHead,
-    ConversationId, ConversationListEntry, ConversationView, Cursor, Device, DeviceId,
-    EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer, PushId,
-    PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId, UserProgress,
+    Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
+    ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
+    DeviceId, EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer,
+    PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId, UserProgress,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -54,7 +54,8 @@ impl ShardReader {
     }
 
     /// Returns a conversation's view for `users`. A large group costs three rows and two for each
-    /// user, whatever its size. Any other conversation is scanned.
+    /// user, whatever its size. Any other conversation is scanned, which in a channel does not
+    /// include the ordinary members.
     pub(crate) fn view(
         &self,
         id: ConversationId,
@@ -71,7 +72,8 @@ impl ShardReader {
         if let Some(view) = self.stored_view(id, read_members)? {
             return Ok(Some(view));
         }
-        Ok(self.conversation(id)?.map(|conversation| conversation.view(users.iter().copied())))
+        let conversation = self.conversation(id)?;
+        conversation.map(|loaded| self.view_of(id, &loaded, users.iter().copied())).transpose()
     }
 
     /// Returns a conversation's view for all its members. With a receipt summary, this reads the
@@ -86,7 +88,24 @@ impl ShardReader {
             return Ok(Some(view));
         }
         let conversation = self.conversation(id)?;
-        Ok(conversation.map(|conversation| conversation.view(conversation.members.keys())))
+        conversation.map(|loaded| self.view_of(id, &loaded, loaded.members.keys())).transpose()
+    }
+
+    /// Returns the view of a loaded conversation. A channel costs one more row for each user.
+    fn view_of<'a>(
+        &self,
+        id: ConversationId,
+        conversation: &Conversation,
+        users: impl Iterator<Item = &'a UserId>,
+    ) -> Result<ConversationView, StoreError> {
+        if !conversation.head.is_channel() {
+            return Ok(conversation.view(users));
+        }
+        let mut rows = Vec::new();
+        for user in users {
+            rows.extend(self.channel_member(id, user)?.map(|row| (user.clone(), row)));
+        }
+        Ok(ConversationView::of_channel(conversation.head.clone(), rows))
     }
 
     /// Reads a view from a group's receipt summary. Returns `None` if there is none, or if one of
@@ -121,7 +140,37 @@ impl ShardReader {
         id: ConversationId,
         user: &UserId,
     ) -> Result<Option<Member>, StoreError> {
-        self.read_row(&keys::member(id, user), row::decode_member)
+        if let Some(member) = self.read_row(&keys::member(id, user), row::decode_member)? {
+            return Ok(Some(member));
+        }
+        let Some(stored) = self.channel_member(id, user)? else { return Ok(None) };
+        Ok(self.head(id)?.filter(|head| !head.deleted).map(|_| stored.member))
+    }
+
+    fn channel_member(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<ChannelMember>, StoreError> {
+        self.read_row(&keys::channel_member(id, user), row::decode_channel_member)
+    }
+
+    /// Returns the first `limit` member rows of a channel after `after`, even if it was deleted.
+    pub(crate) fn channel_member_rows(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError> {
+        let range = keys::channel_member_range(id, after);
+        let range = KeyRange::new(range.start, range.end);
+        let rows = self.tables.scan(range, Direction::Ascending, limit)?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, user) = keys::decode_channel_member(key).map_err(corrupt_row)?;
+                Ok((user, row::decode_channel_member(value).map_err(corrupt_row)?))
+            })
+            .collect()
     }
 
     /// Returns a device's cursor; `None` is equivalent to a cursor at 0.
@@ -461,7 +510,7 @@ impl ShardReader {
                 keys::Key::Blocks(id) => (id, false),
                 other => return Err(load::unexpected_key(&other)),
             };
-            from = keys::conversation_range(id).end;
+            from = keys::after_conversation(id);
             found.extend(exists.then_some(id));
         }
     }

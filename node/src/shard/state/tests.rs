@@ -227,6 +227,7 @@ fn create_group(group: &str, owner: &str, members: &[&str]) -> Command {
             history: HistoryVisibility::SinceJoin,
             passive: false,
             custom: None,
+            channel: false,
         },
     }
 }

@@ -41,6 +41,7 @@ pub(super) fn samples() -> Vec<Sample> {
         history: HistoryVisibility::All,
         passive: false,
         custom: None,
+        channel: false,
     };
     let open = UserCommand::OpenSession {
         password_hash: "$argon2id$".into(),

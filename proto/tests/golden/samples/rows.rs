@@ -31,6 +31,7 @@ pub(super) fn samples() -> Vec<Sample> {
         expired: Seq(0),
         deleted: false,
         encryption: None,
+        channel: None,
     };
     let direct_head = head(ConversationKind::Direct { low: user("alice"), high: user("bob") });
     let name = "The team".to_owned();
@@ -259,6 +260,7 @@ fn encryption_samples() -> Vec<Sample> {
         expired: Seq(0),
         deleted: false,
         encryption: Some(encryption),
+        channel: None,
     };
     let info = Bytes::from_static(&[3; 4]);
     let group = row::GroupInfo { epoch: Epoch(4), seq: Seq(300), info };
@@ -289,6 +291,7 @@ fn change_samples() -> Vec<Sample> {
         expired: Seq(0),
         deleted: false,
         encryption: None,
+        channel: None,
     };
     let with_retention =
         ConversationHead { retention: Some(Retention(86_400)), expired: Seq(200), ..head.clone() };

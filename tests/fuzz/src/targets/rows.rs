@@ -28,6 +28,8 @@ pub(super) fn key(data: &[u8]) {
     let round_tripped = match &key {
         Key::Head(id) => keys::head(*id),
         Key::Member(id, user) => keys::member(*id, user),
+        Key::ChannelMember(id, user) => keys::channel_member(*id, user),
+        Key::ChannelUsage(id, user) => keys::channel_usage(*id, user),
         Key::Producer(id, device) => keys::producer(*id, *device),
         Key::Cursor(id, device) => keys::cursor(*id, *device),
         Key::EndedDevices(id, user) => keys::ended_devices(*id, user),
@@ -121,6 +123,7 @@ pub(super) fn row(data: &[u8]) {
         13 => twice!(row::decode_push_registration, row::encode_push_registration),
         14 => twice!(row::decode_push_notification, row::encode_push_notification),
         15 => twice!(row::decode_dead_letter, row::encode_dead_letter),
+        19 => twice!(row::decode_channel_member, row::encode_channel_member),
         _ => twice!(row::decode_list_entry, row::encode_list_entry),
     }
 }

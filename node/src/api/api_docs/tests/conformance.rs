@@ -225,6 +225,7 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
         history: chat::HistoryVisibility::All,
         passive: false,
         custom: None,
+        channel: false,
     };
     fake.apply(id, &create);
     fake.send_in(id, &alice, None, "two");

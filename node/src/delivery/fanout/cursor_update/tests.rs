@@ -40,6 +40,7 @@ impl TestGroup {
                 history,
                 passive: false,
                 custom: None,
+                channel: false,
             },
         );
         for number in 0..MESSAGE_COUNT {

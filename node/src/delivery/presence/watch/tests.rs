@@ -177,6 +177,7 @@ async fn watch_is_refused_after_the_contact_is_removed() {
         history: HistoryVisibility::All,
         passive: false,
         custom: None,
+        channel: false,
     };
     fixture.fake.apply(id, &create);
     fixture.set(&["bob", "carol"]);
@@ -279,6 +280,7 @@ fn create_group(fake: &FakeCluster, name: &str, owner: &str, members: BTreeSet<U
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
 }

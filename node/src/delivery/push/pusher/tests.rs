@@ -77,8 +77,11 @@ fn send_with_hint(fake: &FakeCluster, hints: &PushHints, from: &str, to: &str, t
         (fake.send_direct(&sender, to, text), chat::ConversationId::direct(&user(from), &user(to)));
     let message = Arc::new(fake.messages(id, MessageRange::single(seq)).expect("memory").remove(0));
     let conversation = fake.conversation(id).expect("memory").expect("it exists");
-    let audience =
-        Arc::new(Audience { kind: conversation.head.kind, members: conversation.members });
+    let audience = Arc::new(Audience {
+        kind: conversation.head.kind,
+        members: conversation.members,
+        is_channel: false,
+    });
     hints.on_events(&[ShardEvent::Message { message, audience }]);
 }
 

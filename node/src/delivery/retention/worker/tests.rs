@@ -31,6 +31,7 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
         history: chat::HistoryVisibility::All,
         passive: false,
         custom: None,
+        channel: false,
     };
     fake.apply(id, &create);
     for number in 0..count {
@@ -231,6 +232,7 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     (0..=EXPIRE_MAX).for_each(|number| _ = fake.send_in(id, &carol, None, &format!("m{number}")));

@@ -227,6 +227,7 @@ async fn message_without_other_members_is_read_at_once() {
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     let mut conn = JsonClient::connect(&context, &alice).await;
@@ -475,6 +476,7 @@ async fn group_status_includes_delivered_count() {
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     let mut sender = JsonClient::connect(&context, &alice).await;
@@ -641,6 +643,7 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     fake.send_in(id, &alice, None, "before");
@@ -746,6 +749,7 @@ async fn status_advances_when_slowest_member_leaves() {
             history,
             passive: false,
             custom: None,
+            channel: false,
         },
     );
     for text in ["m1", "m2", "m3"] {

@@ -1,0 +1,349 @@
+//! Channels: groups in which only owners and admins post, and in which no command reads or writes
+//! rows in proportion to the members (decision 0071).
+//!
+//! Every member has a [`ChannelMember`] row outside the [`Conversation`], whose `members` are only
+//! the owners and admins. The caller prefetches the rows of the users that a command names.
+//! [`load_members`] adds them to `members`, so that the rules for groups apply unchanged, and
+//! [`unload_members`] takes the ordinary members out again.
+//!
+//! The usage of a user who has never been an owner or admin is stored outside the conversation too.
+//!
+//! Joining and leaving record no change. They advance the membership epoch instead.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::changes::append_change;
+use super::membership::{group_changed, promote_successor, successor};
+use super::{
+    CleanupCommand, Conversation, ConversationHead, Departure, Member, Role, head_info,
+    outcome_only, refused,
+};
+use crate::change::ChangeKind;
+use crate::command::{Command, PrefetchedRows};
+use crate::event::{ApplyResult, Event, OutboxOp, WriteSet};
+use crate::id::{DeviceId, UserId};
+use crate::limits::{CHANNEL_BATCH_MAX, CHANNEL_MEMBERS_MAX, MENTIONS_MAX};
+use crate::number::{ChangeNumber, Seq, Timestamp};
+use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::slot::ConversationId;
+
+/// The part of a conversation's head that only a channel has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelHead {
+    /// The number of members, including owners and admins. In a deleted channel, the number of
+    /// member rows that are yet to be deleted.
+    pub member_count: u64,
+    /// Starts at [`Self::FIRST_EPOCH`], and advances whenever users join or leave. It orders
+    /// invitations and list updates, as the change number does in a group.
+    pub membership_epoch: ChangeNumber,
+}
+
+impl ChannelHead {
+    /// The membership epoch of a new channel.
+    pub const FIRST_EPOCH: ChangeNumber = ChangeNumber(1);
+}
+
+/// One user's membership in a channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelMember {
+    /// The role, and when the user joined.
+    pub member: Member,
+    /// The read marker: the user has read all messages up to this seq on some device.
+    pub read: Seq,
+}
+
+impl ConversationHead {
+    /// Returns whether the conversation is a channel.
+    pub fn is_channel(&self) -> bool {
+        self.channel.is_some()
+    }
+
+    /// Returns the number that an invitation created now stores. Every later removal has a higher
+    /// one.
+    pub fn invitation_epoch(&self) -> ChangeNumber {
+        self.channel.map_or(self.last_change, |channel| channel.membership_epoch)
+    }
+
+    /// Returns whether this is a deleted channel that still has member rows.
+    pub fn has_members_to_purge(&self) -> bool {
+        self.deleted && self.channel.is_some_and(|channel| channel.member_count > 0)
+    }
+}
+
+impl Conversation {
+    /// Returns the users whose [channel member rows](PrefetchedRows::channel_members) must be
+    /// prefetched for `command`. There are none unless this is a channel.
+    pub fn channel_members_to_prefetch<'a>(&'a self, command: &'a Command) -> BTreeSet<&'a UserId> {
+        let with_successor = |user: &'a UserId| {
+            let is_owner = self.members.get(user).is_some_and(|member| member.role == Role::Owner);
+            let admins = self.members.iter().filter(|(_, member)| member.role == Role::Admin);
+            is_owner.then(|| successor(admins)).flatten().into_iter().chain([user])
+        };
+        match command {
+            _ if !self.head.is_channel() => BTreeSet::new(),
+            Command::Send(send) => {
+                send.body.mentions.iter().take(MENTIONS_MAX).chain([&send.sender]).collect()
+            }
+            Command::Change(change) => [&change.by].into(),
+            Command::AddMembers { by, members, .. } => {
+                members.iter().take(CHANNEL_BATCH_MAX).chain([by]).collect()
+            }
+            Command::RemoveMember { by, member } => with_successor(member).chain([by]).collect(),
+            Command::SetBan { by, user, .. } | Command::SetRole { by, member: user, .. } => {
+                [by, user].into()
+            }
+            Command::AcceptInvitation { user, .. }
+            | Command::Confirm { user, .. }
+            | Command::ConfirmChanges { user, .. }
+            | Command::RevokeInvitation { by: user, .. }
+            | Command::DeleteGroup { by: user }
+            | Command::UpdateGroup { by: user, .. }
+            | Command::SetRetention { by: user, .. } => [user].into(),
+            Command::Cleanup(CleanupCommand::LeaveChannel { user }) => {
+                with_successor(user).collect()
+            }
+            Command::Cleanup(CleanupCommand::PurgeMembers { members }) => {
+                members.iter().take(CHANNEL_BATCH_MAX).collect()
+            }
+            Command::CreateGroup { .. }
+            | Command::SetBlock { .. }
+            | Command::Cleanup(_)
+            | Command::MarkExpired { .. }
+            | Command::Expire { .. } => BTreeSet::new(),
+        }
+    }
+
+    /// Returns the user whose [channel usage row](PrefetchedRows::channel_usage) must be prefetched
+    /// for `command`: one whom it may charge or promote, and whose usage is not in this state.
+    pub fn channel_usage_to_prefetch<'a>(&self, command: &'a Command) -> Option<&'a UserId> {
+        let user = match command {
+            Command::Change(change) => &change.by,
+            Command::AcceptInvitation { user, .. }
+            | Command::SetRole { member: user, .. }
+            | Command::Cleanup(CleanupCommand::EraseReaction { user, .. }) => user,
+            _ => return None,
+        };
+        (self.head.is_channel() && !self.usage.contains_key(user)).then_some(user)
+    }
+
+    /// Refuses `user` if this is a channel and they are neither an owner nor an admin.
+    pub(super) fn check_may_post(&self, user: &UserId) -> Result<(), Refusal> {
+        match !self.head.is_channel() || self.members.get(user).is_some_and(is_owner_or_admin) {
+            true => Ok(()),
+            false => Err(Refusal::PostingNotAllowed),
+        }
+    }
+
+    pub(super) fn owner_and_admin_count(&self) -> usize {
+        self.members.values().filter(|member| is_owner_or_admin(member)).count()
+    }
+}
+
+fn is_owner_or_admin(member: &Member) -> bool {
+    member.role >= Role::Admin
+}
+
+fn channel_head(head: &mut ConversationHead) -> &mut ChannelHead {
+    head.channel.as_mut().expect("the caller has checked that this is a channel")
+}
+
+/// Adds the prefetched members and usage to a channel, for the duration of one command. Returns the
+/// user whose usage is stored outside the conversation, if the command concerns one.
+pub(super) fn load_members(
+    conversation: &mut Conversation,
+    command: &Command,
+    prefetched: &PrefetchedRows,
+) -> Option<UserId> {
+    if conversation.head.is_channel() && !conversation.head.deleted {
+        let members = prefetched.channel_members.iter();
+        conversation.members.extend(members.map(|(user, row)| (user.clone(), row.member)));
+    }
+    let user = conversation.channel_usage_to_prefetch(command)?;
+    if let Some(stored) = prefetched.channel_usage {
+        conversation.load_usage(user, stored);
+    }
+    Some(user.clone())
+}
+
+/// Takes the ordinary members out of a channel after a command, and lists the member rows that the
+/// command changed. `usage_of` is the result of [`load_members`].
+pub(super) fn unload_members(
+    conversation: &mut Conversation,
+    usage_of: Option<UserId>,
+    prefetched: &PrefetchedRows,
+    applied: &mut ApplyResult,
+) {
+    let writes = &mut applied.writes;
+    if applied.event == Some(Event::GroupCreated) {
+        let added = writes.members.iter().cloned().collect();
+        applied.event = Some(Event::ChannelMembers { added, removed: Vec::new(), promotion: None });
+    }
+    // The member rows of a deleted channel stay until they are purged.
+    if !conversation.head.deleted {
+        for user in std::mem::take(&mut writes.members) {
+            let before = prefetched.channel_members.get(&user);
+            let read = before.map_or(Seq(0), |row| row.read);
+            let after =
+                conversation.members.get(&user).map(|&member| ChannelMember { member, read });
+            if before.into_iter().chain(&after).any(|row| is_owner_or_admin(&row.member)) {
+                writes.members.insert(user.clone());
+            }
+            writes.channel_members.insert(user, after);
+        }
+    }
+    conversation.members.retain(|_, member| is_owner_or_admin(member));
+    if !writes.members.is_empty() {
+        conversation.progress.members_changed(&conversation.members);
+    }
+    let Some(user) = usage_of else { return };
+    if conversation.is_member(&user) {
+        // The usage of a promoted member moves into the conversation, and stays there.
+        writes.usage.extend(prefetched.channel_usage.map(|_| user));
+    } else if let Some(usage) = conversation.usage.remove(&user)
+        && writes.usage.remove(&user)
+    {
+        writes.channel_usage = Some((user, usage));
+    }
+}
+
+/// Makes `new` ordinary members, if the channel has room.
+pub(super) fn admit(
+    conversation: &mut Conversation,
+    (new, passive): (BTreeSet<UserId>, bool),
+    outbox: Vec<OutboxOp>,
+) -> ApplyResult {
+    let owners_and_admins = conversation.owner_and_admin_count() as u64;
+    let channel = channel_head(&mut conversation.head);
+    let member_count = channel.member_count + new.len() as u64;
+    if member_count > CHANNEL_MEMBERS_MAX as u64 + owners_and_admins {
+        return refused(Refusal::TooManyMembers { limit: CHANNEL_MEMBERS_MAX as u64 });
+    }
+    *channel = ChannelHead { member_count, membership_epoch: channel.membership_epoch.next() };
+    let head = &conversation.head;
+    let (joined_at, joined_change) = (head.last_seq, head.last_change.next());
+    let member = Member { role: Role::Member, joined_at, joined_change, passive };
+    conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
+    let added = new.iter().cloned().collect();
+    ApplyResult {
+        outcome: Outcome::Accepted(head_info(head)),
+        event: Some(Event::ChannelMembers { added, removed: Vec::new(), promotion: None }),
+        writes: WriteSet { head: true, members: new, ..WriteSet::default() },
+        outbox,
+    }
+}
+
+/// Removes `user`, unless that would leave other members without an owner. The caller has checked
+/// that `by` may remove them.
+pub(super) fn remove_member(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    (by, user): (&UserId, &UserId),
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    let Some(member) = conversation.members.get(user) else {
+        let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
+        // Removing a user who has left is recorded once, to defeat the invitations created so far.
+        let before = prefetched.departure(user);
+        if before.left && before.removed == ChangeNumber(0) {
+            let channel = channel_head(&mut conversation.head);
+            channel.membership_epoch = channel.membership_epoch.next();
+            let after = Departure { removed: channel.membership_epoch, ..before };
+            applied.writes.departures.insert(user.clone(), after);
+            applied.writes.head = true;
+        }
+        return applied;
+    };
+    let has_no_successor = member.role == Role::Owner && conversation.owner_and_admin_count() == 1;
+    if has_no_successor && channel_head(&mut conversation.head).member_count > 1 {
+        return refused(Refusal::LastOwner);
+    }
+    end_membership(conversation, id, at, (by, user))
+}
+
+/// Removes a deleted user, even if the channel then has no owner.
+pub(super) fn remove_deleted_user(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    user: &UserId,
+) -> ApplyResult {
+    match (conversation.head.is_channel(), conversation.is_member(user)) {
+        (false, _) => refused(Refusal::NotAllowed),
+        (true, false) => outcome_only(Outcome::Accepted(head_info(&conversation.head))),
+        (true, true) => end_membership(conversation, id, at, (user, user)),
+    }
+}
+
+/// Removes a member. If they were the last owner, an admin is promoted, which is a change.
+fn end_membership(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    at: Timestamp,
+    (by, user): (&UserId, &UserId),
+) -> ApplyResult {
+    conversation.members.remove(user);
+    let channel = channel_head(&mut conversation.head);
+    channel.member_count -= 1;
+    channel.membership_epoch = channel.membership_epoch.next();
+    let departure = Departure::after_removal(by == user, channel.membership_epoch);
+    let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
+    let mut promotion = None;
+    if let Some(member) = promote_successor(&mut conversation.members, Role::Admin) {
+        let kind = ChangeKind::RoleSet { member: member.clone(), role: Role::Owner };
+        let change = promotion.insert(append_change(conversation, id, at, by, kind));
+        applied = group_changed(change.clone(), [member].into(), Vec::new());
+    }
+    applied.writes.head = true;
+    applied.writes.members.insert(user.clone());
+    applied.writes.departures.insert(user.clone(), departure);
+    applied.outbox.push(OutboxOp::Unlink { user: user.clone(), conversation: id });
+    let removed = vec![user.clone()];
+    applied.event = Some(Event::ChannelMembers { added: Vec::new(), removed, promotion });
+    applied
+}
+
+/// Deletes those rows of `members` that a deleted channel still has, and unlinks their users.
+pub(super) fn purge_members(
+    conversation: &mut Conversation,
+    id: ConversationId,
+    mut members: BTreeSet<UserId>,
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    if !conversation.head.is_channel() || !conversation.head.deleted {
+        return refused(Refusal::NotAllowed);
+    }
+    if members.len() > CHANNEL_BATCH_MAX {
+        return refused(Refusal::TooManyMembers { limit: CHANNEL_BATCH_MAX as u64 });
+    }
+    members.retain(|user| prefetched.channel_members.contains_key(user));
+    channel_head(&mut conversation.head).member_count -= members.len() as u64;
+    let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
+    applied.writes.head = !members.is_empty();
+    applied.writes.retention = !members.is_empty();
+    for user in members {
+        applied.outbox.push(OutboxOp::Unlink { user: user.clone(), conversation: id });
+        applied.writes.channel_members.insert(user, None);
+    }
+    applied
+}
+
+/// Advances the read marker of a member if `is_read`. A confirmation of delivery stores nothing.
+pub(super) fn confirm(
+    head: &ConversationHead,
+    (user, device): (&UserId, DeviceId),
+    (seq, is_read): (Seq, bool),
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    let before = *prefetched.channel_members.get(user).expect("every member has a row");
+    let read = if is_read { before.read.max(seq) } else { before.read };
+    let info = CommitInfo { seq, delivered: read.max(seq), read, ..head_info(head) };
+    let mut applied = outcome_only(Outcome::Accepted(info));
+    if read > before.read {
+        applied.writes.channel_members.insert(user.clone(), Some(ChannelMember { read, ..before }));
+        applied.event = Some(Event::ChannelRead { user: user.clone(), device, read });
+    }
+    applied
+}
