@@ -176,6 +176,7 @@ pub(super) async fn show(
         "no_such_user",
         "too_many_members",
         "too_many_conversations",
+        "quota_exceeded",
     ]))),
 )]
 pub(super) async fn add(
@@ -193,6 +194,7 @@ pub(super) async fn add(
     if members.is_empty() {
         return Err(invalid_field("members", "must not be empty").into());
     }
+    state.pipeline.policies.check_new_members(&caller, id).await?;
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     let passive = !caller.is_backend();

@@ -356,3 +356,24 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
     assert_eq!(row::decode_list_entry(&link).expect("valid").to, LinkTarget::Group(group));
     assert_eq!(run_check(&*tables).reconciled, 0, "once");
 }
+
+#[test]
+fn channel_members_are_counted_and_listed() {
+    let tables = valid_tables();
+    let group = GroupId::parse("news").expect("valid");
+    let (id, ben) = (ConversationId::group(&group), user("ben"));
+    let kind =
+        ConversationKind::Group { group, name: String::new(), history: HistoryVisibility::All };
+    let channel = Some(chat::ChannelHead { member_count: 1, membership_epoch: ChangeNumber(1) });
+    let head = ConversationHead { kind, last_seq: Seq(0), channel, ..head(Chain::default()) };
+    put(&*tables, keys::head(id), row::encode_head(&head));
+    let problems = run_check(&*tables).problems;
+    assert!(problems[0].contains("has 0 channel members instead of 1"), "{problems:?}");
+    let (role, joined_at, joined_change) = (Role::Member, Seq(0), ChangeNumber(0));
+    let member = Member { role, joined_at, joined_change, passive: false };
+    let stored = chat::ChannelMember { member, read: Seq(0) };
+    put(&*tables, keys::channel_member(id, &ben), row::encode_channel_member(&stored));
+    let report = run_check(&*tables);
+    assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
+    assert!(tables.get(&keys::link(&ben, id)).expect("readable").is_some());
+}

@@ -77,6 +77,28 @@ impl Policies {
         self.require_space(&caller.user, settings.storage_quota_bytes).await.map(drop)
     }
 
+    /// Checks that `caller` has quota left if `id` is a channel, whose members can take far more
+    /// space than a group's.
+    ///
+    /// # Errors
+    /// `quota_exceeded`, or an error that prevented the check.
+    pub(crate) async fn check_new_members(
+        &self,
+        caller: &Identity,
+        id: ConversationId,
+    ) -> Result<(), Problem> {
+        if caller.is_backend() {
+            return Ok(());
+        }
+        let Err(problem) = self.require_space(&caller.user, self.quota_bytes(caller)).await else {
+            return Ok(());
+        };
+        match self.shards.head(id).await?.is_some_and(|head| head.is_channel()) {
+            true => Err(problem),
+            false => Ok(()),
+        }
+    }
+
     /// Checks that `caller` may set retention periods at all.
     ///
     /// # Errors

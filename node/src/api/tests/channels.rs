@@ -104,3 +104,14 @@ async fn long_unread_count_starts_at_the_read_marker() {
         assert_eq!(counted.expect("in memory"), unread);
     }
 }
+
+#[tokio::test]
+async fn adding_members_to_a_channel_needs_quota() {
+    for (kind, status) in [("group", 200), ("channel", 422)] {
+        let (fake, state, [alice, ..]) = news(kind).await;
+        fake.settings.lock().storage_quota_bytes = 1;
+        let dave = json!({ "members": ["dave"] });
+        let added = call(&state, &alice, "POST /v1/groups/news/members", dave).await;
+        assert_eq!(added.status, status, "{}", added.body);
+    }
+}

@@ -1,9 +1,10 @@
 //! The check of one conversation: erases its expired messages and finds when the next is due.
+//! It also deletes the member rows of a deleted channel.
 
-use chat::limits::EXPIRE_MAX;
+use chat::limits::{CHANNEL_BATCH_MAX, EXPIRE_MAX};
 use chat::{
-    ChangeMessage, Command, ConversationId, DeviceId, MessageOp, Outcome, Retention, RetentionSpan,
-    Seq, Timestamp,
+    ChangeMessage, CleanupCommand, Command, ConversationId, DeviceId, MessageOp, Outcome,
+    Retention, RetentionSpan, Seq, Timestamp, UserId,
 };
 use store::StoreError;
 use tokio::sync::Semaphore;
@@ -74,9 +75,16 @@ impl RetentionChecker {
         cluster_retention: Option<Retention>,
     ) -> Result<CheckResult, StoreError> {
         let retry_at = Some(retry_time(now));
-        let mut overdue_since = None;
+        let (mut overdue_since, mut purged_up_to) = (None, None);
         for _ in 0..COMMANDS_PER_CHECK_MAX {
             let Some(head) = shard.head(id)? else { return Ok(CheckResult::default()) };
+            if head.has_members_to_purge() {
+                purged_up_to = self.purge_members(shard, id, purged_up_to).await?;
+                if purged_up_to.is_none() {
+                    return Ok(CheckResult { next: retry_at, overdue_since });
+                }
+                continue;
+            }
             let mut next = None;
             if let Some(retention) = head.prefix_retention(cluster_retention) {
                 let oldest = Self::message_times(shard, id, head.expired, 1)?.pop();
@@ -107,6 +115,21 @@ impl RetentionChecker {
             return Ok(CheckResult { next, overdue_since });
         }
         Ok(CheckResult { next: Some(now), overdue_since })
+    }
+
+    /// Deletes the next member rows of a deleted channel. Starting `after` the last batch avoids
+    /// scanning its tombstones. Returns the last user, or `None` if nothing is known to be deleted.
+    async fn purge_members(
+        &self,
+        shard: &HeldShard,
+        id: ConversationId,
+        after: Option<UserId>,
+    ) -> Result<Option<UserId>, StoreError> {
+        let rows = shard.channel_member_rows(id, after.as_ref(), CHANNEL_BATCH_MAX)?;
+        let Some((last, _)) = rows.last().cloned() else { return Ok(None) };
+        let members = rows.into_iter().map(|(user, _)| user).collect();
+        let purge = Command::Cleanup(CleanupCommand::PurgeMembers { members });
+        Ok(self.propose(id, &purge, EXPIRE_MAX as u32).await.then_some(last))
     }
 
     /// Deletes the first expired messages of `span` on behalf of their senders. Returns when the

@@ -31,7 +31,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{ChangeNumber, ConversationId, OutboxOp, Outcome, UserCommand, UserId};
+use chat::{
+    ChangeNumber, ChannelHead, ConversationHead, ConversationId, OutboxOp, Outcome, UserCommand,
+    UserId,
+};
 use cluster_config::FeatureLevel;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -47,9 +50,9 @@ use super::applied::OutboxCounters;
 use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::router::Router;
 
-/// Maximum items on their first attempt at once. Enough to fill one log entry of each shard, few
-/// enough not to delay messages.
-const FIRST_ATTEMPTS_MAX: usize = 64;
+/// Maximum items on their first attempt at once. Enough that the 100,000 links of a channel take a
+/// few hundred commits, few enough not to delay messages.
+const FIRST_ATTEMPTS_MAX: usize = 256;
 /// Maximum items that are read but not yet delivered. Once this many wait for failing shards, all
 /// later items wait too.
 const PENDING_ITEMS_MAX: usize = 1024;
@@ -228,17 +231,20 @@ impl Outbox {
                 continue;
             }
             tokio::select! {
-                Some((number, op, result)) = in_flight.next() => match result {
-                    // Any outcome completes the item, even a refusal (unknown user, full list).
-                    Ok(outcome) => {
-                        report_refused_link(&op, &outcome);
-                        progress.pending.remove(&number);
+                Some(first) = in_flight.next() => {
+                    // All finished items at once, so that one scan replaces them.
+                    let others = std::iter::from_fn(|| in_flight.next().now_or_never().flatten());
+                    for (number, op, result) in std::iter::once(first).chain(others) {
+                        // Any outcome completes the item, even a refusal (unknown user, full list).
+                        if let Ok(outcome) = result {
+                            report_refused_link(&op, &outcome);
+                            progress.pending.remove(&number);
+                        } else {
+                            let delay = sleep(progress.record_failure(number));
+                            backing_off.push(delay.map(move |()| number).boxed());
+                        }
                     }
-                    Err(_) => {
-                        let delay = sleep(progress.record_failure(number));
-                        backing_off.push(delay.map(move |()| number).boxed());
-                    }
-                },
+                }
                 Some(number) = backing_off.next() => progress.mark_ready(number),
                 _ = status.changed() => {}
             }
@@ -330,6 +336,9 @@ impl Outbox {
     /// Returns the number of the change that added the user, and of the last change as of which the
     /// user was not a member. Each is 0 if there is no such change, or if the feature level still
     /// allows nodes that would ignore it.
+    ///
+    /// For a channel they are membership epochs: one that is not before the user joined, and one
+    /// that is before it.
     fn membership_bounds(
         &self,
         user: &UserId,
@@ -340,15 +349,26 @@ impl Outbox {
             return Ok(unspecified);
         }
         // Read the head first, so that a user added between the two reads is seen as a member.
-        let Some(head) = self.tables.get(&keys::head(conversation))? else {
-            return Ok(unspecified);
-        };
-        let last = row::decode_head(&head).map_err(corrupt_row)?.last_change;
-        let Some(member) = self.tables.get(&keys::member(conversation, user))? else {
+        let Some(head) = self.head(conversation)? else { return Ok(unspecified) };
+        let last = head.invitation_epoch();
+        if head.is_channel()
+            && self.tables.get(&keys::channel_member(conversation, user))?.is_some()
+        {
+            // The row does not say in which epoch the user joined, but none is later than this.
+            let current = self.head(conversation)?.map_or(last, |head| head.invitation_epoch());
+            return Ok((current, ChannelHead::FIRST_EPOCH));
+        }
+        let member = self.tables.get(&keys::member(conversation, user))?;
+        let Some(member) = member.filter(|_| !head.is_channel()) else {
             return Ok((ChangeNumber(0), last));
         };
         let joined = row::decode_member(&member).map_err(corrupt_row)?.joined_change;
         Ok((joined, ChangeNumber(joined.0.saturating_sub(1))))
+    }
+
+    fn head(&self, conversation: ConversationId) -> Result<Option<ConversationHead>, FatalError> {
+        let stored = self.tables.get(&keys::head(conversation))?;
+        stored.map(|stored| row::decode_head(&stored)).transpose().map_err(corrupt_row)
     }
 }
 

@@ -232,6 +232,17 @@ fn create_group(group: &str, owner: &str, members: &[&str]) -> Command {
     }
 }
 
+/// Like [`create_group`], for a channel with the id of [`team`] that alice owns.
+fn create_channel(members: &[&str]) -> Command {
+    let mut create = create_group("team", "alice", members);
+    if let Command::Conversation { command: chat::Command::CreateGroup { channel, .. }, .. } =
+        &mut create
+    {
+        *channel = true;
+    }
+    create
+}
+
 fn register(name: &str) -> Command {
     let command = UserCommand::Create {
         password_hash: "hash".to_owned(),

@@ -15,6 +15,8 @@ pub(super) fn samples() -> Vec<Sample> {
     let all = [
         ("head", Key::Head(id), keys::head(id)),
         ("member", Key::Member(id, alice.clone()), keys::member(id, &alice)),
+        ("channel_member", Key::ChannelMember(id, alice.clone()), keys::channel_member(id, &alice)),
+        ("channel_usage", Key::ChannelUsage(id, alice.clone()), keys::channel_usage(id, &alice)),
         ("producer", Key::Producer(id, device), keys::producer(id, device)),
         ("cursor", Key::Cursor(id, device), keys::cursor(id, device)),
         ("message", Key::Message(id, Seq(300)), keys::message(id, Seq(300))),

@@ -43,6 +43,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let webhooks = chat::Webhooks::from([(9, super::event_webhook())]);
     let joined_change = ChangeNumber(0);
     let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change, passive: false };
+    let in_channel = channel_samples(&group_head, member);
     let producer = Producer {
         user: user("alice"),
         last_order: Order(17),
@@ -240,7 +241,20 @@ pub(super) fn samples() -> Vec<Sample> {
     .into_iter()
     .chain(change_samples())
     .chain(encryption_samples())
+    .chain(in_channel)
     .collect()
+}
+
+/// Rows of a channel that has the given head and member otherwise.
+fn channel_samples(group: &ConversationHead, member: Member) -> [Sample; 2] {
+    let channel = chat::ChannelHead { member_count: 100_000, membership_epoch: ChangeNumber(9) };
+    let head = ConversationHead { channel: Some(channel), ..group.clone() };
+    let member = chat::ChannelMember { member, read: Seq(200) };
+    let member_row = row::encode_channel_member(&member);
+    [
+        sample("head_channel", head.clone(), row::encode_head(&head), row::decode_head),
+        sample("channel_member", member, member_row, row::decode_channel_member),
+    ]
 }
 
 /// Rows of an encrypted conversation.

@@ -244,3 +244,21 @@ async fn deleted_group_is_found_by_the_scan_until_all_its_messages_are_erased() 
     let last = fake.messages(id, MessageRange::single(Seq(EXPIRE_MAX + 1))).expect("memory");
     assert!(last[0].erased.is_some() && !is_indexed());
 }
+
+#[tokio::test(start_paused = true)]
+async fn deleted_channel_is_found_by_the_scan_until_its_members_are_purged() {
+    let (fake, worker, _) = setup(0);
+    let (carol, dave) = (fake.create_user("carol", 3), fake.create_user("dave", 4));
+    let id = fake.create_news(&carol, &dave, chat::HistoryVisibility::All);
+    let members = (0..chat::limits::CHANNEL_BATCH_MAX).map(|n| user(&format!("m{n}"))).collect();
+    fake.apply(id, &Command::AddMembers { by: carol.user.clone(), members, passive: false });
+    fake.apply(id, &Command::DeleteGroup { by: carol.user });
+    let is_indexed = || fake.conversations_with_retention(id.slot()).expect("memory").contains(&id);
+    let is_listed = || !fake.links(&dave.user).expect("memory").is_empty();
+    assert!(is_indexed() && is_listed());
+    let before = *fake.command_count.lock();
+    assert_eq!(worker.check(id, fake.clock.now(), None).await.1.next, None);
+    assert_eq!(*fake.command_count.lock() - before, 2, "1,000 members and the other two");
+    assert!(!is_indexed() && !is_listed());
+    assert!(fake.channel_member_rows(id, None, 1).expect("memory").is_empty());
+}

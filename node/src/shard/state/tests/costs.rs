@@ -495,3 +495,60 @@ fn stored_receipts_match_the_whole_conversation_in_any_batching() {
     }
     assert!(summarised.iter().all(|steps| *steps > 20), "{summarised:?}");
 }
+
+/// Returns a shard whose channel has `count` members: alice, bob and others.
+fn channel_of(count: u64) -> (TestShard, Arc<CountingTables>) {
+    let tables = Arc::new(CountingTables::default());
+    let mut shard = TestShard::open(tables.clone());
+    shard.run(&[create_channel(&["bob"]), send_in_team("alice", 1, "m1")]);
+    // Copying bob's row is much faster than adding the others with commands.
+    let bob = tables.get(&proto::keys::channel_member(team(), &user("bob"))).expect("no error");
+    let (bob, mut batch) = (bob.expect("bob is a member"), Batch::new());
+    for number in 2..count {
+        batch.put(proto::keys::channel_member(team(), &user(&format!("m{number}"))), bob.clone());
+    }
+    let mut head = shard.reader().head(team()).expect("no error").expect("it exists");
+    head.channel.as_mut().expect("it is a channel").member_count = count;
+    batch.put(proto::keys::head(team()), proto::row::encode_head(&head));
+    tables.write(batch).expect("no error");
+    let shard = shard.reopen();
+    tables.take_rows_read();
+    (shard, tables)
+}
+
+#[test]
+fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
+    let react = Command::Conversation {
+        id: team(),
+        command: chat::Command::Change(ChangeMessage {
+            by: user("bob"),
+            device: DeviceId(2),
+            change_id: MessageId::parse("c1").expect("valid"),
+            seq: Seq(1),
+            op: MessageOp::React("+1".to_owned()),
+        }),
+    };
+    let commands = [
+        send_in_team("alice", 1, "m2"),
+        send_in_team("alice", 1, "m3"),
+        confirm_in_team("bob", 2, 3, (true, false)),
+        react,
+        add_member("alice", "carol"),
+        remove_member("bob", "bob"),
+    ];
+    for count in [100, 100_000] {
+        let (mut shard, tables) = channel_of(count);
+        let costs = commands.each_ref().map(|command| {
+            let outcomes = shard.run(std::slice::from_ref(command));
+            assert!(matches!(outcomes[..], [Outcome::Accepted(_)]), "{outcomes:?}");
+            let written = tables.written.lock().len();
+            (tables.take_rows_read(), written)
+        });
+        // Rows read and written by a cold send, a warm one, a read mark, a reaction, a join and a
+        // leave. The cold send also reads four rows of state and the greatest deduplication key.
+        assert_eq!(costs, [(6, 6), (1, 6), (1, 2), (5, 7), (3, 6), (2, 7)], "{count} members");
+        let loaded = shard.reader().conversation(team()).expect("no error").expect("it exists");
+        assert_eq!(tables.take_rows_read(), 4, "the head, and alice's member, producer and usage");
+        assert_eq!(loaded.view([]).member_count() as u64, count);
+    }
+}

@@ -270,9 +270,14 @@ async fn link_and_its_unlink_are_never_in_flight_together() {
 
 #[tokio::test]
 async fn late_unlink_does_not_affect_a_readded_member() {
+    readd_bob_before_a_late_unlink(create_group("team", "alice", &["bob"])).await;
+    readd_bob_before_a_late_unlink(create_channel(&["bob"])).await;
+}
+
+async fn readd_bob_before_a_late_unlink(create: Command) {
     let route = Arc::new(ScriptedRoute::default());
     let mut shard = shard_with_route(&route);
-    shard.run(&[create_group("team", "alice", &["bob"]), remove_member("alice", "bob")]);
+    shard.run(&[create, remove_member("alice", "bob")]);
     shard.machine.set_leader_term(Some(1));
     let shard = drain_while(shard, async |machine, _| {
         while route.submitted_for("bob") < 2 {

@@ -174,3 +174,29 @@ fn non_empty_slots_lists_exactly_the_slots_with_rows() {
     assert_eq!(reader.non_empty_slots(1..700), [1]);
     assert_eq!(reader.non_empty_slots(701..last), [0; 0]);
 }
+
+#[test]
+fn channel_members_are_readable_until_the_channel_is_deleted() {
+    let mut shard = TestShard::new();
+    shard.run(&[create_channel(&["bob", "carol"])]);
+    let (reader, bob) = (shard.reader(), user("bob"));
+    let page = |after, limit| -> Vec<UserId> {
+        let page = crate::shard::history::Replica::channel_members(&reader, team(), after, limit);
+        page.expect("no error").into_iter().map(|(user, _)| user).collect()
+    };
+    let is_member = || {
+        let view = reader.view(team(), &[&bob]).expect("no error").expect("it exists");
+        let member = reader.member(team(), &bob).expect("no error");
+        assert_eq!(member, view.members.get(&bob).map(|(member, _)| *member));
+        member.is_some()
+    };
+    assert_eq!(page(None, 2), ["alice", "bob"].map(user));
+    assert_eq!(page(Some(&bob), 2), [user("carol")]);
+    assert!(is_member());
+    assert_eq!(reader.members(team()).expect("no error").len(), 1, "only the owner");
+    assert_eq!(reader.conversations_in_slot(team().slot()).expect("no error"), [team()]);
+    let command = chat::Command::DeleteGroup { by: user("alice") };
+    shard.run(&[Command::Conversation { id: team(), command }]);
+    assert!(!is_member() && page(None, 9).is_empty());
+    assert_eq!(reader.channel_member_rows(team(), None, 9).expect("no error").len(), 3);
+}

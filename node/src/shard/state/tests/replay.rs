@@ -314,3 +314,32 @@ fn command_for_unowned_slot_returns_moved_and_writes_nothing() {
     let is_owned = |key: &Bytes| owned.contains(key) || proto::keys::reserved_range().contains(key);
     assert!(shard.rows().iter().all(|(key, _)| is_owned(key)), "nothing was written elsewhere");
 }
+
+/// Generates a role change, the removal of a deleted user, or a step of deleting the channel.
+fn channel_command(generator: &CommandGenerator) -> Command {
+    let (by, member) = (user(generator.name()), user(generator.name()));
+    let roles = [chat::Role::Member, chat::Role::Admin, chat::Role::Owner];
+    let command = match generator.below(40) {
+        0 => chat::Command::DeleteGroup { by },
+        1 => chat::Command::Cleanup(chat::CleanupCommand::LeaveChannel { user: by }),
+        2..8 => chat::Command::Cleanup(chat::CleanupCommand::PurgeMembers {
+            members: [by, member].into(),
+        }),
+        number => chat::Command::SetRole { by, member, role: roles[number as usize % 3] },
+    };
+    Command::Conversation { id: team(), command }
+}
+
+#[test]
+fn channels_are_independent_of_batching_and_restarts() {
+    for seed in 0..20 {
+        let generator = CommandGenerator::new(seed);
+        let mut entries = vec![entry(1000, &[create_channel(&NAMES[..4])])];
+        entries.extend((0..100).map(|number| {
+            let commands = [generator.command(), channel_command(&generator), generator.command()];
+            entry(1000 + 50 * number, &commands)
+        }));
+        let one_batch = replay(&entries, &generator, u64::MAX, |shard| shard);
+        assert_eq!(replay(&entries, &generator, 2, TestShard::reopen), one_batch, "seed {seed}");
+    }
+}

@@ -356,13 +356,25 @@ fn concurrent_readers_see_consistent_conversations() {
 /// a member, but must not see messages sent after the removal.
 #[test]
 fn removed_member_sees_no_later_messages_during_installation() {
+    install_removal_of_bob(create_group("team", "alice", &["bob"]));
+}
+
+#[test]
+fn channel_members_are_installed_with_the_head() {
+    install_removal_of_bob(create_channel(&["bob", "carol"]));
+}
+
+/// Installs a snapshot from after bob's removal, and reads his history after every write.
+fn install_removal_of_bob(create: Command) {
     let send = |id: &str| {
         let command = chat::Command::Send(message("alice", 1, id, None));
         Command::Conversation { id: team(), command }
     };
     let entries = [
-        entry(1000, &[create_group("team", "alice", &["bob"]), send("before")]),
+        entry(1000, &[create, send("before")]),
         entry(2000, &[remove_member("alice", "bob"), send("after")]),
+        // These rows sort before bob's, and fill a batch.
+        entry(3000, &["a1", "a2", "a3", "a4"].map(|name| add_member("alice", name))),
     ];
     let mut ahead = TestShard::new();
     ahead.apply(&entries).expect("storage does not fail");
@@ -387,6 +399,7 @@ fn removed_member_sees_no_later_messages_during_installation() {
     let tables = FailingTables { inner, writes_left: AtomicUsize::new(usize::MAX), after_write };
     let mut behind = TestShard::open(Arc::new(tables));
     transfer_snapshot(&ahead, &mut behind).expect("no failure is injected");
+    assert_eq!(behind.rows(), ahead.rows());
 }
 
 /// Tables whose write buffer counts as nearly full once it holds two batches.

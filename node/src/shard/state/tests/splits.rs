@@ -459,3 +459,13 @@ fn split_result_is_independent_of_batching() {
         assert_eq!(rows_after(batches), one_batch, "{batches:?}");
     }
 }
+
+#[test]
+fn channel_keeps_its_members_in_the_new_half() {
+    let (mut replica, slots) = (SplitReplica::new(), slots_from(team()));
+    replica.apply_to_old(&[create_channel(&["bob"]), split(&slots)]);
+    let mut new = replica.open_new_half(&slots).expect("the slots are unowned");
+    let rows = collect_rows(new.view().expect("no error"));
+    assert!(rows.iter().any(|(key, _)| *key == keys::channel_member(team(), &user("bob"))));
+    accepted(&apply_commands(&mut new, &[remove_member("bob", "bob")])[0]);
+}
