@@ -68,8 +68,8 @@ pub struct SurvivorReport {
     pub config_epoch: u64,
     /// The slots of each shard in that config.
     pub shards: BTreeMap<u32, Range<u16>>,
-    /// The replicas that recovery can use: those in which this node votes and whose rows and log
-    /// together have no gap.
+    /// The replicas that recovery can use: those in which this node votes, whose rows and log
+    /// together have no gap, and that have received an entry from a leader.
     pub replicas: Vec<ShardCopy>,
     /// Shards of which this node has no such replica. With any of these, it cannot recover the
     /// cluster alone.
@@ -244,6 +244,7 @@ impl SurvivorDir {
     ///
     /// A log alone proves nothing, because it outlives a replica that was moved away. Nor do rows,
     /// unless the node votes: a replica that is arriving or being deleted has only some.
+    /// Nor does entry 0, which a bootstrap node writes by itself before it has heard from a leader.
     fn usable_replicas(
         &self,
         logs: &BTreeMap<u32, LogProgress>,
@@ -267,6 +268,7 @@ impl SurvivorDir {
             let has_gap = purged.map(|at| at.index) > position.map(|at| at.index);
             let applied = position.map(|at| (at.term, at.index));
             let last = log.map(|log| (log.term, log.index)).max(applied);
+            let last = last.filter(|(_, index)| *index > 0);
             if let Some((term, index)) = last.filter(|_| is_voter && !has_gap) {
                 let (source, history_epoch) = (CopySource::Node(node), self.cluster.history_epoch);
                 let group = group.0;
@@ -413,6 +415,11 @@ mod tests {
     /// Creates the data directory of a node that has logs for `groups`. The cluster has two shards,
     /// and a third is being split off.
     fn create_data_dir(dir: &Path, groups: &[u32]) -> Config {
+        create_data_dir_at(dir, groups, 7)
+    }
+
+    /// Like [`create_data_dir`], with logs that end at `index`.
+    fn create_data_dir_at(dir: &Path, groups: &[u32], index: u64) -> Config {
         let config = Config::parse(CONFIG_FILE, dir).expect("a valid config");
         let opened = disk::open(&config).expect("a new directory opens");
         let bootstrap = Command::Bootstrap {
@@ -434,7 +441,7 @@ mod tests {
         let mut batch = Batch::new();
         batch.put(proto::keys::cluster_config(), row);
         let initial_state =
-            raft::bootstrap_state(&[NodeId(1)].into(), 7).expect("one voter is enough");
+            raft::bootstrap_state(&[NodeId(1)].into(), index).expect("one voter is enough");
         for group in groups {
             batch.put(proto::keys::applied(GroupId(*group)), shard::encode_applied(&initial_state));
         }
@@ -477,6 +484,16 @@ mod tests {
         journal.close();
         drop(tables);
         assert_eq!(lost(), [2]);
+        assert!(matches!(recover(config, "ada"), Err(RecoverError::Refused(_))));
+    }
+
+    #[test]
+    fn replica_with_only_the_first_entry_is_not_a_surviving_copy() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let config = create_data_dir_at(dir.path(), &[0, 1, 2], 0);
+        let report = inspect(config.clone()).expect("readable");
+        assert_eq!(report.groups[&2].index, 0, "the shard has a log");
+        assert_eq!(shards_without_survivor(&[report]), [1, 2]);
         assert!(matches!(recover(config, "ada"), Err(RecoverError::Refused(_))));
     }
 
