@@ -90,16 +90,23 @@ pub(crate) struct RestoreArgs {
     pub(crate) from: PathBuf,
     #[command(flatten)]
     pub(crate) selector: BackupSelector,
-    /// Configuration file of the node to restore into, whose data directory must be empty
+    #[command(flatten)]
+    pub(crate) target: NewNodeArgs,
+}
+
+/// The node of a new cluster that `restore` or `recover merge` prepares.
+#[derive(Debug, Args)]
+pub(crate) struct NewNodeArgs {
+    /// Configuration file of the new cluster's node, whose data directory must be empty
     #[arg(long, value_name = "FILE")]
     pub(crate) config: PathBuf,
-    /// Read the node key from this file, if `storage.node_key` exists only while the node runs
+    /// Read the new node's key from this file, if `storage.node_key` exists only while it runs
     #[arg(long, value_name = "FILE")]
     pub(crate) node_key: Option<PathBuf>,
     /// Name of the new cluster; must match the configuration file
     #[arg(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Restore and report the result, then remove everything that was written
+    /// Prepare the node and report the result, then remove everything that was written
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Print the result as JSON

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::BackupSelector;
+use super::backup::{BackupSelector, NewNodeArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RecoverCommand {
@@ -93,19 +93,6 @@ pub(crate) struct MergeRecoveryArgs {
     /// of them
     #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
     pub(crate) accept_loss: Vec<u32>,
-    /// Configuration file of the new cluster's node, whose data directory must be empty
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: PathBuf,
-    /// Read the new node's key from this file, if `storage.node_key` exists only while it runs
-    #[arg(long, value_name = "FILE")]
-    pub(crate) node_key: Option<PathBuf>,
-    /// Name of the new cluster; must match the configuration file
-    #[arg(long, value_name = "NAME")]
-    pub(crate) cluster: Option<String>,
-    /// Merge and report the result, then remove everything that was written
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Print the result as JSON
-    #[arg(long)]
-    pub(crate) json: bool,
+    #[command(flatten)]
+    pub(crate) target: NewNodeArgs,
 }

@@ -334,11 +334,12 @@ pub(crate) fn verify(args: &BackupVerifyArgs) -> CommandResult {
 
 /// `synod restore`.
 pub(crate) fn restore(args: &RestoreArgs) -> CommandResult {
-    let config = start::load_stopped_config(&args.config, args.node_key.as_deref())?;
+    let target = &args.target;
+    let config = start::load_stopped_config(&target.config, target.node_key.as_deref())?;
     let source = backup_source(&args.from, &args.selector)?;
-    let restore = if args.dry_run { backup::restore_dry_run } else { backup::restore };
-    let restored = restore(&source, &config, args.cluster.as_deref()).map_err(backup_failure)?;
-    if args.json {
+    let restore = if target.dry_run { backup::restore_dry_run } else { backup::restore };
+    let restored = restore(&source, &config, target.cluster.as_deref()).map_err(backup_failure)?;
+    if target.json {
         let output = json!({
             "schema": "synod/restored/v1",
             "backup": restored.manifest.id,
@@ -352,12 +353,12 @@ pub(crate) fn restore(args: &RestoreArgs) -> CommandResult {
             "joinToken": restored.node.credentials.as_ref().map(|bootstrap| bootstrap.join_token.reveal()),
             "claim": restored.node.credentials.as_ref().map(|bootstrap| &bootstrap.claim),
             "contents": contents_to_json(&restored.node.report),
-            "dryRun": args.dry_run,
+            "dryRun": target.dry_run,
         });
         outln!("{output}");
         return Ok(Exit::Ok);
     }
-    let verb = if args.dry_run { "would contain" } else { "now contains" };
+    let verb = if target.dry_run { "would contain" } else { "now contains" };
     outln!(
         "{} {verb} a node of cluster {}, restored to {} (backup {} of cluster {}, history \
          epoch {}): {}",
@@ -369,9 +370,9 @@ pub(crate) fn restore(args: &RestoreArgs) -> CommandResult {
         restored.node.history_epoch,
         summarize(&restored.node.report, restored.manifest.assets.missing)
     );
-    if !args.dry_run {
+    if !target.dry_run {
         let command = format!("`synod restore {}` from the same directory", restored.repeat_args());
-        print_next_steps(&restored.node, &config, &args.config, &command);
+        print_next_steps(&restored.node, &config, &target.config, &command);
     }
     Ok(Exit::Ok)
 }

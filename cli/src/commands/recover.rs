@@ -240,7 +240,8 @@ fn apply(args: &ApplyRecoveryArgs) -> CommandResult {
 }
 
 fn merge(args: &MergeRecoveryArgs) -> CommandResult {
-    let config = start::load_stopped_config(&args.config, args.node_key.as_deref())?;
+    let target = &args.target;
+    let config = start::load_stopped_config(&target.config, target.node_key.as_deref())?;
     let source = match (&args.from, &args.selector) {
         (Some(dir), selector) => Some(backup::backup_source(dir, selector)?),
         (None, BackupSelector { backup: None, to: None, key: None }) => None,
@@ -248,17 +249,17 @@ fn merge(args: &MergeRecoveryArgs) -> CommandResult {
     };
     let (survivors, accept_loss) = (load_survivors(args)?, args.accept_loss.iter().copied());
     let sources = MergeSources { survivors, backup: source, accept_loss: accept_loss.collect() };
-    let merged = node::backup::merge(&sources, &config, args.cluster.as_deref(), args.dry_run);
+    let merged = node::backup::merge(&sources, &config, target.cluster.as_deref(), target.dry_run);
     let merged = merged.map_err(backup::backup_failure)?;
-    if args.json {
-        outln!("{}", merge_to_json(&merged, args.dry_run));
+    if target.json {
+        outln!("{}", merge_to_json(&merged, target.dry_run));
         return Ok(Exit::Ok);
     }
-    print_merge(&merged, args.dry_run);
-    if !args.dry_run {
+    print_merge(&merged, target.dry_run);
+    if !target.dry_run {
         outln!("Never start a node of the old cluster again.");
         let command = "`synod recover merge` with the same survivors and backup";
-        backup::print_next_steps(&merged.node, &config, &args.config, command);
+        backup::print_next_steps(&merged.node, &config, &target.config, command);
     }
     Ok(Exit::Ok)
 }
