@@ -308,6 +308,8 @@ fn merge_to_json(merged: &MergeResult, dry_run: bool) -> serde_json::Value {
         "backupAt": used.as_ref().map(|(_, at_ms)| rfc3339(*at_ms)),
         "suspendedUsers": suspended,
         "listEntriesAdded": repairs.list_entries,
+        "grantsAdded": repairs.grants,
+        "attachmentsUnavailable": repairs.attachments_unavailable,
         "assetsMissing": repairs.assets_missing,
         "assetsInObjectStore": repairs.assets_in_object_store,
         "ca": credentials.map(|bootstrap| &bootstrap.ca_file),
@@ -340,6 +342,12 @@ fn print_merge(merged: &MergeResult, dry_run: bool) {
     if !suspended_users.is_empty() {
         let users = join_ids(&suspended_users.iter().collect::<Vec<_>>());
         outln!("These users lost their accounts, and now have suspended ones: {users}");
+    }
+    if repairs.attachments_unavailable > 0 {
+        outln!(
+            "{} attachments cannot be downloaded, because their assets are lost or were deleted.",
+            repairs.attachments_unavailable
+        );
     }
     if *assets_in_object_store > 0 {
         outln!(

@@ -2,12 +2,13 @@
 //!
 //! In a backup, users are never older than the conversations that refer to them. After a merge
 //! they can be, so this pass adds the accounts and list entries that are missing. The check that
-//! follows every restore then handles the opposite case. The pass also collects the data of assets
-//! from the survivors.
+//! follows every restore then handles the opposite case. The pass also adds the asset grants that
+//! messages rely on, and collects the data of assets from the survivors.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use chat::limits::GRANTS_MAX;
 use chat::{
     AccountOrigin, AccountState, Asset, AssetId, ChangeNumber, ConversationHead, ConversationId,
     ConversationKind, ConversationListEntry, Holder, LinkTarget, Timestamp, UserId,
@@ -35,6 +36,11 @@ pub struct MergeRepairs {
     pub suspended_users: BTreeSet<UserId>,
     /// The number of direct conversations that were added to a user's list again.
     pub list_entries: u64,
+    /// The number of assets that were granted again to a conversation that references them.
+    pub grants: u64,
+    /// The number of references from messages to assets that members cannot download: the record is
+    /// lost, was deleted by its owner, or has no room for another grant.
+    pub attachments_unavailable: u64,
     /// The number of this node's assets whose data neither a survivor nor the backup had.
     pub assets_missing: u64,
     /// The number of this node's assets whose data is only in the old cluster's object store.
@@ -67,10 +73,8 @@ impl Repairer<'_> {
                 Ok(Key::Member(_, user) | Key::ChannelMember(_, user)) => {
                     self.ensure_account(&user, repairs)?;
                 }
-                Ok(Key::Asset(id)) => {
-                    let Ok(asset) = row::decode_asset(&value) else { continue };
-                    self.collect_asset(id, asset, repairs)?;
-                }
+                Ok(Key::Attachment(id, asset, _)) => self.ensure_granted(id, asset, repairs)?,
+                Ok(Key::Asset(id)) => self.collect_asset(id, repairs)?,
                 _ => {}
             }
         }
@@ -126,17 +130,43 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Stores the data of an asset that is placed on this node, and records its new holders.
-    fn collect_asset(
+    /// Grants an asset to a conversation in which a message references it. An older record lacks
+    /// the grant, and a newer one has lost it if the message was deleted in between. Without it,
+    /// members could not download the asset, and the sweep could delete it as unsent.
+    fn ensure_granted(
         &self,
+        conversation: ConversationId,
         id: AssetId,
-        mut asset: Asset,
         repairs: &mut MergeRepairs,
     ) -> Result<(), Error> {
+        match self.read_asset(id)? {
+            Some(asset) if asset.grants.contains_key(&conversation) => {}
+            Some(mut asset) if asset.grants.len() < GRANTS_MAX => {
+                let tables = &*self.storage.tables;
+                let fence = tables.get(&keys::fence(conversation))?;
+                let fence = fence.and_then(|fence| row::decode_fence(&fence).ok());
+                asset.grants.insert(conversation, fence.unwrap_or_default());
+                put_row(tables, keys::asset(id), row::encode_asset(&asset))?;
+                repairs.grants += 1;
+            }
+            _ => repairs.attachments_unavailable += 1,
+        }
+        Ok(())
+    }
+
+    /// Reads the current record of an asset. The pass's view does not have the pass's own changes.
+    fn read_asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {
+        let record = self.storage.tables.get(&keys::asset(id))?;
+        Ok(record.and_then(|record| row::decode_asset(&record).ok()))
+    }
+
+    /// Stores the data of an asset that is placed on this node, and records its new holders.
+    fn collect_asset(&self, id: AssetId, repairs: &mut MergeRepairs) -> Result<(), Error> {
         let holders = asset_holders(self.config, id.slot());
         if !holders.contains(&Holder(self.node.0)) {
             return Ok(());
         }
+        let Some(mut asset) = self.read_asset(id)? else { return Ok(()) };
         let (name, target) = (id.to_string(), &self.storage.blobs);
         let mut is_stored = target.open(&name)?.is_some();
         for source in &self.sources {

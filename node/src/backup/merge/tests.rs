@@ -4,8 +4,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use chat::{
-    AccountOrigin, AccountState, Body, ConversationId, DeviceId, Fence, MessageId, SendMessage,
-    Seq, UserCommand, UserId,
+    AccountOrigin, AccountState, Asset, AssetId, Body, ConversationId, DeviceId, Digest, Fence,
+    Holder, MessageId, SendMessage, Seq, Timestamp, UserCommand, UserId,
 };
 use cluster_config::{AdmissionState, ClusterId, NodeId, Slot, TokenKey};
 use proto::backup::{Chunk, GroupSection, Manifest};
@@ -199,6 +199,47 @@ fn shard_without_a_survivor_comes_from_the_backup_or_is_given_up_explicitly() {
     read(&tables, keys::message(disaster.conversation(), Seq(1)));
     read(&tables, keys::link(receiver, disaster.conversation()));
     assert!(!result.node.data.join(SCRATCH_DIR).exists());
+}
+
+#[test]
+fn asset_is_granted_to_each_conversation_that_references_it() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let node_config = node_config(dir.path(), "new", 1);
+    let storage = disk::open(&node_config).expect("it is new");
+    let put = |key, value| offline::put_row(&*storage.tables, key, value).expect("writable");
+    let user = |name: &str| UserId::parse(name).expect("valid");
+    let [id, lost] = [1, 2].map(|byte| AssetId::new([byte; 16]));
+    let conversations =
+        || (0..100_000).map(|n| ConversationId::direct(&user("anna"), &user(&format!("ben{n}"))));
+    // The pass reaches one conversation before the asset's record, and the other after it.
+    let before = conversations().find(|other| other.slot() < id.slot()).expect("a lower slot");
+    let after = conversations().find(|other| other.slot() > id.slot()).expect("a higher slot");
+    let asset = Asset {
+        owner: user("anna"),
+        size: 1,
+        sha256: Digest([0; 32]),
+        name: String::new(),
+        media_type: "text/plain".to_owned(),
+        created_at: Timestamp(1),
+        holders: [Holder(1)].into(),
+        grants: BTreeMap::new(),
+    };
+    put(keys::asset(id), row::encode_asset(&asset));
+    put(keys::fence(after), row::encode_fence(Fence(3)));
+    for (conversation, asset, seq) in [(before, id, 1), (before, id, 2), (after, id, 1)] {
+        put(keys::attachment(conversation, asset, Seq(seq)), Bytes::new());
+    }
+    put(keys::attachment(after, lost, Seq(2)), Bytes::new());
+
+    let (config, mut repairs) = (bootstrap(&node_config), MergeRepairs::default());
+    let repairer =
+        Repairer { storage: &storage, sources: Vec::new(), config: &config, node: NodeId(1) };
+    repairer.run(&mut repairs).expect("writable");
+    assert_eq!((repairs.grants, repairs.attachments_unavailable), (2, 1));
+    let record = storage.tables.get(&keys::asset(id)).expect("readable").expect("it exists");
+    let grants = row::decode_asset(&record).expect("valid").grants;
+    assert_eq!(grants, BTreeMap::from([(before, Fence(0)), (after, Fence(3))]));
+    storage.journal.close();
 }
 
 #[test]
