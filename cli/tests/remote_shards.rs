@@ -3,6 +3,8 @@
 //! Six real nodes run on the shipped defaults, except that webhooks may use plain HTTP on this
 //! machine. A failed step does not stop the later ones; the test reports all failures at its end.
 
+mod merge;
+
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::time::Duration;
@@ -80,6 +82,9 @@ fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
     steps.run("source failure", Box::pin(source_failure(ann, ben, &mut cluster, &replicas)));
     let outage = unavailable_shard(ben, &mut cluster, &shards, direct_slot(&ann.name));
     steps.run("unavailable shard", Box::pin(outage));
+    let slot = direct_slot(&ann.name);
+    let loss = merge::lose_a_shard_and_merge(ann, &home, &mut cluster, &shards, slot);
+    steps.run("merge after the loss of a shard", Box::pin(loss));
 
     if !steps.failures.is_empty() {
         for (number, node) in (1..).zip(&cluster.nodes) {
