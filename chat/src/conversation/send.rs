@@ -302,22 +302,7 @@ fn accept(
         encryption::advance_epoch(&mut conversation.head);
     }
     let members = activate_sender(conversation, &message);
-    let last_message = Fingerprint::from_id(&message.message_id);
-    match conversation.producers.get_mut(&message.device) {
-        Some(producer) => {
-            assert_eq!(order, producer.last_order.next(), "orders have no gaps");
-            producer.last_order = order;
-            producer.last_message = last_message;
-        }
-        None => {
-            assert_eq!(order, Order(1), "a producer starts at order 1");
-            let user = message.sender.clone();
-            conversation.producers.insert(
-                message.device,
-                Producer { user, last_order: order, last_message, usage: Default::default() },
-            );
-        }
-    }
+    advance_producer(conversation, &message);
     // Without other members, the message counts as delivered and read immediately.
     let is_alone = conversation.members.len() == 1;
     let reached = if is_alone { conversation.head.last_receipt_seq() } else { Seq(0) };
@@ -339,6 +324,27 @@ fn accept(
             ..WriteSet::default()
         },
         outbox: Vec::new(),
+    }
+}
+
+/// Records `message` as the last one of its device.
+fn advance_producer(conversation: &mut Conversation, message: &Message) {
+    let order = message.order;
+    let last_message = Fingerprint::from_id(&message.message_id);
+    match conversation.producers.get_mut(&message.device) {
+        Some(producer) => {
+            assert_eq!(order, producer.last_order.next(), "orders have no gaps");
+            producer.last_order = order;
+            producer.last_message = last_message;
+        }
+        None => {
+            assert_eq!(order, Order(1), "a producer starts at order 1");
+            let user = message.sender.clone();
+            conversation.producers.insert(
+                message.device,
+                Producer { user, last_order: order, last_message, usage: Default::default() },
+            );
+        }
     }
 }
 
