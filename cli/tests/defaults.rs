@@ -29,6 +29,7 @@ use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
 const PASSWORD: &str = "correct horse battery";
 const FCM_ACCOUNT: &str = include_str!("../../tests/tests/push/service-account.json");
 const WEBHOOK: &str = "/webhook";
+const CHANNEL_WEBHOOK: &str = "/channel";
 const BACKUP_MADE: &str = "backup completed";
 
 #[test]
@@ -53,14 +54,16 @@ fn push_files_traces_backups_and_restarts_work_on_the_shipped_defaults() {
 
     let sent = runtime.block_on(async {
         let config = Config::new(nodes.clone(), ca.clone());
-        for name in ["anna", "ben"] {
+        for name in ["anna", "ben", "carl"] {
             register(&config, &user(name), PASSWORD).await.expect("a new name");
         }
         let ben = api.session("ben", PASSWORD).await;
         register_every_kind_of_push(api, &ben, receiver.address).await;
         a_file_is_stored_and_served(api, &ben).await;
+        post_to_an_offline_member(api, &ben, receiver.address).await;
         Box::pin(send_to_an_offline_user(config, &receiver)).await
     });
+    eventually("the channel's member is notified", || receiver.count(CHANNEL_WEBHOOK) > 0);
 
     for node in 1..=3 {
         cluster.kill(node);
@@ -154,6 +157,22 @@ async fn register_every_kind_of_push(api: RestClient, token: &str, receiver: Soc
     ] {
         let (status, response) = api.call("POST /v1/push", token, registration).await;
         assert_eq!(status, 201, "{response}");
+    }
+}
+
+/// Posts in a new channel whose only other member, Carl, has a webhook at [`CHANNEL_WEBHOOK`].
+async fn post_to_an_offline_member(api: RestClient, owner: &str, receiver: SocketAddr) {
+    let carl = api.session("carl", PASSWORD).await;
+    let url = format!("http://{receiver}{CHANNEL_WEBHOOK}");
+    let channel = json!({ "kind": "channel", "groupId": "news", "members": ["carl"] });
+    let post = json!({ "groupId": "news", "messageId": "post", "messageText": "hello" });
+    for (request, token, body) in [
+        ("POST /v1/push", carl.as_str(), json!({ "kind": "webhook", "url": url })),
+        ("POST /v1/groups", owner, channel),
+        ("POST /v1/messages", owner, post),
+    ] {
+        let (status, response) = api.call(request, token, body).await;
+        assert_eq!(status / 100, 2, "{request}: {response}");
     }
 }
 

@@ -11,11 +11,16 @@
 //! The leader reads conversations with queries. It learns of new messages from the events of its
 //! own replicas ([`hints`]) and by polling the other shards ([`remote_messages`]).
 //!
+//! A channel has no cursors, so its read marker takes their place, and a member who is online when
+//! they are checked is not checked again. Only the jobs that [`channels`] schedules notify of posts.
+//! They have their own limit, so a large channel does not delay other notifications.
+//!
 //! A user is checked when an event concerns them or a timer of theirs is due, and never
 //! periodically. See [`work_queue`](crate::shard::work_queue) for restarts, leader changes and the
 //! bound on memory. Notifications carry no message content, and pushing never delays a message.
 
 mod bearer;
+mod channels;
 mod dead_letters;
 mod hints;
 mod host_limit;
@@ -51,6 +56,7 @@ pub(crate) type IsSlotLeader = Arc<dyn Fn(u16) -> bool + Send + Sync>;
 /// Answers the queries of other nodes' pushers, and those for dead letters.
 pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<remote_messages::FindRecipients>();
+    server.register::<channels::FindMembersBehind>();
     server.register::<pending::FindPending>();
     server.register::<pending::CheckNotification>();
     server.register::<dead_letters::ListDeadLetters>();

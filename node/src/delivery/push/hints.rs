@@ -14,11 +14,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use chat::{ConversationId, Message, SLOTS, UserId};
 use parking_lot::Mutex;
 
+use super::channels::NewPosts;
 use crate::shard::state::{Audience, ShardEvent, ShardListener};
 use crate::shard::work_queue::DirtySet;
 
-/// Maximum number of conversations with new messages between two collections.
-const CONVERSATIONS_MAX: usize = 1 << 16;
+/// Maximum number of conversations with new messages, and of mentions in channels, between two
+/// collections.
+const ENTRIES_MAX: usize = 1 << 16;
 
 /// The users to whom the new messages of one conversation were sent.
 pub(super) struct Recipients {
@@ -37,13 +39,15 @@ impl Recipients {
 #[derive(Default)]
 pub(super) struct NewMessages {
     pub(super) conversations: BTreeMap<ConversationId, Recipients>,
+    /// Channels are not in `conversations`, because their audience lacks the ordinary members.
+    pub(super) posts: NewPosts,
     /// How many messages did not fit. Any user may be among their recipients.
     pub(super) overflows: u64,
 }
 
 impl NewMessages {
     fn insert(&mut self, message: &Message, audience: &Arc<Audience>) {
-        let is_full = self.conversations.len() >= CONVERSATIONS_MAX;
+        let is_full = self.conversations.len() + self.posts.entry_count() >= ENTRIES_MAX;
         match self.conversations.entry(message.conversation) {
             Entry::Occupied(entry) => {
                 let recipients = entry.into_mut();
@@ -51,6 +55,7 @@ impl NewMessages {
                 recipients.only_sender.take_if(|sender| *sender != message.sender);
             }
             Entry::Vacant(_) if is_full => self.overflows += 1,
+            Entry::Vacant(_) if audience.is_channel => self.posts.insert(message),
             Entry::Vacant(entry) => {
                 let only_sender = Some(message.sender.clone());
                 entry.insert(Recipients { audience: Arc::clone(audience), only_sender });

@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use chat::UserCommand;
 use chat::limits::REASON_BYTES_MAX;
-use chat::{AccountState, Outcome, PushCommand, PushId, PushRegistration, PushTarget, UserId};
+use chat::{
+    AccountState, ConversationId, Outcome, PushCommand, PushId, PushRegistration, PushTarget,
+    UserId,
+};
 use futures::future::join_all;
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
@@ -41,6 +44,8 @@ pub(super) struct JobResult {
     /// The follow-up jobs to schedule: at most one per registration, and one for the grace period.
     /// Unless an event follows, nothing else checks the user again.
     pub(super) next: Vec<NextRun>,
+    /// The channels with pending posts, each of which needs a job of its own.
+    pub(super) channels: Vec<ConversationId>,
 }
 
 /// One round of push work for one user.
@@ -48,6 +53,9 @@ pub(super) struct PushJob {
     pub(super) context: Arc<JobContext>,
     pub(super) user: UserId,
     pub(super) grace_elapsed: bool,
+    /// If set, the job notifies only of this channel's posts; otherwise only of other messages.
+    /// Follow-up jobs are always of the second kind, and find the posts that are left.
+    pub(super) channel: Option<ConversationId>,
     pub(super) retries: UserRetries,
 }
 
@@ -57,17 +65,21 @@ type DeliveryResult = (PushId, Option<RetryState>, Option<NextRun>);
 impl PushJob {
     /// Runs the job. Failed deliveries and reads are rescheduled.
     pub(super) async fn run(self) -> JobResult {
-        match self.process().await {
-            Ok((retries, next)) => JobResult { user: self.user, retries, next },
+        let mut channels = Vec::new();
+        match self.process(&mut channels).await {
+            Ok((retries, next)) => JobResult { user: self.user, retries, next, channels },
             Err(problem) => {
                 tracing::debug!(?problem, "cannot read a user's push state; will retry");
                 let next = self.run_after(READ_FAILURE_DELAY, false).into_iter().collect();
-                JobResult { user: self.user, retries: self.retries, next }
+                JobResult { user: self.user, retries: self.retries, next, channels }
             }
         }
     }
 
-    async fn process(&self) -> Result<(UserRetries, Vec<NextRun>), Problem> {
+    async fn process(
+        &self,
+        channels: &mut Vec<ConversationId>,
+    ) -> Result<(UserRetries, Vec<NextRun>), Problem> {
         let (shards, mut next) = (&self.context.shards, Vec::new());
         let mut pushes = shards.push_registrations(&self.user).await?;
         // Lifting a suspension causes another job.
@@ -80,17 +92,19 @@ impl PushJob {
             next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
             return Ok((UserRetries::new(), next));
         }
-        let mut scan = PendingScan::new(shards, &self.user, &pushes).await?;
+        let mut scan = PendingScan::new(shards, &self.user, &pushes, self.channel).await?;
         let mut batches = Vec::new();
         if scan.has_pending().await {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
-            } else if self.context.presence.is_online(&self.user).await {
-                next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
-            } else {
+            } else if !self.context.presence.is_online(&self.user).await {
                 batches = scan.take_batches().await;
+            } else if self.channel.is_none() {
+                // No device acknowledges a post, so a member would be checked until they read it.
+                next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
             }
         }
+        channels.append(&mut scan.skipped_channels);
         if scan.has_skipped_shard {
             next.extend(self.run_after(READ_FAILURE_DELAY, false));
         }

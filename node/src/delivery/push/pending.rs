@@ -4,7 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use chat::limits::NOTIFICATIONS_OUTSTANDING_MAX;
-use chat::{ConversationId, DeviceId, PushId, PushRegistration, Seq, Timestamp, UserId};
+use chat::{
+    ConversationHead, ConversationId, DeviceId, PushId, PushRegistration, Seq, Timestamp, UserId,
+};
 use futures::future::join_all;
 use proto::Problem;
 use serde::{Deserialize, Serialize};
@@ -16,6 +18,8 @@ use crate::shard::query::{HeldShard, Query, QueryError, Shards};
 /// How many of the newest messages are searched for one from another user. A user who has sent this
 /// many since then has seen the conversation.
 const SCAN_MESSAGES_MAX: usize = 1000;
+/// The same for a channel, where the search is repeated for every member.
+const SCAN_POSTS_MAX: usize = 8;
 /// A query ends once it has read this many rows, and a scan then yields to other tasks.
 const QUERY_ROWS_MAX: usize = 256;
 
@@ -60,6 +64,8 @@ pub(super) struct PendingScan<'a> {
     shards: &'a Shards,
     user: &'a UserId,
     devices: Vec<DeviceId>,
+    /// Whether the scan is limited to one channel. Otherwise, no post is added to a batch.
+    is_of_channel: bool,
     /// The unmuted conversations that have not been read yet, by shard. No list is empty.
     remaining: VecDeque<Vec<ConversationId>>,
     batches: Vec<(&'a PushRegistration, PendingBatch)>,
@@ -67,14 +73,18 @@ pub(super) struct PendingScan<'a> {
     rows: usize,
     /// Whether a shard could not be read. The scan goes on with the others.
     pub(super) has_skipped_shard: bool,
+    /// The channels read so far whose pending posts were left out of the batches.
+    pub(super) skipped_channels: Vec<ConversationId>,
 }
 
 impl<'a> PendingScan<'a> {
-    /// Reads the user's devices and conversation list, unless no registration can be notified.
+    /// Reads the user's devices and conversation list, unless no registration can be notified. With
+    /// `channel`, the scan reads no other conversation.
     pub(super) async fn new(
         shards: &'a Shards,
         user: &'a UserId,
         pushes: &'a BTreeMap<PushId, PushRegistration>,
+        channel: Option<ConversationId>,
     ) -> Result<Self, Problem> {
         let mut batches = Vec::new();
         for (id, push) in pushes {
@@ -88,9 +98,21 @@ impl<'a> PendingScan<'a> {
             let (all_devices, links) = (shards.devices(user).await?, shards.links(user).await?);
             devices.extend(all_devices.into_iter().map(|(id, _)| id));
             let unmuted = links.into_iter().filter(|(_, link)| !link.muted);
-            remaining = group_by_shard(shards, unmuted.map(|(id, _)| id).collect());
+            let mut ids: Vec<ConversationId> = unmuted.map(|(id, _)| id).collect();
+            ids.retain(|id| channel.is_none_or(|channel| channel == *id));
+            remaining = group_by_shard(shards, ids);
         }
-        Ok(Self { shards, user, devices, remaining, batches, rows: 0, has_skipped_shard: false })
+        Ok(Self {
+            shards,
+            user,
+            devices,
+            is_of_channel: channel.is_some(),
+            remaining,
+            batches,
+            rows: 0,
+            has_skipped_shard: false,
+            skipped_channels: Vec::new(),
+        })
     }
 
     /// Returns whether any message is pending. Stops reading at the first.
@@ -136,12 +158,14 @@ impl<'a> PendingScan<'a> {
         }
         let results = join_all(queries).await;
         for (mut ids, result) in asked.into_iter().zip(results) {
-            let Ok(PendingMessages { conversations_read, rows, found }) = result else {
+            let Ok(PendingMessages { conversations_read, rows, found, skipped_channels }) = result
+            else {
                 self.has_skipped_shard = true;
                 continue;
             };
             self.rows = self.rows.saturating_add(rows);
             found.into_iter().for_each(|(id, seq, at)| self.add(id, seq, at));
+            self.skipped_channels.extend(skipped_channels);
             ids.drain(..conversations_read.clamp(1, ids.len()));
             if !ids.is_empty() {
                 self.remaining.push_front(ids);
@@ -155,7 +179,13 @@ impl<'a> PendingScan<'a> {
             (*id, open.map(|(push, _)| PushMark::new(push, *id)).collect::<Vec<_>>())
         };
         let conversations = ids.iter().take(QUERY_ROWS_MAX).map(with_marks).collect();
-        FindPending { user: self.user.clone(), devices: self.devices.clone(), conversations, limit }
+        FindPending {
+            user: self.user.clone(),
+            devices: self.devices.clone(),
+            conversations,
+            limit,
+            wants_posts: self.is_of_channel,
+        }
     }
 
     /// Adds a conversation's newest pending message to each batch that needs it and is not full.
@@ -192,6 +222,8 @@ pub(super) struct FindPending {
     /// Each conversation with the marks of the registrations.
     conversations: Vec<(ConversationId, Vec<PushMark>)>,
     limit: usize,
+    /// Whether a channel's post counts as found.
+    wants_posts: bool,
 }
 
 /// The output of [`FindPending`].
@@ -200,6 +232,8 @@ pub(super) struct PendingMessages {
     conversations_read: usize,
     rows: usize,
     found: Vec<(ConversationId, Seq, Timestamp)>,
+    /// The channels with a pending post that is not in `found`.
+    skipped_channels: Vec<ConversationId>,
 }
 
 impl Query for FindPending {
@@ -215,8 +249,16 @@ impl Query for FindPending {
         let (slots, mut output) = (shard.slots(), PendingMessages::default());
         let in_shard = self.conversations.iter().take_while(|(id, _)| slots.contains(&id.slot()));
         for (id, marks) in in_shard {
-            let pending = self.newest_pending(&**shard, *id, marks, &mut output.rows)?;
-            output.found.extend(pending.map(|(seq, at)| (*id, seq, at)));
+            output.rows += 1;
+            if let Some(head) = shard.head(*id)?
+                && let Some((seq, at)) =
+                    self.newest_pending(&**shard, (*id, &head), marks, &mut output.rows)?
+            {
+                match head.is_channel() && !self.wants_posts {
+                    true => output.skipped_channels.push(*id),
+                    false => output.found.push((*id, seq, at)),
+                }
+            }
             output.conversations_read += 1;
             if output.found.len() >= self.limit || output.rows >= QUERY_ROWS_MAX {
                 break;
@@ -231,18 +273,23 @@ impl FindPending {
     fn newest_pending(
         &self,
         replica: &dyn Replica,
-        id: ConversationId,
+        (id, head): (ConversationId, &ConversationHead),
         marks: &[PushMark],
         rows: &mut usize,
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
-        *rows += 1;
-        let Some(head) = replica.head(id)? else { return Ok(None) };
         let behind = marks.iter().filter(|mark| mark.needs(head.last_seq, head.last_at));
         let Some(mut covered_seq) = behind.map(|mark| mark.notified).min() else { return Ok(None) };
-        for device in &self.devices {
+        if head.is_channel() {
+            // A new member's read marker is 0, but earlier posts are not news.
             *rows += 1;
-            if let Some(cursor) = replica.cursor(id, *device)? {
-                covered_seq = covered_seq.max(cursor.delivered);
+            let Some(member) = replica.member(id, &self.user)? else { return Ok(None) };
+            covered_seq = covered_seq.max(member.joined_at);
+        } else {
+            for device in &self.devices {
+                *rows += 1;
+                if let Some(cursor) = replica.cursor(id, *device)? {
+                    covered_seq = covered_seq.max(cursor.delivered);
+                }
             }
         }
         if head.last_seq <= covered_seq {
@@ -253,7 +300,8 @@ impl FindPending {
     }
 
     /// Returns the newest message from another user that is visible to this user, is after
-    /// `covered_seq`, and was not delivered to any of the user's current or former devices.
+    /// `covered_seq`, and was not delivered to any of the user's current or former devices. In a
+    /// channel, only reading counts as delivery.
     fn newest_from_others(
         &self,
         replica: &dyn Replica,
@@ -269,7 +317,7 @@ impl FindPending {
         let span = MessageRange {
             after,
             before,
-            limit: SCAN_MESSAGES_MAX,
+            limit: if conversation.head.is_channel() { SCAN_POSTS_MAX } else { SCAN_MESSAGES_MAX },
             direction: Direction::NewestFirst,
         };
         let messages = replica.messages(id, span)?;
@@ -340,7 +388,8 @@ mod tests {
             fake.send_direct(&fake.create_user(&format!("anna{number}"), 1), "bob", "hello");
         }
         fake.heads_read.store(0, Ordering::Relaxed);
-        let mut scan = PendingScan::new(&state.shards, &bob.user, &pushes).await.expect("memory");
+        let mut scan =
+            PendingScan::new(&state.shards, &bob.user, &pushes, None).await.expect("memory");
         assert!(scan.has_pending().await);
         assert_eq!(fake.heads_read.load(Ordering::Relaxed), 1);
         let batches = scan.take_batches().await;
@@ -356,7 +405,7 @@ mod tests {
         let pushes = one_registration();
         let pending_items = async || {
             let mut scan =
-                PendingScan::new(&state.shards, &bob.user, &pushes).await.expect("memory");
+                PendingScan::new(&state.shards, &bob.user, &pushes, None).await.expect("memory");
             let batches = scan.take_batches().await;
             batches.into_iter().flat_map(|batch| batch.items).collect::<Vec<_>>()
         };

@@ -11,6 +11,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::IsSlotLeader;
+use super::channels::{ChannelQueue, MemberCheck, NewPosts};
 use super::hints::PushHints;
 use super::host_limit::HostLimiter;
 use super::http_client::PushHttpClient;
@@ -32,6 +33,13 @@ pub(super) const JOBS_MAX: usize = 512;
 /// Maximum number of concurrent jobs for users that a scan found. With separate limits, neither kind
 /// starves the other. One slow host can occupy only half of them.
 const SCAN_JOBS_MAX: usize = JOBS_MAX / 2;
+/// Maximum number of concurrent jobs for channels. It leaves a part of each host's request limit to
+/// other notifications.
+const CHANNEL_JOBS_MAX: usize = 96;
+/// A walk starts no job while this many of them run, which leaves the rest for mentions.
+const WALK_JOBS_MAX: usize = 64;
+/// Delay before the scan that replaces a walk or check which did not fit, so that the queue can drain.
+const CHANNEL_OVERFLOW_DELAY: Duration = Duration::from_secs(60);
 /// How often the pusher collects its hints. The messages of a conversation that arrive between two
 /// ticks cost one pass over its members.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
@@ -103,6 +111,8 @@ pub(crate) struct Pusher {
     scanned: Vec<UserId>,
     jobs: JoinSet<JobResult>,
     scan_jobs: JoinSet<JobResult>,
+    channels: ChannelQueue,
+    channel_jobs: JoinSet<JobResult>,
     /// The users with a running job, and the job that runs right after it.
     running: HashMap<UserId, DeferredJob>,
 }
@@ -130,6 +140,7 @@ impl Pusher {
             services: deps.services,
             contact: deps.settings.contact.clone(),
         };
+        let channels = ChannelQueue::new(deps.settings.grace_period());
         let context = JobContext {
             is_leader,
             shards: shards.clone(),
@@ -153,6 +164,8 @@ impl Pusher {
             scanned: Vec::new(),
             jobs: JoinSet::new(),
             scan_jobs: JoinSet::new(),
+            channels,
+            channel_jobs: JoinSet::new(),
             running: HashMap::new(),
         }
     }
@@ -162,6 +175,8 @@ impl Pusher {
         stop.run_until_cancelled(self.event_loop()).await;
         self.jobs.shutdown().await;
         self.scan_jobs.shutdown().await;
+        self.channel_jobs.shutdown().await;
+        self.channels.shutdown().await;
         self.remote.shutdown().await;
     }
 
@@ -170,7 +185,9 @@ impl Pusher {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             self.start_due_jobs();
+            self.start_due_checks();
             self.scan_step();
+            let can_walk = self.channel_jobs.len() < WALK_JOBS_MAX;
             let due = self.timers.next_at().filter(|_| self.jobs.len() < JOBS_MAX);
             let can_scan = self.scan_jobs.len() < SCAN_JOBS_MAX
                 && (!self.scanned.is_empty() || self.timers.is_scanning());
@@ -183,8 +200,12 @@ impl Pusher {
                 }
                 Some(result) = self.jobs.join_next() => self.handle_job_result(result),
                 Some(result) = self.scan_jobs.join_next() => self.handle_job_result(result),
+                Some(result) = self.channel_jobs.join_next() => self.handle_job_result(result),
                 Some(hints) = self.remote.next_hints() => self.handle_remote_hints(hints),
                 () = sleep_until_due(due) => {}
+                Some(member) = self.channels.next_walked_member(), if can_walk => {
+                    self.start_channel_job(member);
+                }
                 () = yield_now(), if can_scan => {}
             }
         }
@@ -206,6 +227,8 @@ impl Pusher {
             self.timers.count_overflows(messages.overflows);
             self.timers.request_scan(0..SLOTS, now);
         }
+        self.handle_posts(messages.posts);
+        self.channels.start_due_walks(&self.context.shards);
         let mut count = 0;
         for recipients in messages.conversations.into_values() {
             for user in recipients.iter() {
@@ -222,11 +245,30 @@ impl Pusher {
         self.timers.start_scan(now, &self.leader_slots);
     }
 
-    fn handle_remote_hints(&mut self, RemoteHints { users, scan }: RemoteHints) {
+    fn handle_remote_hints(&mut self, RemoteHints { users, posts, scan }: RemoteHints) {
         let now = Instant::now();
         let grace = NextRun { at: now + self.context.settings.grace_period(), grace_elapsed: true };
         users.iter().for_each(|user| self.handle_hint(user, grace));
         self.timers.request_scan(scan.into_iter().flatten(), now);
+        self.handle_posts(posts);
+    }
+
+    fn handle_posts(&mut self, NewPosts { channels, mentions }: NewPosts) {
+        let count = channels.len();
+        let accepted = channels.into_iter().filter(|id| self.channels.request_walk(*id)).count();
+        if accepted < count {
+            self.timers.count_overflows((count - accepted) as u64);
+            self.timers.request_scan(0..SLOTS, Instant::now() + CHANNEL_OVERFLOW_DELAY);
+        }
+        mentions.into_iter().for_each(|check| self.request_check(check));
+    }
+
+    fn request_check(&mut self, check: MemberCheck) {
+        let slot = check.user.slot();
+        if !self.channels.request_check(check) {
+            self.timers.count_overflows(1);
+            self.timers.request_scan([slot], Instant::now() + CHANNEL_OVERFLOW_DELAY);
+        }
     }
 
     /// Returns how many checks are known to be due and have not started.
@@ -240,12 +282,20 @@ impl Pusher {
     }
 
     fn handle_hint(&mut self, user: &UserId, grace: NextRun) {
-        let slot = user.slot();
-        match (self.registered_slots.contains(&slot), self.leader_slots.contains(slot)) {
-            (false, _) => {}
-            (true, true) => self.set_timer(user.clone(), grace),
-            (true, false) => self.timers.request_scan([slot], Instant::now()),
+        if self.check_here_or_defer(user.slot()) {
+            self.set_timer(user.clone(), grace);
         }
+    }
+
+    /// Returns whether a user in `slot` may have a registration and is led by this node. One who is
+    /// led by another node is left to a scan, in case this node becomes the leader.
+    fn check_here_or_defer(&mut self, slot: u16) -> bool {
+        let (is_registered, is_led) =
+            (self.registered_slots.contains(&slot), self.leader_slots.contains(slot));
+        if is_registered && !is_led {
+            self.timers.request_scan([slot], Instant::now());
+        }
+        is_registered && is_led
     }
 
     /// Schedules a job, unless the same timer is already set to an earlier time.
@@ -254,7 +304,7 @@ impl Pusher {
     }
 
     fn handle_job_result(&mut self, result: Result<JobResult, JoinError>) {
-        let JobResult { user, retries, next } =
+        let JobResult { user, retries, next, channels } =
             result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
         let deferred = self.running.remove(&user).filter(|job| *job != DeferredJob::None);
         let deferred = deferred.map(|job| NextRun {
@@ -263,6 +313,12 @@ impl Pusher {
         });
         for next in next.into_iter().chain(deferred) {
             self.set_timer(user.clone(), next);
+        }
+        for channel in channels {
+            // Otherwise each notification's follow-up job would lead to the next notification.
+            if !self.channels.has_waiting_walk(channel) {
+                self.request_check(MemberCheck { user: user.clone(), channel });
+            }
         }
         if retries.is_empty() {
             return;
@@ -287,7 +343,13 @@ impl Pusher {
         }
         self.running.insert(user.clone(), DeferredJob::None);
         let retries = self.retries.remove(&user).unwrap_or_default();
-        Some(PushJob { context: Arc::clone(&self.context), user, grace_elapsed, retries })
+        Some(PushJob {
+            context: Arc::clone(&self.context),
+            user,
+            grace_elapsed,
+            channel: None,
+            retries,
+        })
     }
 
     fn start_due_jobs(&mut self) {
@@ -298,6 +360,26 @@ impl Pusher {
             if let Some(job) = self.prepare_job(timer) {
                 self.jobs.spawn(job.run());
             }
+        }
+    }
+
+    fn start_due_checks(&mut self) {
+        let now = Instant::now();
+        while self.channel_jobs.len() < CHANNEL_JOBS_MAX
+            && let Some(check) = self.channels.pop_due_check(now)
+        {
+            self.start_channel_job(check);
+        }
+    }
+
+    /// Starts the job for one member of a channel, or postpones it if the user has one running.
+    fn start_channel_job(&mut self, check: MemberCheck) {
+        if self.running.contains_key(&check.user) {
+            self.request_check(check);
+        } else if self.check_here_or_defer(check.user.slot())
+            && let Some(job) = self.prepare_job(Timer { user: check.user, grace_elapsed: true })
+        {
+            self.channel_jobs.spawn(PushJob { channel: Some(check.channel), ..job }.run());
         }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! While the node leads users with registrations, it asks a replica of each such shard once a second
 //! which of those users are behind on messages after a position in the shard's event feed. The feed
-//! is replicated, so a position is valid on every replica.
+//! is replicated, so a position is valid on every replica. Of a channel, the answer names only the
+//! channel and the mentioned users.
 //!
 //! Invariant: a position moves past a message only together with a hint for each recipient who is
 //! behind, or with a scan of their slots. The scan starts after the response, so it reads state that
@@ -21,6 +22,7 @@ use store::StoreError;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::channels::NewPosts;
 use crate::shard::history::{Direction, MessageRange, Replica};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
 
@@ -31,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
 /// Most feed rows that one poll reads.
 const FEED_ROWS_MAX: usize = 1024;
-/// A poll ends once it has read this many members, which also bounds the response.
+/// A poll ends once it has read this many members and mentions, which also bounds the response.
 const MEMBERS_READ_MAX: usize = 8192;
 /// Most new messages of a conversation that are read to find out whether one user sent them all.
 const SENDERS_READ_MAX: usize = 16;
@@ -53,6 +55,7 @@ struct Position {
 pub(super) struct RemoteHints {
     /// Users who have not received a new message.
     pub(super) users: BTreeSet<UserId>,
+    pub(super) posts: NewPosts,
     /// Slots whose users may have messages that were not reported.
     pub(super) scan: Vec<Range<u16>>,
 }
@@ -94,7 +97,7 @@ impl Query for FindRecipients {
             Some(after) => shard.reader().feed_events(group, after.event, end, FEED_ROWS_MAX)?,
             None => None,
         };
-        let mut hints = RemoteHints { users: BTreeSet::new(), scan: self.user_slots.clone() };
+        let mut hints = RemoteHints { scan: self.user_slots.clone(), ..RemoteHints::default() };
         let (Some(after), Some(events)) = (after, events) else {
             return Ok(RecipientPage { hints, position, has_more: false });
         };
@@ -108,10 +111,21 @@ impl Query for FindRecipients {
                 break;
             }
             position.event += 1;
-            if let (EventType::MessageCreated, EventSubject::Message(first)) = (kind, subject)
-                && conversations.insert(first.conversation)
-            {
-                members_read += self.add_recipients(&**shard, first, &mut hints.users)?;
+            let (EventType::MessageCreated, EventSubject::Message(id)) = (kind, subject) else {
+                continue;
+            };
+            if conversations.contains(&id.conversation) {
+                continue;
+            }
+            if shard.head(id.conversation)?.is_some_and(|head| head.is_channel()) {
+                hints.posts.channels.insert(id.conversation);
+                for post in shard.messages(id.conversation, MessageRange::single(id.seq))? {
+                    members_read += post.body.mentions.len();
+                    hints.posts.insert(&post);
+                }
+            } else {
+                conversations.insert(id.conversation);
+                members_read += self.add_recipients(&**shard, id, &mut hints.users)?;
             }
         }
         Ok(RecipientPage { hints, has_more: position.event < end, position })

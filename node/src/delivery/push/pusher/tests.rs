@@ -1,5 +1,6 @@
 //! Tests of the pusher: grace periods, bounds, idle cost and isolation of slow hosts.
 
+mod channels;
 mod remote_shard;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -162,10 +163,15 @@ async fn retries_do_not_restart_another_registrations_grace_period() {
     let anna = fake.create_user("anna", 1);
     fake.send_direct(&anna, "ben", "first");
     let context = Arc::clone(&pusher.context);
-    let failed =
-        PushJob { context, user: user("ben"), grace_elapsed: true, retries: UserRetries::new() }
-            .run()
-            .await;
+    let failed = PushJob {
+        context,
+        user: user("ben"),
+        grace_elapsed: true,
+        channel: None,
+        retries: UserRetries::new(),
+    }
+    .run()
+    .await;
     assert_eq!(failed.retries.len(), 1, "the first registration is being retried");
     pusher.handle_job_result(Ok(failed));
 
@@ -361,6 +367,7 @@ async fn job_stops_at_its_time_limit_and_the_next_one_continues() {
             context,
             user: user("ben"),
             grace_elapsed: true,
+            channel: None,
             retries: UserRetries::new(),
         };
         assert!(!run_job.run().await.next.is_empty(), "a follow-up job is always scheduled");
@@ -388,9 +395,15 @@ async fn conversations_are_read_once_for_all_registrations() {
     }
     fake.send_direct(&ben, "anna", "hello");
     let before = fake.heads_read.load(Ordering::Relaxed);
-    PushJob { context, user: ben.user, grace_elapsed: true, retries: UserRetries::new() }
-        .run()
-        .await;
+    PushJob {
+        context,
+        user: ben.user,
+        grace_elapsed: true,
+        channel: None,
+        retries: UserRetries::new(),
+    }
+    .run()
+    .await;
     assert_eq!(fake.heads_read.load(Ordering::Relaxed) - before, 1);
 }
 
@@ -402,9 +415,15 @@ async fn a_registration_ends_when_its_session_lapses() {
     add_user_with_webhook(&fake, "ben", "quick");
     fake.clock.advance(u64::try_from(SESSION_IDLE_TIMEOUT.as_millis()).expect("small") + 1);
     fake.send_direct(&fake.create_user("anna", 1), "ben", "hello");
-    PushJob { context, user: user("ben"), grace_elapsed: true, retries: UserRetries::new() }
-        .run()
-        .await;
+    PushJob {
+        context,
+        user: user("ben"),
+        grace_elapsed: true,
+        channel: None,
+        retries: UserRetries::new(),
+    }
+    .run()
+    .await;
     assert!(servers.0.lock().is_empty());
     assert!(
         fake.push_registrations(&user("ben")).expect("the fake replica cannot fail").is_empty()

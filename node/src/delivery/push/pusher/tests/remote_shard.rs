@@ -5,9 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{
-    CanonicalId, ConversationId, EventSubject, EventType, FeedEvent, SLOTS, Seq, Timestamp,
-};
+use chat::{CanonicalId, ConversationId, EventSubject, EventType, FeedEvent, SLOTS, Timestamp};
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use proto::{keys, row, rows};
@@ -17,6 +15,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::channels::create_channel;
 use super::{FakeServers, add_user_with_webhook, new_pusher, send_with_hint};
 use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
@@ -113,15 +112,15 @@ impl TestNode {
     /// Sends a message from Anna to Ben. Unless `is_trimmed`, the remote feed has its event.
     fn send(&mut self, is_trimmed: bool) {
         let seq = self.fake.send_direct(&self.anna, "ben", &format!("m{}", self.last_event));
-        self.record((!is_trimmed).then_some(seq));
+        let id = CanonicalId { conversation: conversation_with("anna"), seq };
+        self.record((!is_trimmed).then_some(id));
     }
 
-    /// Adds an event to the remote feed: that of the message `seq`, or else one that was trimmed.
-    fn record(&mut self, seq: Option<Seq>) {
+    /// Adds an event to the remote feed: that of the message `id`, or else one that was trimmed.
+    fn record(&mut self, id: Option<CanonicalId>) {
         self.last_event += 1;
         let mut batch = Batch::new();
-        if let Some(seq) = seq {
-            let id = CanonicalId { conversation: conversation_with("anna"), seq };
+        if let Some(id) = id {
             let event =
                 FeedEvent { kind: EventType::MessageCreated, subject: EventSubject::Message(id) };
             let feed_row = row::FeedRow { at: Timestamp(0), events: vec![event] };
@@ -175,7 +174,7 @@ async fn remote_message_is_pushed_and_causes_no_check_of_its_sender() {
     assert_eq!(node.pushes().await, 1);
     let ben = Identity { user: user("ben"), device: chat::DeviceId(2) };
     let seq = node.fake.send_direct(&ben, "anna", "reply");
-    node.record(Some(seq));
+    node.record(Some(CanonicalId { conversation: conversation_with("anna"), seq }));
     node.fake.lists_read.store(0, Ordering::Relaxed);
     assert_eq!(node.pushes().await, 1);
     assert_eq!(node.fake.lists_read.load(Ordering::Relaxed), 0, "no user is checked");
@@ -204,6 +203,23 @@ async fn remote_messages_are_pushed_across_partitions_trims_leader_changes_and_m
     node.send(false);
     node.placement.write().held.push(node.remote.clone());
     assert_eq!(node.pushes().await, 4, "after the shard has moved here");
+}
+
+#[tokio::test(start_paused = true)]
+async fn post_in_a_remote_channel_is_pushed_although_its_walk_fails_at_first() {
+    let mut node = TestNode::start().await;
+    let mut names = (0..100_000).map(|number| format!("news{number}"));
+    let name = names.find(|name| node.remote.slots().contains(&chat::slot_of(name.as_bytes())));
+    let name = name.expect("some channel is in the remote shard");
+    let conversation = create_channel(&node.fake, &name, &["ben".to_owned()]);
+    let seq = node.fake.send_in(conversation, &node.anna, None, "news");
+    node.record(Some(CanonicalId { conversation, seq }));
+    // After the next poll, and before the end of the grace period.
+    sleep(Duration::from_millis(1500)).await;
+    node.set_reachable(false);
+    assert_eq!(node.pushes().await, 0);
+    node.set_reachable(true);
+    assert_eq!(node.pushes().await, 1);
 }
 
 #[tokio::test(start_paused = true)]
