@@ -30,8 +30,8 @@ use crate::shard::history::DeliveryStatuses;
 
 /// A device's position in a conversation, as read from the shard.
 ///
-/// A channel has no cursors. There `next` and `next_change` are the first that the user may see,
-/// and `cursor` is the user's read marker.
+/// A channel has no cursors. There `next` is the first message since the user joined, `next_change`
+/// is the first change that they may see, and `cursor` is their read marker.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DevicePosition {
     pub(crate) kind: Arc<ConversationKind>,
@@ -154,6 +154,8 @@ pub(crate) struct DeliveryTracker {
     /// Boxed, because the map allocates room for eleven values at once.
     conversations: BTreeMap<ConversationId, Box<ConversationState>>,
     channels_to_check: BTreeSet<ConversationId>,
+    /// See [`Self::start_channel_after`]. An entry is removed with the conversation's next position.
+    channel_starts: BTreeMap<ConversationId, Seq>,
     /// Seqs of messages sent on this connection that `next` has not passed yet.
     own: BTreeMap<ConversationId, BTreeSet<Seq>>,
     /// Conversations with messages to read, in FIFO order.
@@ -225,6 +227,7 @@ impl DeliveryTracker {
         if let Some(unread) = &mut self.unread {
             unread.record_position(id, &position);
         }
+        self.channel_starts.remove(&id);
         let left = self.left.remove(&id).unwrap_or_default();
         let state = self.conversations.entry(id).or_insert_with(|| {
             Box::new(ConversationState {
@@ -272,6 +275,7 @@ impl DeliveryTracker {
         self.own.remove(&id);
         self.catch_up_targets.remove(&id);
         self.early_hints.remove(&id);
+        self.channel_starts.remove(&id);
     }
 
     /// Ends the catch-up of a conversation that cannot be read now, so that it does not hold back the

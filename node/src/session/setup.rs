@@ -129,7 +129,8 @@ pub(super) async fn reauthenticate(
 /// The last seq of each conversation just before the client was welcomed.
 ///
 /// The device's own messages up to there were sent on earlier connections and are skipped. Later
-/// ones may come from a concurrent connection and are delivered.
+/// ones may come from a concurrent connection and are delivered. The delivery of a channel starts
+/// there.
 pub(super) type InitialHeads = BTreeMap<ConversationId, Seq>;
 
 /// Also returns the slots of the conversations that could not be read.

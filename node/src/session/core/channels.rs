@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chat::ConversationId;
+use chat::{ConversationId, Seq};
 
 use super::Session;
 use crate::session::deliveries::DevicePosition;
@@ -25,6 +25,12 @@ impl Session {
     /// Requests a check of a channel. Requests that are pending together share one action.
     pub(crate) fn request_channel_check(&mut self, id: ConversationId) {
         self.deliveries.request_channel_check(id);
+    }
+
+    /// Records that a channel ended at `seq` when the client was welcomed, so that it is sent the
+    /// later posts.
+    pub(crate) fn start_channel_after(&mut self, id: ConversationId, seq: Seq) {
+        self.deliveries.start_channel_after(id, seq);
     }
 
     /// Handles the result of the check of `channels`. Those that could not be read are missing from

@@ -185,7 +185,10 @@ impl Session {
                 return self.handle_progress(&user, moved);
             }
             Hint::Change(change) => self.deliveries.offer_change(change),
-            Hint::MembershipChanged(conversation) => self.deliveries.request_refresh(*conversation),
+            Hint::MembershipChanged(conversation) => {
+                self.deliveries.start_channel_after(*conversation, Seq(0));
+                self.deliveries.request_refresh(*conversation)
+            }
             // Typing hints go to `handle_typing`, which is given the time.
             Hint::Typing(_) => HintAction::Nothing,
             Hint::Partial(partial) => {

@@ -5,6 +5,9 @@
 //! and then reads the membership and the head. Any other read that finds a channel requests a
 //! check. So does a gap of more than [`GAP_MAX`], so that slow connections cannot each read a long
 //! history.
+//!
+//! Posts can be stored between the moment that a client expects them from, when it is welcomed or its
+//! user joins, and the first check. The head that is sent is then the one of that earlier moment.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,6 +50,22 @@ impl DeliveryTracker {
         self.channels_to_check.insert(id);
     }
 
+    /// If `id` is not tracked and turns out to be a channel, makes its delivery start after `seq`,
+    /// or where the user joined if that is later.
+    pub(crate) fn start_channel_after(&mut self, id: ConversationId, seq: Seq) {
+        if !self.conversations.contains_key(&id) {
+            let start = self.channel_starts.entry(id).or_default();
+            *start = seq.max(*start);
+        }
+    }
+
+    /// Returns the seq after which the delivery of a channel starts or restarts.
+    fn channel_start(&self, id: ConversationId, position: &DevicePosition) -> Seq {
+        let requested = self.channel_starts.get(&id).map(|seq| seq.0.max(position.next.0 - 1));
+        let near_the_end = position.last.0.saturating_sub(GAP_MAX)..=position.last.0;
+        requested.filter(|seq| near_the_end.contains(seq)).map_or(position.last, Seq)
+    }
+
     /// Removes and returns the channels that need a check, if there are any.
     pub(super) fn take_channels_to_check(&mut self) -> Option<BTreeSet<ConversationId>> {
         Some(std::mem::take(&mut self.channels_to_check)).filter(|channels| !channels.is_empty())
@@ -69,6 +88,7 @@ impl DeliveryTracker {
     ) -> Option<ChannelStart> {
         let (last_seq, last_change) = (position.last, position.last_change);
         position.next_change = position.next_change.min(last_change.next());
+        let start = self.channel_start(id, &position);
         let mut continues = false;
         if let Some(state) = self.conversations.get_mut(&id) {
             // The gap is hidden from the user if they have rejoined, or if it has expired.
@@ -82,14 +102,14 @@ impl DeliveryTracker {
             (state.last_seq, state.last_change, state.trusts_hints) = (last_seq, last_change, true);
         }
         if !continues {
-            (position.next, position.next_change) = (last_seq.next(), last_change.next());
+            (position.next, position.next_change) = (start.next(), last_change.next());
         }
-        let (kind, read) = (Arc::clone(&position.kind), position.cursor.read);
+        let (kind, read) = (Arc::clone(&position.kind), position.cursor.read.min(start));
         self.merge_position(id, position);
         match &*kind {
             ConversationKind::Group { group, .. } if !continues => {
                 let group = group.clone();
-                Some(ChannelStart { conversation: id, group, last_seq, last_change, read })
+                Some(ChannelStart { conversation: id, group, last_seq: start, last_change, read })
             }
             _ => None,
         }

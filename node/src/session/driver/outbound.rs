@@ -139,6 +139,12 @@ impl Driver {
     ) {
         let LoadedPositions { fresh, unavailable, positions, channels, recent, mode } = loaded;
         self.loads_in_flight -= 1;
+        for id in channels {
+            self.session.request_channel_check(id);
+            if let Some(head) = self.initial_heads.as_ref().and_then(|heads| heads.get(&id)) {
+                self.session.start_channel_after(id, *head);
+            }
+        }
         unavailable.iter().for_each(|slot| self.mark_unavailable(*slot));
         if self.unavailable.is_none() {
             self.initial_heads = None;
@@ -174,7 +180,6 @@ impl Driver {
                 }
             }
         }
-        channels.into_iter().for_each(|id| self.session.request_channel_check(id));
         match slots {
             Some(slots) => self.session.handle_slot_positions(positions, &fresh, slots),
             None => self.session.handle_positions(positions, &fresh),

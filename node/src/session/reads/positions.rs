@@ -234,8 +234,12 @@ impl ConversationRead for ReadChannelPositions {
             return Ok(None);
         };
         let view = shard.view(id, &[&self.0.user])?;
-        let read = view.map_or(Seq(0), |view| view.user_progress(&self.0.user).read);
-        position.cursor = Watermarks { delivered: read, read };
+        let Some((member, progress)) = view.and_then(|mut view| view.members.remove(&self.0.user))
+        else {
+            return Ok(None);
+        };
+        position.next = position.next.max(member.joined_at.next());
+        position.cursor = Watermarks { delivered: progress.read, read: progress.read };
         Ok(Some(position))
     }
 }

@@ -146,6 +146,20 @@ async fn rejoined_member_gets_a_new_head_and_nothing_from_in_between() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn connected_user_gets_the_posts_that_directly_follow_their_joining() {
+    let (fake, context, alice, bob) = setup();
+    let id = fake.create_news(&alice, &alice, HistoryVisibility::All);
+    let channel = Channel { fake, context, alice, bob, id };
+    let mut client = connect(&channel.context, &channel.bob).await;
+    assert_eq!(received(&mut client).await, ["caught up"]);
+    // The session does not run in between.
+    channel.post("earlier");
+    channel.add_bob();
+    channel.post("welcome");
+    assert_eq!(received(&mut client).await, ["head 1", "welcome"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn removal_that_overflows_the_mailbox_still_ends_delivery() {
     let channel = Channel::new();
     let mut client = channel.connect_bob().await;
@@ -201,7 +215,7 @@ async fn late_list_entries_neither_start_nor_end_a_membership() {
     assert_eq!(received(&mut client).await, ["caught up"]);
     channel.post("before the entry");
     channel.add_list_entry();
-    assert_eq!(received(&mut client).await, ["head 1"]);
+    assert_eq!(received(&mut client).await, ["head 0", "before the entry"]);
 
     channel.remove_list_entry();
     channel.post("still a member");

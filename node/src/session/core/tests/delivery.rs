@@ -7,6 +7,7 @@ use chat::ReceiptFloors;
 
 use super::*;
 use crate::delivery::fanout::CursorUpdate;
+use crate::session::deliveries::channels::GAP_MAX;
 
 #[tokio::test]
 async fn a_resumed_session_sees_no_gap_and_no_repeat() {
@@ -462,4 +463,25 @@ async fn hint_after_a_failed_channel_check_is_not_delivered_without_a_read() {
     script.session.handle_page(id, None);
     assert!(matches!(script.next_output(), SessionOutput::Left(_)));
     script.expect_idle();
+}
+
+#[tokio::test]
+async fn channel_starts_at_its_head_of_the_welcome_unless_that_is_far_behind() {
+    let id = conversation();
+    let group = chat::GroupId::parse("news").expect("valid");
+    let (name, history) = (String::new(), chat::HistoryVisibility::All);
+    let kind = Arc::new(ConversationKind::Group { group, name, history });
+    for (last, start) in [(3, 3), (3 + GAP_MAX, 3), (4 + GAP_MAX, 4 + GAP_MAX)] {
+        let kind = Arc::clone(&kind);
+        let position = DevicePosition { kind, is_channel: true, ..position_at(1, last) };
+        let mut script = Script::open(&[]);
+        assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
+        script.session.start_channel_after(id, Seq(3));
+        script.session.handle_channels([id].into(), [(id, Some(position))].into());
+        let SessionOutput::ChannelHeads(heads) = script.next_output() else { panic!("no head") };
+        assert_eq!(heads[0].last_seq, Seq(start));
+        let action = script.session.poll_action();
+        let reads_gap = matches!(action, Some(Action::ReadMessages { after: Seq(3), .. }));
+        assert_eq!(reads_gap, start < last);
+    }
 }
