@@ -60,7 +60,9 @@ impl Session {
         let mut cursor = self.deliveries.cursor(conversation);
         if self.deliveries.is_channel(conversation) {
             // A channel stores only how far the user has read, so any delivery counts as confirmed.
-            cursor.delivered = cursor.delivered.max(confirmation.seq);
+            // Only the shard can say whether a later message exists.
+            let last_seq = self.deliveries.last_seq(conversation);
+            cursor.delivered = cursor.delivered.max(confirmation.seq.min(last_seq));
         }
         if covers(cursor, &confirmation) || planted::bug(planted::Bug::ConfirmNotWritten) {
             let conversation = Some(conversation);

@@ -123,7 +123,10 @@ async fn only_reading_is_proposed_and_the_other_devices_learn_of_it() {
     assert!(matches!(response, ServerFrame::ChangesConfirmed(it) if it.problem.is_none()));
     assert_eq!(*channel.fake.command_count.lock(), commands);
 
-    assert_eq!(client.confirm(3, channel.id, 1, true).await.read, 1);
+    let beyond = client.confirm(3, channel.id, 3, false).await.problem;
+    assert_eq!(beyond.expect("a refusal").code, "beyond_end");
+
+    assert_eq!(client.confirm(4, channel.id, 1, true).await.read, 1);
     assert_eq!(received(&mut other).await, ["read 1"]);
     assert!(received(&mut client).await.is_empty());
     let mut later = connect(&channel.context, &phone).await;
