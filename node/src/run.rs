@@ -433,15 +433,7 @@ impl RunningNode {
         let access = self.build_shard_access(&cluster);
         let delivery = self.start_delivery(&access, meta.watch_config());
         let owners = access.owners.clone();
-        let NodeHandle { id: node, raft, peers, .. } = self.node.clone();
-        let membership = MembershipController {
-            node,
-            raft,
-            peers,
-            meta: meta.clone(),
-            owners: owners.clone(),
-            assets: self.uploads.clone(),
-        };
+        let membership = self.build_membership(&access, &meta);
         let supervisor = ShardSupervisor {
             raft: self.node.raft.clone(),
             tables: Arc::clone(&self.tables),
@@ -469,6 +461,24 @@ impl RunningNode {
         self.start_replica_comparison();
         self.start_size_reports(&access, &meta);
         Ok((access, meta))
+    }
+
+    /// Creates the membership controller, and registers its peer requests.
+    fn build_membership(&self, access: &ShardAccess, meta: &MetaClient) -> MembershipController {
+        let NodeHandle { id: node, raft, peers, backups, .. } = self.node.clone();
+        let membership = MembershipController {
+            node,
+            raft,
+            peers,
+            meta: meta.clone(),
+            owners: access.owners.clone(),
+            assets: self.uploads.clone(),
+            is_backup_running: Arc::new(move || {
+                backups.get().is_some_and(BackupService::is_running)
+            }),
+        };
+        membership.register_handlers(&self.node.handlers);
+        membership
     }
 
     /// Starts the task that measures the shards that this node leads.

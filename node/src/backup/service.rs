@@ -130,6 +130,11 @@ impl BackupService {
         }))
     }
 
+    /// Returns whether this node is taking a backup.
+    pub(crate) fn is_running(&self) -> bool {
+        self.0.state.lock().running.is_some()
+    }
+
     /// Starts a backup in the background and returns its id.
     ///
     /// # Errors

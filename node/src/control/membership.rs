@@ -48,6 +48,8 @@ pub(crate) struct MembershipController {
     /// Which group owns which slots.
     pub(crate) owners: SlotOwners,
     pub(crate) assets: Arc<dyn AssetInventory>,
+    /// Returns whether this node is taking a backup.
+    pub(crate) is_backup_running: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// Tells whether a leaving node is still needed for the assets that it stores.

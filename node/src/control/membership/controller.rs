@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, Command, NodeState, Outcome, PlanLimits, plan, plan_split};
+use cluster_config::{ClusterConfig, Command, NodeState, Outcome, PlanLimits, plan};
 use raft::{GroupId, NodeId};
 use tokio::time::{Instant, timeout};
 
+use super::split::plan_split_between_backups;
 use super::{MembershipController, RECONCILE_INTERVAL};
 use crate::runtime::timing::DRAIN_GRACE_PERIOD;
 
@@ -53,7 +54,7 @@ impl MembershipController {
             let is_leader = meta_group.is_some_and(|group| group.status().is_leader);
             match config {
                 Some(config) if is_leader => {
-                    let mut commands = next_commands(&config, &mut tracker, self);
+                    let mut commands = next_commands(&config, &mut tracker, self).await;
                     decommissions.defer_removals_for_clients(
                         &config,
                         &mut commands,
@@ -120,7 +121,7 @@ impl MembershipController {
 
 /// Returns the commands to propose now. Node state changes come first, and nothing is planned
 /// while any is pending. A split comes before moves, so that they copy the smaller shards.
-fn next_commands(
+async fn next_commands(
     config: &ClusterConfig,
     tracker: &mut UnreachableNodes,
     controller: &MembershipController,
@@ -130,7 +131,9 @@ fn next_commands(
     if !state_changes.is_empty() {
         return state_changes;
     }
-    if let Some(split) = plan_split(config, |node| controller.is_reachable(node)) {
+    let is_reachable = move |node: NodeId| controller.is_reachable(node);
+    let is_taking_backup = move |node: NodeId| controller.is_taking_backup(node);
+    if let Some(split) = plan_split_between_backups(config, is_reachable, is_taking_backup).await {
         return vec![split];
     }
     if !config.settings.rebalance {
@@ -218,7 +221,12 @@ fn next_state(
 
 #[cfg(test)]
 mod tests {
-    use cluster_config::{Addresses, AdmissionState, ClusterId, NodeSpec, TokenKey, apply};
+    use std::future::ready;
+
+    use cluster_config::{
+        Addresses, AdmissionState, ClusterId, FeatureLevel, Halves, NodeSpec, RaisedLevel,
+        ShardSize, TokenKey, apply,
+    };
 
     use super::*;
 
@@ -265,6 +273,20 @@ mod tests {
         );
         let ready = Command::SetNodeState { node: NodeId(2), state: NodeState::Ready };
         assert_eq!(tracker.state_changes(&config, |_| true, start + after), [ready]);
+    }
+
+    #[tokio::test]
+    async fn split_by_size_waits_for_a_backup_on_any_node() {
+        let mut config = cluster();
+        config.raised = Some(RaisedLevel { level: FeatureLevel::SPLITS, release: "test".into() });
+        let halves = Some(Halves::from_slot_bytes(0, &[3 << 30; 2]));
+        let shard = config.shards.get_mut(&GroupId(1)).expect("present");
+        shard.size = ShardSize { bytes: 6 << 30, halves };
+        for busy in [None, Some(NodeId(1)), Some(NodeId(3))] {
+            let is_taking_backup = |node: NodeId| ready(busy == Some(node));
+            let split = plan_split_between_backups(&config, |_| true, is_taking_backup).await;
+            assert_eq!(split.is_some(), busy.is_none(), "{busy:?}");
+        }
     }
 
     #[test]

@@ -1,17 +1,66 @@
 //! Carries out shard splits. The parent's leader proposes the split to its own log, and the new
 //! group's leader then reports to the metadata group that it is serving.
 //!
-//! Both steps are idempotent, so any later leader can repeat them.
+//! Both steps are idempotent, so any later leader can repeat them. The metadata group's leader
+//! decides when a shard is split because of its size.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, Command, Outcome, Split};
-use raft::{Group, GroupStatus};
+use cluster_config::{ClusterConfig, Command, Outcome, Split, plan_split};
+use futures::future::{join_all, ready};
+use raft::{Group, GroupStatus, NodeId};
+use serde::{Deserialize, Serialize};
 
 use super::MembershipController;
 use super::reconciler::STEP_RETRY_INTERVAL;
+use crate::shard::rpc::{PeerRequest, RpcHandlers};
+
+/// How long a node may take to say whether it is taking a backup.
+const BACKUP_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Asks a node whether it is taking a backup.
+#[derive(Serialize, Deserialize)]
+struct BackupRunningRequest;
+
+impl PeerRequest for BackupRunningRequest {
+    const NAME: &'static str = "backup_running";
+    type Response = bool;
+}
+
+/// Returns the next split by size, unless a reachable node is taking a backup.
+///
+/// A split makes a backup start again. Shards grow at the same rate and so are split at about the
+/// same time, which would use up the backup's attempts.
+pub(super) async fn plan_split_between_backups<F: Future<Output = bool>>(
+    config: &ClusterConfig,
+    is_reachable: impl Fn(NodeId) -> bool,
+    is_taking_backup: impl Fn(NodeId) -> F,
+) -> Option<Command> {
+    let split = plan_split(config, &is_reachable)?;
+    let mut answers = Vec::new();
+    for node in config.nodes.keys().filter(|node| is_reachable(**node)) {
+        answers.push(is_taking_backup(*node));
+    }
+    (!join_all(answers).await.contains(&true)).then_some(split)
+}
 
 impl MembershipController {
+    /// Answers the metadata group's leader when it plans a split.
+    pub(crate) fn register_handlers(&self, handlers: &RpcHandlers) {
+        let is_backup_running = Arc::clone(&self.is_backup_running);
+        handlers.register(move |_from, _: BackupRunningRequest| ready(is_backup_running()));
+    }
+
+    /// Returns whether `node` is taking a backup; `false` if it does not answer.
+    pub(super) async fn is_taking_backup(&self, node: NodeId) -> bool {
+        if node == self.node {
+            return (self.is_backup_running)();
+        }
+        let answer = self.peers.request(node, &BackupRunningRequest, BACKUP_QUERY_TIMEOUT).await;
+        answer.unwrap_or(false)
+    }
+
     /// Returns the group's requested split if the local replica still holds the slots to split off.
     pub(super) fn pending_split(&self, group: &Group, config: &ClusterConfig) -> Option<Split> {
         let split = config.shards.get(&group.id())?.splitting.as_ref()?;
