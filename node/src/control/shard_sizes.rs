@@ -67,7 +67,7 @@ impl SizeReporter {
                 let bytes = self.advance_scan(shard).await;
                 limiter.throttle(bytes).await;
             }
-            self.report(&mut shards, threshold).await;
+            self.report(&shards).await;
             sleep_until(deadline).await;
         }
     }
@@ -109,6 +109,7 @@ impl SizeReporter {
             Err(error) => {
                 let group = shard.replica.group();
                 tracing::warn!(%group, %error, "cannot measure the size of a shard; will retry");
+                shard.tracker.record_failure(Instant::now());
                 return 0;
             }
         };
@@ -122,26 +123,22 @@ impl SizeReporter {
         bytes
     }
 
-    /// Reports the sizes that have changed enough. After a failure they are due again.
-    async fn report(&self, shards: &mut LedShards, threshold: Option<u64>) {
-        let mut reports = Vec::new();
-        for (group, shard) in shards.iter() {
-            if let Some(size) = shard.tracker.size_to_report(progress(&shard.replica), threshold) {
-                reports.push(SizeReport { group: *group, slots: shard.replica.slots(), size });
+    /// Reports the sizes that differ enough from those in the cluster config.
+    async fn report(&self, shards: &LedShards) {
+        let config = self.meta.config();
+        let (threshold, mut reports) = (config.split_threshold(), Vec::new());
+        for (group, LedShard { replica, tracker, .. }) in shards {
+            let Some(shard) = config.shards.get(group) else { continue };
+            if let Some(size) = tracker.size_to_report(shard.size, progress(replica), threshold) {
+                reports.push(SizeReport { group: *group, slots: replica.slots(), size });
             }
         }
         if reports.is_empty() {
             return;
         }
-        let command = Command::ReportSizes(reports.clone());
+        let command = Command::ReportSizes(reports);
         if let Err(error) = self.meta.propose("system", &command).await {
             tracing::debug!(%error, "cannot report shard sizes; will retry");
-            return;
-        }
-        for report in reports {
-            if let Some(shard) = shards.get_mut(&report.group) {
-                shard.tracker.record_report(report.size);
-            }
         }
     }
 

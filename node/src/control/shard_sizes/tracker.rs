@@ -16,6 +16,8 @@ const EARLY_SCAN_DIVISOR: u64 = 32;
 /// A change is reported once it exceeds one part in this many, and [`REPORT_BYTES_MIN`].
 const REPORT_DIVISOR: u64 = 64;
 const REPORT_BYTES_MIN: u64 = 1024;
+/// The pause after a scan that failed. The next one reads all rows before the damaged one again.
+const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The counters of the local replica at one moment.
 #[derive(Clone, Copy, Debug)]
@@ -34,14 +36,15 @@ pub(super) struct SizeTracker {
     base_at: Instant,
     /// The applied index at the start of the last scan.
     scanned_index: Option<u64>,
-    reported: ShardSize,
+    /// No scan starts before this time.
+    retry_at: Instant,
 }
 
 impl SizeTracker {
     /// Starts from the size that the previous leader `reported`.
     pub(super) fn new(reported: ShardSize, progress: ReplicaProgress, now: Instant) -> Self {
         let base_growth_bytes = progress.growth_bytes;
-        Self { base: reported, base_growth_bytes, base_at: now, scanned_index: None, reported }
+        Self { base: reported, base_growth_bytes, base_at: now, scanned_index: None, retry_at: now }
     }
 
     pub(super) fn size(&self, progress: ReplicaProgress) -> ShardSize {
@@ -56,6 +59,9 @@ impl SizeTracker {
         threshold: Option<u64>,
         now: Instant,
     ) -> bool {
+        if now < self.retry_at {
+            return false;
+        }
         let Some(halves) = self.base.halves else { return true };
         let (scanned, bytes) = (halves.total_bytes(), self.size(progress).bytes);
         let awaits_split = threshold.is_some_and(|threshold| {
@@ -63,7 +69,8 @@ impl SizeTracker {
                 && bytes > threshold
                 && bytes - scanned > scanned / EARLY_SCAN_DIVISOR
         });
-        let interval = Duration::from_secs(scanned / RESCAN_BYTES_PER_SECOND);
+        // Erasing makes the estimate and the halves less exact, and the next scan cheaper.
+        let interval = Duration::from_secs(scanned.min(bytes) / RESCAN_BYTES_PER_SECOND);
         let has_changed = self.scanned_index != Some(progress.applied_index);
         awaits_split || (has_changed && now - self.base_at >= interval)
     }
@@ -82,23 +89,26 @@ impl SizeTracker {
         self.scanned_index = Some(during.start.applied_index);
     }
 
-    /// Returns the size if it differs enough from the last report, or in a way that decides a split.
+    /// Records that a scan could not read the tables.
+    pub(super) fn record_failure(&mut self, now: Instant) {
+        self.retry_at = now + RETRY_DELAY;
+    }
+
+    /// Returns the size if it differs enough from `last`, the one in the cluster config, or in a way
+    /// that decides a split. A late report of the previous leader may have replaced this node's.
     pub(super) fn size_to_report(
         &self,
+        last: ShardSize,
         progress: ReplicaProgress,
         threshold: Option<u64>,
     ) -> Option<ShardSize> {
-        let (size, last) = (self.size(progress), self.reported);
+        let size = self.size(progress);
         let is_above = |size: ShardSize| threshold.is_some_and(|threshold| size.bytes > threshold);
         let has_changed =
             size.bytes.abs_diff(last.bytes) > REPORT_BYTES_MIN.max(last.bytes / REPORT_DIVISOR);
         let is_first_scan = last.halves.is_none() && size.halves.is_some() && size.bytes > 0;
         let decides_split = is_above(size) && (size.halves != last.halves || !is_above(last));
         (has_changed || is_first_scan || decides_split).then_some(size)
-    }
-
-    pub(super) fn record_report(&mut self, size: ShardSize) {
-        self.reported = size;
     }
 }
 
@@ -125,28 +135,28 @@ mod tests {
     #[test]
     fn new_leader_continues_from_the_reported_size_and_reports_only_material_changes() {
         let now = Instant::now();
-        let mut tracker = SizeTracker::new(scanned(1000), at(7, 50), now);
+        let tracker = SizeTracker::new(scanned(1000), at(7, 50), now);
         assert!(!tracker.is_scan_due(at(8, 60), None, now + Duration::from_secs(3600)));
-        assert_eq!(tracker.size_to_report(at(8, 60), None), None);
-        let grown = tracker.size_to_report(at(9, 70), None).expect("it grew by 2 %");
+        assert_eq!(tracker.size_to_report(scanned(1000), at(8, 60), None), None);
+        let grown = tracker.size_to_report(scanned(1000), at(9, 70), None).expect("it grew by 2 %");
         assert_eq!(grown.bytes, 1020 * MIB);
-        tracker.record_report(grown);
-        assert_eq!(tracker.size_to_report(at(9, 70), None), None);
-        let erased = tracker.size_to_report(at(10, -450), None).expect("half was erased");
+        assert_eq!(tracker.size_to_report(grown, at(9, 70), None), None);
+        let erased = tracker.size_to_report(grown, at(10, -450), None).expect("half was erased");
         assert_eq!(erased.bytes, 500 * MIB);
     }
 
     #[test]
     fn only_a_shard_that_was_written_to_is_scanned_again() {
         let now = Instant::now();
-        let mut tracker = SizeTracker::new(ShardSize::default(), at(1, 0), now);
+        let unmeasured = ShardSize::default();
+        let mut tracker = SizeTracker::new(unmeasured, at(1, 0), now);
         assert!(tracker.is_scan_due(at(1, 0), None, now), "it was never scanned");
         scan(&mut tracker, 0, at(1, 0), now);
-        assert_eq!(tracker.size_to_report(at(1, 0), None), None, "it is still empty");
+        assert_eq!(tracker.size_to_report(unmeasured, at(1, 0), None), None, "it is still empty");
         assert!(!tracker.is_scan_due(at(1, 0), None, now + DAY));
         assert!(tracker.is_scan_due(at(2, 0), None, now));
         scan(&mut tracker, 4, at(2, 0), now);
-        assert_eq!(tracker.size_to_report(at(2, 0), None), Some(scanned(4)));
+        assert_eq!(tracker.size_to_report(unmeasured, at(2, 0), None), Some(scanned(4)));
         assert!(!tracker.is_scan_due(at(3, 0), None, now + Duration::from_secs(63)));
         assert!(tracker.is_scan_due(at(3, 0), None, now + Duration::from_secs(64)));
     }
@@ -157,9 +167,29 @@ mod tests {
         let mut tracker = SizeTracker::new(scanned(900), at(1, 0), now);
         assert!(!tracker.is_scan_due(at(2, 100), threshold, now));
         assert!(tracker.is_scan_due(at(3, 101), threshold, now));
-        tracker.record_report(tracker.size(at(3, 101)));
+        let estimate = tracker.size(at(3, 101));
         scan(&mut tracker, 1002, at(3, 101), now);
-        assert_eq!(tracker.size_to_report(at(3, 101), threshold), Some(scanned(1002)));
+        let report = |last: ShardSize| tracker.size_to_report(last, at(3, 101), threshold);
+        assert_eq!(report(estimate), Some(scanned(1002)));
+        assert_eq!(report(scanned(1002)), None);
+        assert_eq!(report(estimate), Some(scanned(1002)), "an older report has replaced it");
         assert!(!tracker.is_scan_due(at(4, 900), threshold, now), "even if it is not split");
+    }
+
+    #[test]
+    fn shard_that_was_mostly_erased_is_scanned_as_soon_as_a_small_one() {
+        let now = Instant::now();
+        let tracker = SizeTracker::new(scanned(4000), at(1, 0), now);
+        assert!(!tracker.is_scan_due(at(2, -3996), None, now + Duration::from_secs(63)));
+        assert!(tracker.is_scan_due(at(2, -3996), None, now + Duration::from_secs(64)));
+    }
+
+    #[test]
+    fn failed_scan_is_repeated_only_after_a_pause() {
+        let now = Instant::now();
+        let mut tracker = SizeTracker::new(ShardSize::default(), at(1, 0), now);
+        tracker.record_failure(now);
+        assert!(!tracker.is_scan_due(at(2, 0), None, now + RETRY_DELAY / 2));
+        assert!(tracker.is_scan_due(at(2, 0), None, now + RETRY_DELAY));
     }
 }
