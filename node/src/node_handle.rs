@@ -172,7 +172,9 @@ impl AdminBackend for NodeHandle {
             let (leader, term) = self.remote_reports.leader(group);
             let leader = leader.filter(|node| *node == self.id || self.peers.is_alive(node.0));
             let replicas = config.replicas(group).iter().map(|node| node.0).collect();
-            RemoteShardStatus { group: group.0, replicas, leader: leader.map(|node| node.0), term }
+            let leader = leader.map(|node| node.0);
+            let size_bytes = config.shards.get(&group).map(|shard| shard.size.bytes);
+            RemoteShardStatus { group: group.0, replicas, leader, term, size_bytes }
         };
         config.groups().filter(|group| !self.serves(&config, *group)).map(status).collect()
     }

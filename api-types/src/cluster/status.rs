@@ -141,6 +141,9 @@ pub struct RemoteShardStatus {
     pub leader: Option<u64>,
     /// The current term; 0 if no replica responded.
     pub term: u64,
+    /// The size that the shard's leader last reported.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_bytes: Option<u64>,
 }
 
 /// A node's role in a Raft group.

@@ -238,6 +238,15 @@ impl ClusterStatus {
         shards
     }
 
+    /// Returns the size of `group`. Every node knows it, whether or not it holds the shard.
+    fn size_bytes(&self, group: u32) -> Option<u64> {
+        self.responding().find_map(|node| {
+            let held = node.shards.iter().map(|shard| (shard.group, shard.size_bytes));
+            let remote = node.remote_shards.iter().map(|shard| (shard.group, shard.size_bytes));
+            held.chain(remote).find(|(id, _)| *id == group)?.1
+        })
+    }
+
     /// Returns how many entries each responding replica of `group` has applied less than the one
     /// that has applied most.
     fn lag(&self, group: u32) -> BTreeMap<u64, u64> {
@@ -581,10 +590,6 @@ fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
 pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
     let cluster = query_or_fail(&args).await?;
     let shards = cluster.shards();
-    let size_bytes = |group: u32| {
-        let replicas = cluster.responding().flat_map(|node| &node.shards);
-        replicas.filter(|shard| shard.group == group).find_map(|shard| shard.size_bytes)
-    };
     if args.admin.json {
         let list: Vec<Value> = shards
             .iter()
@@ -595,7 +600,7 @@ pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
                     .collect();
                 json!({
                     "group": group, "term": term, "leader": leader, "nodes": nodes,
-                    "sizeBytes": size_bytes(*group), "lag": lag,
+                    "sizeBytes": cluster.size_bytes(*group), "lag": lag,
                 })
             })
             .collect();
@@ -608,7 +613,7 @@ pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
             term,
             join_ids(leader.as_slice()),
             join_ids(&nodes),
-            format_bytes(size_bytes(group).map(|bytes| bytes as f64)),
+            format_bytes(cluster.size_bytes(group).map(|bytes| bytes as f64)),
             format_lag(cluster.lag(group))
         ]
     });
@@ -737,11 +742,18 @@ mod tests {
     #[test]
     fn shard_that_no_responding_node_serves_is_listed_and_counts_for_health() {
         let with = |leader| {
-            let remote = RemoteShardStatus { group: 1, replicas: vec![7, 8, 9], leader, term: 4 };
+            let remote = RemoteShardStatus {
+                group: 1,
+                replicas: vec![7, 8, 9],
+                leader,
+                term: 4,
+                size_bytes: Some(5000),
+            };
             let status = node(1, &[(0, 1, Some(1))], true);
             cluster_of(vec![NodeStatus { remote_shards: vec![remote], ..status }], false)
         };
         assert_eq!(with(Some(9)).shards()[&1], (4, Some(9), vec![7, 8, 9]));
+        assert_eq!([0, 1].map(|group| with(None).size_bytes(group)), [None, Some(5000)]);
         assert_eq!(with(Some(9)).health(), Health::Healthy);
         assert_eq!(with(None).health(), Health::Unhealthy);
     }

@@ -119,7 +119,13 @@ async fn starting_node_needs_a_leader_and_an_applied_entry_in_its_groups() {
 #[tokio::test]
 async fn leaderless_shard_fails_only_the_check_of_all_shards() {
     let leaderless = shard(1, None, 9);
-    let remote = RemoteShardStatus { group: 2, replicas: vec![2, 3, 4], leader: None, term: 0 };
+    let remote = RemoteShardStatus {
+        group: 2,
+        replicas: vec![2, 3, 4],
+        leader: None,
+        term: 0,
+        size_bytes: None,
+    };
     // A node that has caught up before, and one that starts while the shard has no quorum.
     for (has_caught_up, quorum) in [(true, true), (false, false)] {
         let learner = shard(2, None, 0);

@@ -100,7 +100,13 @@ fn fake_samples() -> Vec<sampled::Sample> {
             self.0.expected_groups()
         }
         fn remote_shards(&self) -> Vec<super::RemoteShardStatus> {
-            vec![super::RemoteShardStatus { group: 2, replicas: vec![2], leader: None, term: 0 }]
+            vec![super::RemoteShardStatus {
+                group: 2,
+                replicas: vec![2],
+                leader: None,
+                term: 0,
+                size_bytes: None,
+            }]
         }
         fn caught_up_flag(&self) -> &super::AtomicBool {
             &self.0.caught_up
