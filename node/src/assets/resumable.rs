@@ -89,8 +89,7 @@ impl AssetService {
     ) -> Result<(AssetId, UploadProgress), Problem> {
         let size = request.size.unwrap_or(0);
         media_type::validate(&request.media_type)?;
-        self.check_upload_allowed(request).await?;
-        let id = self.new_available_id().await;
+        let id = self.admit_upload(request).await?;
         let reserve = StorageCommand::Reserve { size, limit: request.quota_bytes };
         require_accepted(&self.propose_storage(&request.owner, id, &reserve).await?)?;
         let upload = UploadMetadata {

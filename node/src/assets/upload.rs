@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use chat::{AssetCommand, AssetId, Digest, Outcome, StorageCommand, UserId};
+use futures::future::try_join;
 use futures::stream::{Stream, StreamExt as _};
 use proto::{Problem, ProblemCode};
 use store::StoreError;
@@ -51,9 +52,8 @@ impl AssetService {
         body: impl Stream<Item = Result<Bytes, Problem>> + Send + Unpin,
     ) -> Result<UploadedAsset, Problem> {
         let _permit = self.state.uploads.try_acquire(&request.owner)?;
-        self.check_upload_allowed(&request).await?;
+        let id = self.admit_upload(&request).await?;
         media_type::validate(&request.media_type)?;
-        let id = self.new_available_id().await;
         let info = self.receive_body(id, body).await?;
         let published = self.publish(id, &request, info).await;
         if let Err(problem) = &published
@@ -64,12 +64,17 @@ impl AssetService {
         published
     }
 
+    /// Checks that the upload is allowed, and returns its id. The read barriers of both steps run
+    /// concurrently, so choosing the id adds no round trip.
+    pub(super) async fn admit_upload(&self, request: &UploadRequest) -> Result<AssetId, Problem> {
+        let id = async { Ok(self.new_available_id().await) };
+        let ((), id) = try_join(self.check_upload_allowed(request), id).await?;
+        Ok(id)
+    }
+
     /// Checks the size limit, the owner's quota and that the owner's shard has a quorum. Runs
     /// before any data is read, so the client does not send data that cannot be stored.
-    pub(crate) async fn check_upload_allowed(
-        &self,
-        request: &UploadRequest,
-    ) -> Result<(), Problem> {
+    async fn check_upload_allowed(&self, request: &UploadRequest) -> Result<(), Problem> {
         let (owner, size, limit) = (&request.owner, request.size.unwrap_or(0), request.quota_bytes);
         self.check_size(size)?;
         let barrier = self.deps.shards.router().linearize(owner.slot()).await;
