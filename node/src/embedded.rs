@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, header};
@@ -33,6 +34,7 @@ use crate::auth::issuers::Issuers;
 use crate::auth::tokens::Identity;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
+use crate::delivery::changefeed::EventBuffer;
 use crate::delivery::fanout::{MailboxConfig, SessionRegistry};
 use crate::delivery::push::PushHttpClient;
 use crate::node_handle::NodeHandle;
@@ -71,6 +73,9 @@ pub struct Environment {
     /// Settings of the sessions' mailboxes, or `None` for the production defaults. Small mailboxes
     /// make sessions catch up from history more often.
     pub mailboxes: Option<MailboxConfig>,
+    /// How long replicas keep events for the changefeed, or `None` for the production default. With
+    /// a short time, a brief partition causes a gap.
+    pub changefeed_retention: Option<Duration>,
     /// The schedule of replica comparisons.
     pub digest_schedule: DigestSchedule,
 }
@@ -115,6 +120,7 @@ impl EmbeddedNode {
             transport,
             outgoing,
             mailboxes,
+            changefeed_retention,
             digest_schedule: digests,
         } = environment;
         blobs.remove_abandoned()?;
@@ -125,6 +131,7 @@ impl EmbeddedNode {
         if let Some(mailboxes) = mailboxes {
             node.session_registry = SessionRegistry::new(mailboxes);
         }
+        node.event_buffer = EventBuffer::new(changefeed_retention);
         node.digests = DigestService::new(raft.clone(), node.id, digests);
         let digests = node.digests.clone();
         let reader = ShardReader::new(Arc::clone(&tables));

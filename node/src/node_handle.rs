@@ -21,7 +21,7 @@ use crate::cleanup::CleanupHints;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::control::membership;
-use crate::delivery::changefeed::Changefeed;
+use crate::delivery::changefeed::{Changefeed, EventBuffer};
 use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
 use crate::delivery::presence::{RemotePresence, WatchRegistry};
 use crate::delivery::push::PushHints;
@@ -72,6 +72,8 @@ pub(crate) struct NodeHandle {
     pub(crate) push_hints: PushHints,
     /// How far the events of each shard have reached this node's sessions.
     pub(crate) changefeed: Changefeed,
+    /// The recent events of this node's replicas, for the changefeeds of other nodes.
+    pub(crate) event_buffer: EventBuffer,
     /// Recently changed conversations, for resuming connections.
     pub(crate) recent_changes: RecentChanges,
     /// Signals that a shard has applied entries, for readers of the event feed.
@@ -126,6 +128,7 @@ impl NodeHandle {
             applied: watch::Sender::new(()),
             watches: WatchRegistry::default(),
             changefeed: Changefeed::default(),
+            event_buffer: EventBuffer::default(),
             recent_changes: RecentChanges::default(),
             backups: Arc::new(OnceLock::new()),
             reloader: None,

@@ -11,8 +11,13 @@
 //! - `placement`: a voter must keep its replica, and a node must delete one that has moved away.
 //! - `reads`: reads on one connection must not go back, and after the drain every node must give
 //!   the same answer, whichever shards it holds.
+//! - `sign-out`, `resume`, `queries`, `isolation`, and parts of `delivery`, `reads` and `authz`: the
+//!   episodes that follow a run with more nodes than replicas.
+//! - `channel`: the order of a channel's posts, and who may send and receive them.
 //! - Part of `changes`, for `history_omits_edits`: how often a message had been edited when it
 //!   was read, which histories do not record either.
+//!
+//! One bug needs more load than a simulated run has. Its check is the name of a test in its crate.
 //!
 //! Clients would notice the first three too late or hardly ever, because the next fsync of the
 //! segment covers the unsynced data and a single damaged replica is outvoted.
@@ -125,6 +130,30 @@ bugs! {
         "A replica is deleted as soon as the local cluster config shows a move away from its node";
     RemovedReplicaKept, "removed_replica_kept", "node", "placement", "shard moves",
         "A replica is never deleted after its shard has moved away";
+    ReadBeforeSubscribe, "read_before_subscribe", "node", "delivery", "a slow changefeed poll during a connect",
+        "A new connection reads its positions before the changefeed's sources know its user";
+    ChangefeedGapIgnored, "changefeed_gap_ignored", "node", "delivery", "a partition that outlasts the changefeed's buffer",
+        "Sessions are not told that the changefeed has skipped events";
+    StalledSourceKept, "stalled_source_kept", "node", "delivery", "the source's Raft lane stalls",
+        "A node keeps polling a changefeed source that no longer applies entries";
+    MinIndexIgnored, "min_index_ignored", "node", "reads", "only a lagging replica is reachable",
+        "A query to another node does not carry the highest index that its sender has seen";
+    RemovalOvertakesRead, "removal_overtakes_read", "node", "authz", "a slow query response, racing removal",
+        "A session handles the hints that arrived during a read before it sends the messages read";
+    ProfileNeverExpires, "profile_never_expires", "node", "sign-out", "a node and its source in a minority",
+        "A cached profile admits a session until the changefeed says otherwise";
+    TokenPassesUnreadEvents, "token_passes_unread_events", "node", "resume", "a query times out during a connect",
+        "A resume token is issued although the session could not read a shard";
+    ReadSettingNotCached, "read_setting_not_cached", "node", "queries", "more nodes than replicas",
+        "Every read receipt queries the user's shard for whether they hide it";
+    ReplicaClaimsInitialSlots, "replica_claims_initial_slots", "node", "placement", "a split, then moves",
+        "An empty replica claims the slots that its shard had before any split";
+    SnapshotLogNotHeld, "snapshot_log_not_held", "raft", "leader_keeps_the_log_that_follows_a_snapshot_in_transit", "writes during a slow snapshot",
+        "A leader purges the entries that a replica needs after the snapshot that it is receiving";
+    RemoteErrorIsFatal, "remote_error_is_fatal", "node", "isolation", "an unreachable shard",
+        "A shard that cannot be reached closes a new connection, as a storage error does";
+    ChannelMemberPosts, "channel_member_posts", "chat", "channel", "none",
+        "An ordinary member's post in a channel is stored";
     EditNotStored, "edit_not_stored", "node", "changes", "none",
         "An edit is acknowledged and published, but the message keeps its old text";
     DeletedContentRetained, "deleted_content_retained", "node", "changes", "none",

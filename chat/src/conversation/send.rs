@@ -85,7 +85,9 @@ fn check_send(
     if !planted::bug(planted::Bug::MembershipNotChecked) {
         conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
     }
-    conversation.check_may_post(&command.sender).map_err(Outcome::Refused)?;
+    if !planted::bug(planted::Bug::ChannelMemberPosts) {
+        conversation.check_may_post(&command.sender).map_err(Outcome::Refused)?;
+    }
     if command.receiver.is_some()
         && command.receiver.as_ref() != conversation.peer_of(&command.sender)
     {

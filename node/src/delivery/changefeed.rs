@@ -86,6 +86,9 @@ impl Changefeed {
             *requested += 1;
             number = *requested;
         });
+        if planted::bug(planted::Bug::ReadBeforeSubscribe) {
+            return;
+        }
         let mut confirmed = self.0.confirmed.subscribe();
         // The channel cannot close, because `self` has its sender.
         let _ = confirmed.wait_for(|confirmed| *confirmed >= number).await;

@@ -10,7 +10,7 @@ use super::RunningNode;
 use super::shard_access::ShardAccess;
 use crate::admin::operations::AdminBackend as _;
 use crate::delivery::changefeed::{
-    ClusterTopology, EventBuffer, FeedFollower, FeedSource, ServedEvents, Topology,
+    ClusterTopology, FeedFollower, FeedSource, ServedEvents, Topology,
 };
 use crate::delivery::fanout::Fanout;
 use crate::node_handle::NodeHandle;
@@ -46,7 +46,7 @@ impl RunningNode {
         let reports = self.node.remote_reports.clone();
         let topology: Arc<dyn Topology> =
             Arc::new(ClusterTopology { node, raft, peers, remote, config, reports });
-        let buffer = EventBuffer::default();
+        let buffer = self.node.event_buffer.clone();
         FeedSource::new(buffer.clone(), Arc::clone(&topology)).register(&self.node.handlers);
         let follower = FeedFollower {
             feed: changefeed.clone(),

@@ -246,7 +246,8 @@ impl Profiles {
         let Some(entry) = self.cache.get(user) else { return false };
         let entry = entry.lock();
         entry.profile.as_ref().is_some_and(|(profile, asked_at)| {
-            asked_at.elapsed() <= SESSION_STALENESS_MAX && admits(profile)
+            let is_recent = asked_at.elapsed() <= SESSION_STALENESS_MAX;
+            (is_recent || planted::bug(planted::Bug::ProfileNeverExpires)) && admits(profile)
         })
     }
 
@@ -268,7 +269,8 @@ impl Profiles {
         if !over_connection {
             return Ok(Box::pin(self.read(user)).await?.hide_read);
         }
-        match self.use_cached(user, |profile| profile.hide_read) {
+        let cached = self.use_cached(user, |profile| profile.hide_read);
+        match cached.filter(|_| !planted::bug(planted::Bug::ReadSettingNotCached)) {
             Some(hide_read) => Ok(hide_read),
             None => Ok(Box::pin(self.shards.settings(user)).await?.hide_read),
         }

@@ -197,7 +197,8 @@ impl RemoteShards {
         if time_left.is_zero() {
             return Err(UNAVAILABLE);
         }
-        let min_index = self.local.min_index(group);
+        let is_ignored = planted::bug(planted::Bug::MinIndexIgnored);
+        let min_index = if is_ignored { 0 } else { self.local.min_index(group) };
         let header = RequestHeader { slot, group: group.0, min_index, linearize };
         let request = [rpc::encode(&header), (read.encode)()].concat().into();
         let response = tokio::select! {

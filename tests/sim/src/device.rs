@@ -24,6 +24,7 @@ use proto::frame::{ClientFrame, encode_client_frame};
 use proto::frames;
 
 use crate::network::{DeviceEvent, MS, NodeEvent, SECOND, SimNetwork, Time};
+use crate::probe::update_resume_token;
 use crate::rng::SeededRng;
 use crate::run_log::{OpHandle, RunLog};
 use crate::server::client_requests::ClientRequest;
@@ -136,6 +137,8 @@ pub(crate) struct Device {
     pub(crate) device_ref: DeviceRef,
     rng: SeededRng,
     pub(crate) token: Option<String>,
+    /// The latest resume token; `None` if the device does not resume.
+    resume_token: Option<String>,
     signing_in: bool,
     conn: Option<DeviceConnection>,
     conn_counter: u64,
@@ -183,6 +186,7 @@ impl Device {
             user,
             device_id,
             token: None,
+            resume_token: settings.resumes.then(String::new),
             signing_in: false,
             conn: None,
             conn_counter,
@@ -396,10 +400,11 @@ impl Device {
         self.caught_up = false;
         self.shown_seqs.clear();
         let token = self.token.clone().expect("a device connects only after signing in");
+        let resume = self.resume_token.clone();
         self.send_request(
             ctx,
             node,
-            ClientRequest::Connect { device: self.index, conn: id, token },
+            ClientRequest::Connect { device: self.index, conn: id, token, resume },
         );
     }
 
@@ -562,7 +567,10 @@ impl Device {
                     conn.last_received = ctx.now;
                 }
                 match proto::frame::decode_server_frame(frame) {
-                    Ok(Some(frame)) => self.handle_frame(frame, ctx),
+                    Ok(Some(frame)) => {
+                        update_resume_token(&mut self.resume_token, &frame);
+                        self.handle_frame(frame, ctx);
+                    }
                     Ok(None) => {}
                     Err(error) => ctx.run_log.record_violation(
                         ctx.now,

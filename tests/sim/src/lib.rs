@@ -19,6 +19,7 @@ mod os_random;
 mod panics;
 mod peer_network;
 mod planted_bugs;
+mod probe;
 mod rng;
 mod run;
 mod run_log;

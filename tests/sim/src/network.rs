@@ -5,6 +5,8 @@
 //! pair and lane, as on a connection, unless a fault reorders them. This module also does failure
 //! detection, from heartbeats that travel like any other message.
 
+mod intercept;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,6 +17,9 @@ use transport::peer::{Lane, LivenessEvent, NodeHealth, PeerError};
 
 use crate::rng::SeededRng;
 use crate::trace::Trace;
+
+pub(crate) use intercept::Delay;
+use intercept::Intercept;
 
 /// Virtual time, in microseconds since the start of the run.
 pub(crate) type Time = u64;
@@ -86,6 +91,8 @@ pub(crate) enum Event {
 struct PendingCall {
     caller: usize,
     callee: usize,
+    /// The response does not arrive before this time.
+    response_until: Time,
     response_tx: oneshot::Sender<Result<Bytes, PeerError>>,
 }
 
@@ -139,6 +146,7 @@ pub(crate) struct NetworkState {
     peer_liveness: Vec<PeerLiveness>,
     /// The latest delivery time per (sender, receiver, lane), which keeps each lane in order.
     last_delivery: BTreeMap<(usize, usize, u8), Time>,
+    intercept: Option<Intercept>,
     calls: BTreeMap<u64, PendingCall>,
     streams: BTreeMap<u64, BulkStream>,
     /// The current incarnation number of each node.
@@ -183,6 +191,7 @@ impl SimNetwork {
             broken_conns: BTreeSet::new(),
             peer_liveness: vec![PeerLiveness::default(); nodes * nodes],
             last_delivery: BTreeMap::new(),
+            intercept: None,
             calls: BTreeMap::new(),
             streams: BTreeMap::new(),
             incarnations: vec![0; nodes],
@@ -221,13 +230,19 @@ impl SimNetwork {
         }
         let (response_tx, response_rx) = oneshot::channel();
         let call = state.next_id();
-        state.calls.insert(call, PendingCall { caller: from, callee: to, response_tx });
+        let intercept =
+            state.intercept.as_mut().filter(|it| it.node == from && lane == Lane::Forward);
+        let Delay { request_until, response_until } =
+            intercept.and_then(|it| it.observe(&request)).unwrap_or_default();
+        state
+            .calls
+            .insert(call, PendingCall { caller: from, callee: to, response_until, response_tx });
         state.trace_message("request", from, to, &request);
         let number = lane_number(lane);
         for at in state.delivery_times(from, to, number) {
             let event = NodeEvent::Call { from, lane, request: request.clone(), call };
             let incarnation = state.incarnations[to];
-            state.push(at, Event::Node { node: to, incarnation, event });
+            state.push(at.max(request_until), Event::Node { node: to, incarnation, event });
         }
         Ok((call, response_rx))
     }
@@ -247,8 +262,9 @@ impl SimNetwork {
     ) {
         let mut state = self.0.lock();
         state.trace_message("response", from, to, result.as_ref().map_or(&[], |bytes| bytes));
+        let until = state.calls.get(&call).map_or(0, |pending| pending.response_until);
         for at in state.delivery_times(from, to, RESPONSE_LANE_BASE + lane) {
-            state.push(at, Event::Response { to, call, result: result.clone() });
+            state.push(at.max(until), Event::Response { to, call, result: result.clone() });
         }
     }
 
@@ -274,7 +290,9 @@ impl SimNetwork {
         let (response_tx, response_rx) = oneshot::channel();
         let (sender, chunks) = mpsc::unbounded_channel();
         let call = state.next_id();
-        state.calls.insert(call, PendingCall { caller: from, callee: to, response_tx });
+        state
+            .calls
+            .insert(call, PendingCall { caller: from, callee: to, response_until: 0, response_tx });
         state.streams.insert(call, (from, to, sender));
         state.trace_message("bulk", from, to, &header);
         let at = state.ordered_delivery_time(from, to, lane_number(Lane::Bulk));
@@ -478,6 +496,7 @@ impl SimNetwork {
         let mut state = self.0.lock();
         state.paths.fill(PathConditions::default());
         state.blocked.clear();
+        state.intercept = None;
     }
 }
 

@@ -48,6 +48,17 @@ pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("unheld_shard_reads_empty", &["reads: ", "order: stale-read"]),
     ("replica_deleted_without_proof", &["placement: voter-deleted"]),
     ("removed_replica_kept", &["placement: replica-kept"]),
+    ("read_before_subscribe", &["delivery: unseen"]),
+    ("changefeed_gap_ignored", &["delivery: unseen"]),
+    ("stalled_source_kept", &["delivery: stalled-source"]),
+    ("min_index_ignored", &["reads: went-back"]),
+    ("removal_overtakes_read", &["authz: after-left"]),
+    ("profile_never_expires", &["sign-out: served"]),
+    ("token_passes_unread_events", &["resume: missed"]),
+    ("read_setting_not_cached", &["queries: per-message"]),
+    ("replica_claims_initial_slots", &["placement: unfinished"]),
+    ("remote_error_is_fatal", &["isolation: "]),
+    ("channel_member_posts", &["channel: member-posted"]),
     ("stale_epoch_accepted", &["epoch: two-commits"]),
     ("pre_removal_keys_accepted", &["epoch: removed-reads"]),
     ("stale_members_accepted", &["keys: "]),
@@ -84,6 +95,8 @@ mod tests {
             assert!(!signatures.is_empty(), "{name} has no signature");
         }
         let caught = |name: &str| PLANTED_BUG_SIGNATURES.iter().any(|(caught, _)| *caught == name);
-        assert!(planted::BUGS.iter().all(|bug| caught(bug.name)), "a planted bug is not listed");
+        let unlisted = planted::BUGS.iter().map(|bug| bug.name).filter(|name| !caught(name));
+        // This one needs more load than a run has, so a test of the `raft` crate catches it.
+        assert_eq!(Vec::from_iter(unlisted), ["snapshot_log_not_held"]);
     }
 }

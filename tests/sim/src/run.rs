@@ -237,8 +237,8 @@ fn summarize_settings(settings: &Settings) -> String {
         *kinds.entry(planned.fault.name()).or_default() += 1;
     }
     format!(
-        "{} nodes, {} shards, {} replicas, {:?}, {} users, {} devices, {} groups{}{}, faults \
-         {kinds:?}",
+        "{} nodes, {} shards, {} replicas, {:?}, {} users, {} devices, {} groups{}{}{}{}{}{}, \
+         faults {kinds:?}",
         settings.nodes,
         settings.shards,
         settings.replication,
@@ -247,7 +247,11 @@ fn summarize_settings(settings: &Settings) -> String {
         settings.devices,
         settings.groups,
         if settings.encrypts { ", encrypted" } else { "" },
-        if settings.restarts { ", client restarts" } else { "" }
+        if settings.restarts { ", client restarts" } else { "" },
+        if settings.resumes { ", resume tokens" } else { "" },
+        if settings.splits_by_size { ", splits by size" } else { "" },
+        if settings.has_channel { ", a channel" } else { "" },
+        if settings.changefeed_retention.is_some() { ", a short changefeed" } else { "" }
     )
 }
 

@@ -188,6 +188,7 @@ impl Server {
             }),
             outgoing: Arc::new(node::NoPushHttpClient),
             mailboxes: self.settings.mailboxes,
+            changefeed_retention: self.settings.changefeed_retention,
             digest_schedule: DIGEST_SCHEDULE,
         };
         let host = EmbeddedNode::open(self.config(), environment, CancellationToken::new())
@@ -347,7 +348,6 @@ impl Server {
     }
 
     /// Returns whether the node is ready and knows a shard query with this name.
-    #[cfg(test)]
     pub(crate) fn is_shard_query(&self, name: &str) -> bool {
         let front = self.process.as_ref().and_then(|process| process.front.lock().clone());
         front.is_some_and(|front| front.is_shard_query(name))

@@ -14,6 +14,11 @@ use crate::device::user_name;
 use crate::faults::{self, Fault, ScheduledFault};
 use crate::network::{LatencyRange, MS, SECOND, Time};
 use crate::rng::SeededRng;
+use crate::world::Episode;
+
+/// How long replicas keep events for the changefeed, in runs that shorten it. A partition can
+/// outlast this, but a poll cannot.
+pub(crate) const SHORT_CHANGEFEED_RETENTION: Time = 2 * SECOND;
 
 /// How many nodes the faults of a run may affect at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +87,16 @@ pub(crate) struct Settings {
     pub(crate) encrypts: bool,
     /// Devices restart now and then, and abandon sends that are still in flight.
     pub(crate) restarts: bool,
+    /// Whether devices present resume tokens when they reconnect.
+    pub(crate) resumes: bool,
+    /// Whether the cluster splits small shards automatically while the workload runs.
+    pub(crate) splits_by_size: bool,
+    /// Whether a channel is used beside the devices' conversations.
+    pub(crate) has_channel: bool,
+    /// How long replicas keep events for the changefeed; `None` for the default.
+    pub(crate) changefeed_retention: Option<Duration>,
+    /// What is played after the final read.
+    pub(crate) episodes: &'static [Episode],
     /// The length of the fault phase.
     pub(crate) fault_phase: Time,
     pub(crate) faults: Vec<ScheduledFault>,
@@ -91,10 +106,23 @@ fn mailboxes(hints_max: usize, missed_every: Option<u64>) -> Option<MailboxConfi
     Some(MailboxConfig { hints_max, drop_every: missed_every })
 }
 
-/// Returns whether a seed runs with partial replication, as 3 in 13 do. The remainders leave out
-/// the early seeds that reveal most planted bugs, which therefore keep their settings.
-fn has_more_nodes_than_replicas(seed: u64) -> bool {
-    matches!(seed % 13, 3 | 6 | 10)
+/// Returns the episodes of a seed that runs with partial replication, as 3 in 13 do. The remainders
+/// leave out the early seeds that reveal most planted bugs, which therefore keep their settings.
+fn partial_replication_episodes(seed: u64) -> Option<&'static [Episode]> {
+    match seed % 13 {
+        3 => Some(&[
+            Episode::MessageDuringConnect,
+            Episode::KnownConversation,
+            Episode::SourceStalls,
+        ]),
+        6 => Some(&[Episode::RemovalDuringRead, Episode::GatewayCutOff, Episode::HalvesOnOneNode]),
+        10 => Some(&[
+            Episode::ResumeAfterFailedRead,
+            Episode::ShardUnreachable,
+            Episode::SignOutInMinority,
+        ]),
+        _ => None,
+    }
 }
 
 impl Settings {
@@ -154,22 +182,36 @@ impl Settings {
             // their other settings.
             encrypts: SeededRng::new(plan.seed, "encrypts").chance(400),
             restarts: SeededRng::new(plan.seed, "restarts").chance(300),
+            resumes: false,
+            splits_by_size: false,
+            // One remainder with partial replication, and one without.
+            has_channel: matches!(plan.seed % 13, 10 | 11),
+            changefeed_retention: None,
+            episodes: &[],
             fault_phase: rng.between(5, 14) * SECOND,
             faults: Vec::new(),
         };
-        if SeededRng::new(plan.seed, "one command per entry").chance(150) {
-            settings.entry_commands = 1;
-        }
-        if has_more_nodes_than_replicas(plan.seed) {
-            settings.draw_larger_cluster();
+        settings.draw_single_command_entries();
+        if let Some(episodes) = partial_replication_episodes(plan.seed) {
+            settings.draw_larger_cluster(episodes);
         }
         settings.faults = settings.draw_faults(plan);
-        if settings.faults.iter().any(|planned| matches!(planned.fault, Fault::StallRaftLane(_))) {
-            // A stale read is possible only until the device gives up on the stalled node.
-            settings.read_interval = 10;
-        }
+        settings.adapt_to_faults();
         settings.apply_limits(plan);
         settings
+    }
+
+    fn draw_single_command_entries(&mut self) {
+        if SeededRng::new(self.seed, "one command per entry").chance(150) {
+            self.entry_commands = 1;
+        }
+    }
+
+    fn adapt_to_faults(&mut self) {
+        if self.faults.iter().any(|planned| matches!(planned.fault, Fault::StallRaftLane(_))) {
+            // A stale read is possible only until the device gives up on the stalled node.
+            self.read_interval = 10;
+        }
     }
 
     fn apply_limits(&mut self, plan: &Plan) {
@@ -182,13 +224,18 @@ impl Settings {
     }
 
     /// Replaces the cluster by one of five to seven nodes with three replicas of each shard.
-    fn draw_larger_cluster(&mut self) {
+    fn draw_larger_cluster(&mut self, episodes: &'static [Episode]) {
         use FaultMode::{Minority, NoFaults, Unrestricted};
         let mut rng = SeededRng::new(self.seed, "partial replication");
         (self.nodes, self.replication) = (5 + rng.index(3), 3);
         self.shards = u32::try_from(rng.between(2, 4)).expect("at most 4 shards");
         self.fault_mode =
             *rng.pick(&[NoFaults, Minority, Minority, Minority, Unrestricted, Unrestricted]);
+        (self.episodes, self.resumes) = (episodes, rng.chance(700));
+        if rng.chance(500) || episodes.contains(&Episode::GatewayCutOff) {
+            self.changefeed_retention = Some(Duration::from_micros(SHORT_CHANGEFEED_RETENTION));
+        }
+        self.splits_by_size = rng.chance(350);
         if self.nodes > 5 {
             // Every tick runs every node, so longer ticks offset the cost of more nodes.
             self.tick = 2 * MS;

@@ -1,11 +1,14 @@
 //! The simulated world of one run: nodes, devices, the network and the clock.
 //!
 //! A run has these phases: the cluster forms, devices sign in, faults and workload run together,
-//! all faults are healed, the workload drains, and every replica is read.
+//! all faults are healed, the workload drains, and every replica is read. Some runs then play
+//! [`episodes`].
 //!
 //! Invariant: a run is a function of its plan. Nodes run in index order, and events in time order.
 
 mod changes;
+mod channel;
+mod episodes;
 mod epochs;
 mod feed;
 mod final_queries;
@@ -16,6 +19,7 @@ mod operator;
 mod placement;
 #[cfg(test)]
 mod scenarios;
+mod script;
 mod violations;
 
 use std::collections::BTreeMap;
@@ -30,10 +34,12 @@ use crate::network::{
     DeviceEvent, Event, HEARTBEAT_INTERVAL, MS, NodeEvent, SECOND, SimNetwork, Time,
 };
 use crate::os_random;
+use crate::probe::{PROBE_INDEX_BASE, Probe};
 use crate::run_log::RunLog;
 use crate::server::{CrashKind, Server, ServerState, client_requests::ClientRequest};
 use crate::settings::{FaultMode, Settings};
 
+pub(crate) use episodes::Episode;
 pub(crate) use final_queries::ResponseSlot;
 use monitor::InvariantMonitor;
 
@@ -59,6 +65,8 @@ pub(crate) struct World {
     pub(crate) network: SimNetwork,
     pub(crate) servers: Vec<Server>,
     devices: Vec<Device>,
+    probes: Vec<Probe>,
+    channel: Option<channel::ChannelWorkload>,
     pub(crate) run_log: RunLog,
     now: Time,
     workload_active: bool,
@@ -102,6 +110,8 @@ impl World {
             feed: feed::FeedClient::default(),
             servers,
             devices,
+            probes: Vec::new(),
+            channel: None,
             run_log,
             network,
             settings,
@@ -144,15 +154,24 @@ impl World {
             self.run_log.record_violation(self.now, "feed: the consumer got no cursor");
             return;
         }
+        if self.settings.has_channel
+            && let Err(step) = self.set_up_channel()
+        {
+            self.run_log.record_violation(self.now, format!("channel: expected that {step}"));
+            return;
+        }
         self.set_up_conversations();
         self.trace("faults begin");
         self.workload_active = true;
         script(self);
         self.trace("healing");
         self.heal();
-        self.drain();
+        let is_drained = self.drain();
         self.read_all_replicas();
         self.check_epochs_were_checked();
+        if is_drained {
+            self.play_episodes();
+        }
     }
 
     /// Records the direct conversations, gives each device its lanes, and queues the groups to
@@ -238,8 +257,8 @@ impl World {
     }
 
     /// Continues the workload briefly after healing, stops it, and waits until every request is
-    /// answered and every message delivered.
-    fn drain(&mut self) {
+    /// answered and every message delivered. Returns whether that happened.
+    fn drain(&mut self) -> bool {
         self.run_for(WORKLOAD_AFTER_HEAL);
         self.workload_active = false;
         self.devices.iter_mut().for_each(|device| device.offline_until = 0);
@@ -248,7 +267,7 @@ impl World {
                 "a majority of a shard may be permanently lost: only safety is checked".to_owned(),
             );
             self.finish_devices(false);
-            return;
+            return false;
         }
         let drained = |world: &Self| {
             world.servers.iter().all(|server| server.is_ready() || server.is_lost())
@@ -272,6 +291,7 @@ impl World {
         }
         self.finish_devices(done);
         if done {
+            self.finish_channel();
             self.finish_feed();
             self.run_final_queries();
         }
@@ -282,6 +302,7 @@ impl World {
             self.check_removed_replicas_are_deleted();
             self.check_shards_are_fully_replicated();
         }
+        done
     }
 
     /// Returns whether no shard is to move, and every replica on a running node is within `LAG_MAX`
@@ -303,6 +324,7 @@ impl World {
             })
         };
         self.pending_placement_change().is_none()
+            && self.pending_split_threshold().is_none()
             && config.groups().all(|group| is_caught_up(group.0))
     }
 
@@ -361,6 +383,8 @@ impl World {
         }
         self.devices = devices;
         self.open_group_lanes();
+        self.probes.iter_mut().for_each(|probe| probe.tick(self.now));
+        self.drive_channel();
         self.poll_feed();
         if !self.workload_active && !self.replicas_are_settled() {
             self.last_lag_at = self.now;
@@ -427,9 +451,16 @@ impl World {
                     self.network.on_heartbeat(from, to);
                 }
             }
+            Event::Device { device, event: payload } if device >= PROBE_INDEX_BASE => {
+                let probe = &mut self.probes[device - PROBE_INDEX_BASE];
+                probe.handle_event(payload, self.now, &mut self.run_log);
+            }
             Event::Device { device, event: payload } => {
                 let mut devices = std::mem::take(&mut self.devices);
-                devices[device].handle_event(payload, &mut self.device_context());
+                // There are no devices during episodes.
+                if let Some(device) = devices.get_mut(device) {
+                    device.handle_event(payload, &mut self.device_context());
+                }
                 self.devices = devices;
             }
         }

@@ -221,6 +221,7 @@ impl TestCluster {
             }),
             outgoing: Arc::new(NoPushHttpClient),
             mailboxes: None,
+            changefeed_retention: None,
             digest_schedule: self.schedule,
         };
         let config =

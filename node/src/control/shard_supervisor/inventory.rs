@@ -130,7 +130,9 @@ impl Inventory {
             // The log of a shard that a split created never starts at index 0.
             let initial = config.initial_slots(group).filter(|_| plan.mode != StartMode::Split);
             if let Some(initial) = initial.filter(|initial| *initial != plan.slots) {
-                if log.has_entries() && log.purged.is_none() && is_free(&taken, &initial) {
+                let can_replay =
+                    log.has_entries() && log.purged.is_none() && is_free(&taken, &initial);
+                if can_replay || planted::bug(planted::Bug::ReplicaClaimsInitialSlots) {
                     // After a power loss, no other replica may have state to send.
                     plan.slots = initial;
                 } else {

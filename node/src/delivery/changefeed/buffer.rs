@@ -54,10 +54,10 @@ struct Ring {
 }
 
 impl Ring {
-    fn trim(&mut self, now: Instant) {
+    fn trim(&mut self, now: Instant, retention: Duration) {
         let share = BYTES_MAX / usize::from(chat::SLOTS) * self.slots.len();
         while let Some(oldest) = self.batches.front()
-            && (self.bytes > share.max(SHARD_BYTES_MIN) || oldest.stored_at + AGE_MAX < now)
+            && (self.bytes > share.max(SHARD_BYTES_MIN) || oldest.stored_at + retention < now)
         {
             self.bytes -= oldest.bytes;
             self.stored_after = self.stored_after.max(oldest.last_index);
@@ -77,9 +77,20 @@ struct Shared {
     /// Whether some node does not serve some shard, so that this node may become its source.
     is_needed: AtomicBool,
     published: watch::Sender<()>,
+    /// How long events are kept, if not for [`AGE_MAX`].
+    retention: Option<Duration>,
 }
 
 impl EventBuffer {
+    /// Creates a buffer that keeps events for `retention`, or by default for [`AGE_MAX`].
+    pub(crate) fn new(retention: Option<Duration>) -> Self {
+        Self(Arc::new(Shared { retention, ..Shared::default() }))
+    }
+
+    fn retention(&self) -> Duration {
+        self.0.retention.unwrap_or(AGE_MAX)
+    }
+
     /// Sets whether to store the events of shards that no gateway is polling.
     pub(super) fn set_needed(&self, is_needed: bool) {
         self.0.is_needed.store(is_needed, Ordering::Relaxed);
@@ -94,7 +105,7 @@ impl EventBuffer {
     pub(super) fn read(&self, group: GroupId, checkpoint: Option<u64>) -> Option<BufferTail> {
         let tail = self.with_ring(group, |ring| {
             let (now, index) = (Instant::now(), ring.published_index);
-            ring.trim(now);
+            ring.trim(now, self.retention());
             ring.read_at = Some(now);
             let batches = checkpoint.filter(|after| *after >= ring.stored_after).map(|after| {
                 let first = ring.batches.partition_point(|batch| batch.last_index <= after);
@@ -138,7 +149,7 @@ impl ShardListener for EventBuffer {
                     stored_at,
                 }));
             }
-            ring.trim(stored_at);
+            ring.trim(stored_at, self.retention());
         });
     }
 

@@ -82,6 +82,7 @@ impl Topology for ClusterTopology {
         let candidates = self.remote.candidates(group);
         // A replica that has stopped applying cannot tell that from an idle shard.
         let replacement = self.reports.replacement(group, &candidates);
+        let replacement = replacement.filter(|_| !planted::bug(planted::Bug::StalledSourceKept));
         if let Some(node) = replacement {
             tracing::debug!(%group, %node, "replacing a changefeed source that lags");
             self.remote.set_source(group, node);

@@ -194,7 +194,7 @@ impl FeedFollower {
         };
         for ShardUpdate { group, after, progress, is_stale } in updates {
             let group = GroupId(group);
-            if is_stale || progress.is_none() {
+            if (is_stale && !planted::bug(planted::Bug::StalledSourceKept)) || progress.is_none() {
                 self.topology.skip_source(group, node);
             }
             match progress {
@@ -224,7 +224,9 @@ impl FeedFollower {
             // Sessions are about to read at least this, so older events would only mislead them.
             index = self.topology.min_index(group);
             metrics::counter!("synod_changefeed_gaps_total").increment(u64::from(after.is_some()));
-            self.sink.on_state_replaced(slots);
+            if !planted::bug(planted::Bug::ChangefeedGapIgnored) {
+                self.sink.on_state_replaced(slots);
+            }
         }
         let checkpoint = after.max(Some(index));
         self.feed.0.origins.write().insert(group, Origin::Remote { checkpoint });

@@ -287,7 +287,8 @@ impl Driver {
         let mut applied = self.drain_mailbox();
         self.handle_hints();
         // A token must not pass events whose conversations have not been read since.
-        let has_read_all = self.loads_in_flight == 0 && self.unavailable.is_none();
+        let has_read_all = self.loads_in_flight == 0
+            && (self.unavailable.is_none() || planted::bug(planted::Bug::TokenPassesUnreadEvents));
         let unconfirmed = self.session.unconfirmed().filter(|_| has_read_all)?;
         if !self.binary {
             // The next connection reports status changes since the token, so the token must not be

@@ -102,6 +102,12 @@ impl Driver {
         }
         // The page carries statuses, so it must be encoded before the driver reads any later ones.
         if let Some(output) = self.session.poll_output() {
+            if planted::bug(planted::Bug::RemovalOvertakesRead) {
+                self.drain_mailbox();
+                while let Some(later) = self.session.poll_output() {
+                    self.emit(later);
+                }
+            }
             self.emit(output);
         }
     }

@@ -150,6 +150,7 @@ async fn read_shard<R: ConversationRead>(
         let outputs = match call(context, &mut recency, &batch, answer).await {
             Ok(outputs) if !outputs.is_empty() => outputs,
             Err(problem) if is_permanent(&problem) => return Err(problem),
+            Err(problem) if planted::bug(planted::Bug::RemoteErrorIsFatal) => return Err(problem),
             Ok(_) | Err(_) => {
                 result.unavailable = rest.iter().map(|(id, _)| id.slot()).collect();
                 break;

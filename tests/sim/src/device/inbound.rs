@@ -52,7 +52,7 @@ impl Device {
             ServerFrame::Changed(changed) => self.on_changed(changed, ctx),
             ServerFrame::Changes(changes) => self.on_changes(&changes, ctx),
             // Simulated devices do not use change confirmation responses, conversation lists,
-            // presence, resume tokens, node lists or typing indicators.
+            // presence, node lists or typing indicators. The caller keeps resume tokens.
             ServerFrame::ChangesConfirmed(_)
             | ServerFrame::ChannelHeads(_)
             | ServerFrame::Left(_)

@@ -21,8 +21,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum ClientRequest {
     /// Requests a token for a user's device.
     SignIn { device: usize, user: UserId, device_id: u64 },
-    /// Opens a connection.
-    Connect { device: usize, conn: u64, token: String },
+    /// Opens a connection. `resume` is a resume token, or empty to ask for the first.
+    Connect { device: usize, conn: u64, token: String, resume: Option<String> },
     /// A REST request.
     Rest {
         device: usize,
@@ -64,9 +64,9 @@ impl NodeProcess {
                     network.send_to_device(node, device, DeviceEvent::SignedIn(token.await));
                 });
             }
-            ClientRequest::Connect { device, conn, token } => {
+            ClientRequest::Connect { device, conn, token, resume } => {
                 let (mut node_end, network_end) = memory_connection();
-                node_end.bearer = Some(token);
+                (node_end.bearer, node_end.resume_token) = (Some(token), resume);
                 let (frame_tx, frames) = mpsc::unbounded_channel();
                 self.connections.insert(conn, frame_tx);
                 self.runtime.spawn(front.serve(node_end));

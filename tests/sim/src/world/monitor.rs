@@ -143,6 +143,10 @@ impl InvariantMonitor {
         is_time
     }
 
+    pub(crate) fn stop_sampling_cursors(&mut self) {
+        self.next_cursor_check = Time::MAX;
+    }
+
     /// Records every replica's cursors, which must not decrease within an incarnation. Each
     /// incarnation of each node is a separate observer. So is a node that has deleted a replica,
     /// because it may get the shard again and replay its log.

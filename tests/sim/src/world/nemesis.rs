@@ -164,7 +164,7 @@ impl World {
     }
 
     /// Applies a network fault to all paths that it affects, or reverts it.
-    fn set_network_fault(&mut self, fault: &Fault, on: bool) {
+    pub(super) fn set_network_fault(&mut self, fault: &Fault, on: bool) {
         let nodes = self.servers.len();
         for from in 0..nodes {
             for to in (0..nodes).filter(|to| *to != from) {

@@ -1,9 +1,9 @@
-//! The simulated operator's commands to the metadata group: shard moves, and the repair of a node
-//! that is permanently lost.
+//! The simulated operator's commands to the metadata group: shard moves, the size at which shards
+//! are split, and the repair of a node that is permanently lost.
 
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, Command, GroupId, NodeId, Setting};
+use cluster_config::{ClusterConfig, Command, GroupId, NodeId, SHARD_SPLIT_BYTES_MIN, Setting};
 
 use super::World;
 use crate::faults::ShardMove;
@@ -13,6 +13,8 @@ use crate::server::{Server, ServerState};
 
 /// How often the operator retries what it could not propose.
 const RETRY_INTERVAL: Time = 20 * MS;
+/// How often it proposes the split threshold. Each proposal makes a pending move stale.
+const THRESHOLD_RETRY_INTERVAL: Time = 250 * MS;
 /// The shortest allowed delay before the cluster replaces the replicas of an unreachable node.
 const REPAIR_AFTER: Duration = Duration::from_secs(10);
 
@@ -26,6 +28,7 @@ pub(super) struct Operator {
     /// The shard that was last asked to move, and its voters before that.
     previous: Option<MoveTarget>,
     next_at: Time,
+    next_threshold_at: Time,
 }
 
 impl World {
@@ -42,6 +45,12 @@ impl World {
             self.propose(&Command::ChangeSetting(Setting::RepairAfter(REPAIR_AFTER)));
         }
         let now = self.now;
+        if let Some(bytes) = self.pending_split_threshold()
+            && now >= self.operator.next_threshold_at
+        {
+            self.operator.next_threshold_at = now + THRESHOLD_RETRY_INTERVAL;
+            self.propose(&Command::ChangeSetting(Setting::ShardSplitBytes(bytes)));
+        }
         self.operator.pending_moves.retain(|(until, _)| *until > now);
         // One at a time, because each move makes the config that the others would expect stale.
         let mut pending = self.operator.pending_moves.iter().enumerate();
@@ -55,6 +64,17 @@ impl World {
             self.operator.pending_moves.remove(position);
             self.operator.previous = Some((group, from));
         }
+    }
+
+    /// Returns the split threshold that the cluster is to have, unless it has it. The threshold is
+    /// low only while the workload runs, so that no split starts during the final checks.
+    pub(super) fn pending_split_threshold(&self) -> Option<u64> {
+        let current = self.monitor.placement.config()?.settings.shard_split_bytes;
+        let wanted = match self.settings.splits_by_size && self.workload_active {
+            true => SHARD_SPLIT_BYTES_MIN,
+            false => cluster_config::Settings::default().shard_split_bytes,
+        };
+        (wanted != current).then_some(wanted)
     }
 
     /// Proposes to move a shard; see [`Self::propose`].

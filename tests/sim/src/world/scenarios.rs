@@ -14,6 +14,7 @@ use proto::peer::forward_request::Request;
 use transport::peer::Lane;
 
 use super::World;
+use super::script::{Outcome, TIMEOUT, ensure};
 use crate::device::{Device, DeviceContext};
 use crate::faults::{Fault, ScheduledFault};
 use crate::network::{Event, LatencyRange, MS, NodeEvent, SECOND, Time};
@@ -22,11 +23,6 @@ use crate::settings::{FaultMode, Plan, Settings};
 
 /// The Raft group of the only shard.
 const SHARD: u32 = 1;
-/// How long a script waits for a condition, in virtual time.
-const TIMEOUT: Time = 30 * SECOND;
-
-/// `Err` names the step of a script that did not happen.
-type Outcome = Result<(), &'static str>;
 
 /// Three nodes, one shard, two users with one device each, and no faults.
 fn settings() -> Settings {
@@ -63,6 +59,11 @@ fn settings() -> Settings {
         changes_messages: false,
         encrypts: false,
         restarts: false,
+        resumes: false,
+        splits_by_size: false,
+        has_channel: false,
+        changefeed_retention: None,
+        episodes: &[],
         fault_phase: 0,
         faults: Vec::new(),
     }
@@ -89,10 +90,6 @@ fn assert_passes(settings: Settings, script: fn(&mut World) -> Outcome) {
     assert!(!report.has_violations() && report.inconclusive_reasons.is_empty(), "{report}");
 }
 
-fn ensure(what: &'static str, condition: bool) -> Outcome {
-    if condition { Ok(()) } else { Err(what) }
-}
-
 /// The conversation of the first two users.
 fn direct() -> ConversationId {
     let user = |name| UserId::parse(name).expect("a valid name");
@@ -100,10 +97,6 @@ fn direct() -> ConversationId {
 }
 
 impl World {
-    fn wait_for(&mut self, what: &'static str, condition: impl Fn(&Self) -> bool) -> Outcome {
-        ensure(what, self.run_until(self.now + TIMEOUT, condition))
-    }
-
     fn inject(&mut self, fault: Fault, duration: Time) {
         self.inject_fault(0, ScheduledFault { at: self.now, duration, fault });
     }

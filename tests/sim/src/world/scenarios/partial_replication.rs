@@ -1,21 +1,14 @@
 //! Scenarios with more nodes than replicas. Each places the shards itself.
 
-use std::collections::BTreeMap;
-
 use chat::UserId;
-use cluster_config::{Command, GroupId, Setting, Slot};
-use prost::Message as _;
-use proto::peer::ForwardRequest;
-use proto::peer::forward_request::Request;
-use transport::peer::Lane;
+use cluster_config::{GroupId, Slot};
 
-use super::{Outcome, SHARD, TIMEOUT, assert_passes, direct, ensure, settings};
+use super::{Outcome, SHARD, TIMEOUT, assert_passes, direct, ensure, run_scenario, settings};
 use crate::device::Device;
 use crate::faults::Fault;
-use crate::network::{Event, NodeEvent, SECOND, Time};
+use crate::network::{SECOND, Time};
 use crate::settings::Settings;
-use crate::world::World;
-use crate::world::placement::node_id;
+use crate::world::{Episode, World};
 
 /// The duration of a fault that lasts until the script heals it.
 const UNTIL_HEALED: Time = 100 * TIMEOUT;
@@ -25,42 +18,10 @@ fn five_nodes() -> Settings {
 }
 
 impl World {
-    /// Proposes something once a second until `is_done` holds.
-    fn propose_until(
-        &mut self,
-        what: &'static str,
-        propose: impl Fn(&Self) -> bool,
-        is_done: impl Fn(&Self) -> bool,
-    ) -> Outcome {
-        let deadline = self.now + TIMEOUT;
-        while !is_done(self) && self.now < deadline {
-            propose(self);
-            self.run_until(self.now + SECOND, &is_done);
-        }
-        ensure(what, is_done(self))
-    }
-
-    /// Moves a shard to these nodes, the first of which is to lead it.
-    fn place(&mut self, group: GroupId, nodes: [usize; 3]) -> Outcome {
-        let to = nodes.map(node_id);
-        self.propose_until(
-            "the shard moves",
-            |world| world.propose_move(group, to.to_vec()),
-            |world| {
-                let config = world.cluster_config();
-                config.replicas(group) == to && config.move_target(group).is_none()
-            },
-        )
-    }
-
     /// Pauses automatic rebalancing, and moves all shards to the first three nodes.
     fn place_all_on_first_nodes(&mut self) -> Outcome {
         self.wait_for("rebalancing ends", |world| world.pending_placement_change().is_none())?;
-        self.propose_until(
-            "rebalancing is paused",
-            |world| world.propose(&Command::ChangeSetting(Setting::Rebalance(false))),
-            |world| !world.cluster_config().settings.rebalance,
-        )?;
+        self.pause_rebalancing()?;
         let groups: Vec<GroupId> = self.cluster_config().shards.keys().copied().collect();
         groups.into_iter().try_for_each(|group| self.place(group, [0, 1, 2]))?;
         (3..self.servers.len()).try_for_each(|node| self.wait_for_deletion(node))
@@ -96,31 +57,33 @@ impl World {
 
     /// Runs for `time`, and returns the names of the shard queries that `node` sent meanwhile.
     fn queries_during(&mut self, node: usize, time: Time) -> Vec<String> {
-        let (mut names, end) = (BTreeMap::new(), self.now + time);
-        while self.now < end {
-            self.step();
-            // Every request is in flight at the end of the step in which it was sent.
-            while let Some((call, name)) = self.network.find(|event| {
-                typed_request(event, node).filter(|(call, _)| !names.contains_key(call))
-            }) {
-                names.insert(call, name);
-            }
-        }
-        names.into_values().filter(|name| self.servers[node].is_shard_query(name)).collect()
+        self.network.intercept(node, None);
+        self.run_for(time);
+        let mut names = self.network.intercepted();
+        names.retain(|name| self.servers[node].is_shard_query(name));
+        names
     }
 }
 
-/// Returns the call id and the name of a typed request from `node`, if `event` is one.
-fn typed_request(event: &Event, node: usize) -> Option<(u64, String)> {
-    match event {
-        Event::Node {
-            event: NodeEvent::Call { from, lane: Lane::Forward, request, call }, ..
-        } if *from == node => match ForwardRequest::decode(request.clone()).ok()?.request? {
-            Request::Typed(typed) => Some((*call, typed.name)),
-            _ => None,
-        },
-        _ => None,
-    }
+/// A seed only notes an episode that cannot create its situation. Here every episode must. The
+/// changefeed keeps its default retention, so the gateway that is cut off finds no gap.
+#[test]
+fn every_episode_takes_place() {
+    let episodes: &[Episode] = &[
+        Episode::MessageDuringConnect,
+        Episode::RemovalDuringRead,
+        Episode::KnownConversation,
+        Episode::ResumeAfterFailedRead,
+        Episode::GatewayCutOff,
+        Episode::SourceStalls,
+        Episode::SignOutInMinority,
+        Episode::ShardUnreachable,
+        Episode::HalvesOnOneNode,
+    ];
+    let report = run_scenario(Settings { shards: 2, episodes, ..five_nodes() }, |_| Ok(()));
+    let has_passed =
+        |episode: &Episode| report.notes.contains(&format!("episode {episode:?} passed"));
+    assert!(!report.has_violations() && episodes.iter().all(has_passed), "{report}");
 }
 
 #[test]

@@ -1,0 +1,256 @@
+//! Episodes: short scripts that a run with more nodes than replicas plays after its final read.
+//!
+//! Under random traffic, the next message or reconnect repairs what a connection has missed, so the
+//! history shows nothing. An episode instead uses new users in an otherwise idle cluster, injects
+//! one fault at one moment, and checks a connection that stays open. It starts from the placement,
+//! leaders and sources that the run's faults have left.
+//!
+//! A *gateway* is the node that a client is connected to. Its *source* is the replica that it
+//! queries and polls for a shard that it does not hold.
+
+mod delivery;
+mod placement;
+mod sessions;
+
+use chat::ConversationId;
+use cluster_config::{GroupId, Slot};
+use proto::frames::send::To;
+use serde_json::json;
+
+use super::World;
+use super::placement::node_index;
+use super::script::{Outcome, ensure, user_id};
+use crate::faults::Fault;
+use crate::network::{MS, SECOND, Time};
+use crate::probe::Probe;
+use crate::rng::SeededRng;
+
+/// Episodes fit several round trips into a node's one-second timeouts, so messages must be fast.
+const NETWORK_DELAY_MAX: Time = 5 * MS;
+/// After this time, a node has noticed a change of connectivity and has chosen its sources again.
+const DETECTION_TIME: Time = 700 * MS;
+/// How long a connection may take to get something that it is owed.
+const DELIVERY_TIMEOUT: Time = 20 * SECOND;
+/// How many names are tried to find one in a given shard.
+const NAMES_MAX: usize = 1 << 20;
+
+/// The episodes. Each is described at the method that plays it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Episode {
+    MessageDuringConnect,
+    GatewayCutOff,
+    SourceStalls,
+    RemovalDuringRead,
+    SignOutInMinority,
+    ResumeAfterFailedRead,
+    KnownConversation,
+    HalvesOnOneNode,
+    ShardUnreachable,
+}
+
+/// Why an episode has ended early.
+enum Failure {
+    /// This step did not happen, so the episode could not create its situation.
+    Skipped(&'static str),
+    Violation(&'static str),
+}
+
+impl From<&'static str> for Failure {
+    fn from(step: &'static str) -> Self {
+        Self::Skipped(step)
+    }
+}
+
+type Verdict = Result<(), Failure>;
+
+fn check(violation: &'static str, condition: bool) -> Verdict {
+    if condition { Ok(()) } else { Err(Failure::Violation(violation)) }
+}
+
+/// The nodes and users of an episode. One shard has both users and their direct conversation.
+struct Fixture {
+    shard: GroupId,
+    leader: usize,
+    followers: [usize; 2],
+    /// A node that does not hold the shard.
+    gateway: usize,
+    /// A probe that is connected to the leader.
+    sender: usize,
+    /// A probe that is signed in and not connected.
+    receiver: usize,
+    direct: ConversationId,
+    to_receiver: To,
+}
+
+/// A group of the sender and the receiver.
+struct Group {
+    id: ConversationId,
+    to: To,
+    /// The REST path of the receiver's membership.
+    member_path: String,
+}
+
+impl World {
+    /// Plays the episodes of the run's settings. The devices and their history end here.
+    pub(super) fn play_episodes(&mut self) {
+        for &episode in self.settings.episodes {
+            self.devices.clear();
+            self.monitor.stop_sampling_cursors();
+            self.network.0.lock().delays.max = self.settings.delays.max.min(NETWORK_DELAY_MAX);
+            self.trace(&format!("episode {episode:?} begins"));
+            let incarnations = self.network.0.lock().incarnations.clone();
+            let verdict = self.play(episode);
+            // A damaged disk can still stop a node, which the monitor checks.
+            let has_restarted = self.network.0.lock().incarnations != incarnations;
+            let name = format!("episode {episode:?}");
+            match verdict {
+                Ok(()) => self.notes.push(format!("{name} passed")),
+                Err(_) if has_restarted => {
+                    self.notes.push(format!("{name} skipped: a node exited"))
+                }
+                Err(Failure::Skipped(step)) => {
+                    self.notes.push(format!("{name} skipped: expected that {step}"));
+                }
+                Err(Failure::Violation(violation)) => {
+                    self.run_log.record_violation(self.now, format!("{violation} ({name})"));
+                }
+            }
+            self.network.heal();
+            self.probes.iter_mut().for_each(Probe::disconnect);
+        }
+    }
+
+    fn play(&mut self, episode: Episode) -> Verdict {
+        let fixture = self.set_up_fixture()?;
+        match episode {
+            Episode::MessageDuringConnect => self.message_during_connect(&fixture),
+            Episode::GatewayCutOff => self.gateway_cut_off(&fixture),
+            Episode::SourceStalls => self.source_stalls(&fixture),
+            Episode::RemovalDuringRead => self.removal_during_read(&fixture),
+            Episode::SignOutInMinority => self.sign_out_in_minority(&fixture),
+            Episode::ResumeAfterFailedRead => self.resume_after_failed_read(&fixture),
+            Episode::KnownConversation => self.known_conversation(&fixture),
+            Episode::HalvesOnOneNode => self.halves_on_one_node(&fixture),
+            Episode::ShardUnreachable => self.shard_unreachable(&fixture),
+        }
+    }
+
+    fn set_up_fixture(&mut self) -> Outcome<Fixture> {
+        self.run_for(DETECTION_TIME);
+        self.wait_for("the replicas settle", Self::replicas_are_settled)?;
+        let mut rng = SeededRng::new(self.settings.seed, &format!("episode {}", self.probes.len()));
+        // Only the log of a shard that no split has created can be replayed from its start.
+        let shards = self.cluster_config().shards.iter().filter(|(_, it)| it.parent.is_none());
+        let shards: Vec<GroupId> = shards.map(|(id, _)| *id).collect();
+        let shard = *rng.pick(&shards);
+        self.wait_for("the shard has a leader", |world| world.agreed_leader(shard).is_some())?;
+        let leader = self.agreed_leader(shard).ok_or("the shard has a leader")?;
+        let followers = self.replicas_of(shard).into_iter().filter(|node| *node != leader);
+        let followers = <[usize; 2]>::try_from(Vec::from_iter(followers));
+        let followers = followers.map_err(|_| "the shard has three replicas")?;
+        let gateways = self.nodes_without(shard);
+        ensure("a node does not hold the shard", !gateways.is_empty())?;
+        let gateway = *rng.pick(&gateways);
+
+        let first = self.find_name("s", shard, |name| vec![user_id(name).slot()])?;
+        let direct_with = |name: &str| ConversationId::direct(&user_id(&first), &user_id(name));
+        let slots = |name: &str| vec![user_id(name).slot(), direct_with(name).slot()];
+        let second = self.find_name("r", shard, slots)?;
+        let sender = self.add_probe(&first, leader)?;
+        let receiver = self.add_probe(&second, leader)?;
+        self.connect_probe(sender, leader)?;
+        let direct = direct_with(&second);
+        let to_receiver = To::Receiver(second);
+        Ok(Fixture { shard, leader, followers, gateway, sender, receiver, direct, to_receiver })
+    }
+
+    fn replicas_of(&self, shard: GroupId) -> Vec<usize> {
+        self.cluster_config().replicas(shard).iter().copied().map(node_index).collect()
+    }
+
+    /// Returns the ready nodes on which `shard` is not placed.
+    fn nodes_without(&self, shard: GroupId) -> Vec<usize> {
+        let ready = (0..self.servers.len()).filter(|node| self.servers[*node].is_ready());
+        ready.filter(|node| !self.is_placed_on(shard.0, *node)).collect()
+    }
+
+    /// Returns the leader of `shard`, if all its replicas run and name the same.
+    fn agreed_leader(&self, shard: GroupId) -> Option<usize> {
+        let leader_at = |node: usize| {
+            let groups = self.servers[node].view()?.groups();
+            groups.into_iter().find(|it| it.group == shard.0)?.leader
+        };
+        let leaders: Vec<_> = self.replicas_of(shard).into_iter().map(leader_at).collect();
+        let leader = leaders.first().copied().flatten()?;
+        let is_agreed = leaders.iter().all(|it| *it == Some(leader));
+        is_agreed.then(|| node_index(cluster_config::NodeId(leader)))
+    }
+
+    /// Returns an unused name whose `slots` are all in `shard`.
+    fn find_name(
+        &self,
+        prefix: &str,
+        shard: GroupId,
+        slots: impl Fn(&str) -> Vec<u16>,
+    ) -> Outcome<String> {
+        let is_in_shard = |slot: u16| self.cluster_config().shard_of(Slot(slot)) == shard;
+        let mut names = (0..NAMES_MAX).map(|it| format!("{prefix}{}-{it}", self.probes.len()));
+        let found = names.find(|name| slots(name.as_str()).into_iter().all(is_in_shard));
+        found.ok_or("a name falls into the shard")
+    }
+
+    fn create_group(&mut self, fixture: &Fixture, shard: GroupId) -> Outcome<Group> {
+        let id_of =
+            |name: &str| ConversationId::group(&chat::GroupId::parse(name).expect("a valid name"));
+        let name = self.find_name("g", shard, |name| vec![id_of(name).slot()])?;
+        let member = self.probes[fixture.receiver].user.as_str().to_owned();
+        let body = json!({"groupId": name, "name": name, "members": [member]}).to_string();
+        self.request_until_done((fixture.sender, fixture.leader), ("POST", "/v1/groups"), &body)?;
+        let member_path = format!("/v1/groups/{name}/members/{member}");
+        Ok(Group { id: id_of(&name), to: To::Group(name), member_path })
+    }
+
+    fn remove_receiver(&mut self, fixture: &Fixture, group: &Group) -> Outcome {
+        let request = ("DELETE", group.member_path.as_str());
+        self.request_until_done((fixture.sender, fixture.leader), request, "")
+    }
+
+    fn sign_out(&mut self, fixture: &Fixture, probe: usize) -> Outcome {
+        self.request_until_done((probe, fixture.leader), ("DELETE", "/v1/sessions/current"), "")
+    }
+
+    /// Sends the receiver a direct message, and returns its seq.
+    fn send_direct(&mut self, fixture: &Fixture) -> Outcome<u64> {
+        self.store_message(fixture.sender, &fixture.to_receiver)
+    }
+
+    /// Cuts the gateway off from `nodes`, and waits until it has noticed.
+    fn cut_gateway_from(&mut self, fixture: &Fixture, nodes: &[usize]) {
+        for node in nodes {
+            self.set_network_fault(&Fault::Bridge(fixture.gateway, *node), true);
+        }
+        self.run_for(DETECTION_TIME);
+    }
+
+    /// Connects the receiver to the gateway, and makes the first follower the gateway's source: it
+    /// is the only replica within reach meanwhile, and a gateway keeps the replica that answered.
+    fn connect_through_follower(&mut self, fixture: &Fixture) -> Outcome {
+        self.cut_gateway_from(fixture, &[fixture.leader, fixture.followers[1]]);
+        self.connect_probe(fixture.receiver, fixture.gateway)?;
+        self.network.heal();
+        self.run_for(300 * MS);
+        let leader = self.agreed_leader(fixture.shard);
+        ensure("the source is a follower", leader.is_some_and(|it| it != fixture.followers[0]))
+    }
+
+    /// Waits until `condition` holds for a probe, and reports `violation` if it never does.
+    fn expect(
+        &mut self,
+        probe: usize,
+        violation: &'static str,
+        condition: impl Fn(&Probe) -> bool,
+    ) -> Verdict {
+        let deadline = self.now + DELIVERY_TIMEOUT;
+        check(violation, self.run_until(deadline, |world| condition(&world.probes[probe])))
+    }
+}

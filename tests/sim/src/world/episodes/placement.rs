@@ -1,0 +1,71 @@
+//! Episodes that move shards. They pause automatic rebalancing for the rest of the run.
+
+use cluster_config::{Command, Slot};
+
+use super::{DETECTION_TIME, Failure, Fixture, Verdict};
+use crate::world::World;
+use crate::world::script::ensure;
+
+impl World {
+    /// A shard is split, and a node gets the new half and then the old one. The old half's log
+    /// starts with the slots of both, so the node must join it from a snapshot.
+    pub(super) fn halves_on_one_node(&mut self, fixture: &Fixture) -> Verdict {
+        let &Fixture { shard: parent, leader, gateway, receiver, direct, .. } = fixture;
+        self.send_direct(fixture)?;
+        self.connect_probe(receiver, gateway)?;
+        self.pause_rebalancing()?;
+        let slots = self.cluster_config().shards[&parent].slots.clone();
+        let middle = slots.start + (slots.end - slots.start) / 2;
+        let split = |world: &Self| {
+            let (slots, if_epoch) = (middle..slots.end, world.cluster_config().epoch);
+            world.propose(&Command::SplitShard { group: parent, slots, if_epoch })
+        };
+        let is_split = |world: &Self| {
+            let config = world.cluster_config();
+            config.shard_of(Slot(middle)) != parent && config.shards[&parent].splitting.is_none()
+        };
+        self.propose_until("the shard is split", split, is_split)?;
+
+        let child = self.cluster_config().shard_of(Slot(middle));
+        for group in [child, parent] {
+            let violation = "placement: unfinished: a half of a split shard does not move";
+            let moved = self.place(group, [leader, fixture.followers[0], gateway]);
+            moved.map_err(|_| Failure::Violation(violation))?;
+        }
+        let seq = self.send_direct(fixture)?;
+        let violation = "delivery: unseen: a message is missing after its shard moved";
+        self.expect(receiver, violation, |probe| probe.has_received(direct, seq))
+    }
+
+    /// The gateway reaches no replica of a group's shard. A member's connection must serve their
+    /// other conversation meanwhile, and deliver the group's messages when the shard returns.
+    pub(super) fn shard_unreachable(&mut self, fixture: &Fixture) -> Verdict {
+        let &Fixture { shard, leader, gateway, receiver, direct, .. } = fixture;
+        let other = self.cluster_config().shards.keys().copied().find(|id| *id != shard);
+        let other = other.ok_or("there are two shards")?;
+        let spare = self.nodes_without(shard).into_iter().find(|node| *node != gateway);
+        // The second follower remains within the gateway's reach.
+        let unreachable = [leader, fixture.followers[0], spare.ok_or("five nodes run")?];
+        self.pause_rebalancing()?;
+        self.place(other, unreachable)?;
+        self.run_for(DETECTION_TIME);
+        let group = self.create_group(fixture, other)?;
+        let in_group = self.store_message(fixture.sender, &group.to)?;
+        self.send_direct(fixture)?;
+
+        self.cut_gateway_from(fixture, &unreachable);
+        self.probes[receiver].connect(gateway);
+        self.wait_for("the gateway accepts a client", |it| it.probes[receiver].is_welcomed())?;
+        let violation = "isolation: an unreachable shard keeps a connection from catching up";
+        self.expect(receiver, violation, |probe| probe.has_caught_up())?;
+        let seq = self.send_direct(fixture)?;
+        let violation = "isolation: an unreachable shard stops the messages of another";
+        self.expect(receiver, violation, |probe| probe.has_received(direct, seq))?;
+        let is_missing = !self.probes[receiver].has_received(group.id, in_group);
+        ensure("the gateway cannot read the group", is_missing)?;
+
+        self.network.heal();
+        let violation = "delivery: unseen: a message is missing after its shard has returned";
+        self.expect(receiver, violation, |probe| probe.has_received(group.id, in_group))
+    }
+}

@@ -1,0 +1,66 @@
+//! Episodes about the end of a session and about resume tokens.
+
+use super::{Fixture, Verdict, check};
+use crate::faults::Fault;
+use crate::network::{Delay, MS, SECOND, Time};
+use crate::probe::Probe;
+use crate::world::World;
+use crate::world::script::ensure;
+
+/// Every node rejects a session this long after it has ended (`docs/reference/authentication.md`).
+const REJECTED_WITHIN: Time = 5 * SECOND;
+
+impl World {
+    /// A device signs out while its gateway and the gateway's source are in a minority. The source
+    /// keeps answering polls, which must not keep the session valid.
+    pub(super) fn sign_out_in_minority(&mut self, fixture: &Fixture) -> Verdict {
+        let &Fixture { gateway, receiver, direct, followers: [source, _], .. } = fixture;
+        self.send_direct(fixture)?;
+        self.connect_through_follower(fixture)?;
+        self.set_network_fault(&Fault::Partition([gateway, source].into()), true);
+        self.sign_out(fixture, receiver)?;
+        self.run_for(REJECTED_WITHIN);
+
+        let path = format!("/v1/conversations/{direct}/messages?consistency=local");
+        self.probes[receiver].request(gateway, "GET", &path, "");
+        self.probes[receiver].read_local_history(direct);
+        self.run_for(300 * MS);
+        self.network.heal();
+        let violation = "sign-out: open: a connection outlasts its session after a partition";
+        self.expect(receiver, violation, Probe::is_closed)?;
+        let probe = &self.probes[receiver];
+        let is_rejected = probe.history_end().is_none() && probe.status != Some(200);
+        check("sign-out: served: a session reads history 5 s after it has ended", is_rejected)
+    }
+
+    /// A connection catches up without a conversation that it cannot read, although the gateway's
+    /// checkpoint is past that conversation's last message. The device's latest resume token must
+    /// still lead the next connection to the message.
+    pub(super) fn resume_after_failed_read(&mut self, fixture: &Fixture) -> Verdict {
+        let &Fixture { gateway, receiver, direct, .. } = fixture;
+        let first = self.send_direct(fixture)?;
+        self.connect_probe(receiver, gateway)?;
+        let tag = self.probes[receiver].confirm_read(direct, first);
+        self.wait_for("a confirmation is answered", |it| it.probes[receiver].is_confirmed(tag))?;
+        // This connection's token lists no conversation as unconfirmed.
+        self.probes[receiver].resume_token = Some(String::new());
+        self.connect_probe(receiver, gateway)?;
+        self.run_for(100 * MS);
+        self.probes[receiver].disconnect();
+        self.run_for(50 * MS);
+
+        let seq = self.send_direct(fixture)?;
+        self.run_for(100 * MS);
+        // A session tries a linearizable read and then any replica, for a second each.
+        let delay = Delay { request_until: self.now + 3 * SECOND, ..Delay::default() };
+        self.network.intercept(gateway, Some(("session_positions", delay)));
+        self.connect_probe(receiver, gateway)?;
+        self.run_for(100 * MS);
+        ensure("the read fails", !self.probes[receiver].has_received(direct, seq))?;
+
+        self.network.heal();
+        self.probes[receiver].connect(gateway);
+        let violation = "resume: missed: a resumed connection lacks an unconfirmed message";
+        self.expect(receiver, violation, |probe| probe.has_received(direct, seq))
+    }
+}
