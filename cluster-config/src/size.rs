@@ -1,7 +1,7 @@
 //! Shard sizes: what the shards' leaders report, and the coarser sizes that the planner balances.
 //!
 //! A report is not audited, and increments the epoch only if it changes a planned size. So a plan
-//! stays valid for as long as its epoch. See `docs/decisions/0072-shard-sizes.md`.
+//! stays valid until the epoch changes. See `docs/decisions/0072-shard-sizes.md`.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ use crate::{ClusterConfig, Event, GroupId, Settings};
 /// A planned size is updated once the reported size differs from it by more than one part in this
 /// many. The planner tolerates the same relative imbalance, so this rounding cannot reverse a move.
 pub(crate) const TOLERANCE_DIVISOR: u64 = 10;
-/// A shard is small up to the split threshold divided by this.
+/// A shard is small up to `shard_split_bytes`, or its default if that is lower, divided by this.
 const SMALL_SHARD_DIVISOR: u64 = 64;
 
 /// The size of the keys and values in a shard's slots.

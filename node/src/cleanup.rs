@@ -83,8 +83,8 @@ impl CleanupWorker {
         let (for_devices, for_deletions) = (Semaphore::new(PASSES_MAX), Semaphore::new(PASSES_MAX));
         let (mut started, mut passes) = (BTreeSet::new(), FuturesUnordered::new());
         loop {
-            let (now, has_room) = (Instant::now(), started.len() < STARTED_MAX);
-            if has_room && let Some(user) = queue.pop_due(now, &leader_slots) {
+            let (now, can_start) = (Instant::now(), started.len() < STARTED_MAX);
+            if can_start && let Some(user) = queue.pop_due(now, &leader_slots) {
                 match self.pending_account(&user) {
                     // The user is checked again, here or by the shard's next leader.
                     Err(StoreError::NotHeld { .. }) => queue.insert(user, now + RECHECK_INTERVAL),
@@ -103,7 +103,7 @@ impl CleanupWorker {
                     // Nothing is pending, or a pass is running, after which the user is checked.
                     Ok(_) => {}
                 }
-            } else if has_room {
+            } else if can_start {
                 let found = queue
                     .scan_next_slot(&self.shards, now, |shard, slot| shard.pending_cleanups(slot));
                 found.into_iter().for_each(|user| queue.insert(user, now));
@@ -123,7 +123,7 @@ impl CleanupWorker {
                     started.remove(&user);
                     queue.insert(user, Instant::now() + RECHECK_INTERVAL);
                 }
-                () = yield_now(), if has_room && has_work => {}
+                () = yield_now(), if can_start && has_work => {}
             }
         }
     }

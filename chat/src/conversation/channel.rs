@@ -6,9 +6,11 @@
 //! [`load_members`] adds them to `members`, so that the rules for groups apply unchanged, and
 //! [`unload_members`] takes the ordinary members out again.
 //!
-//! The usage of a user who has never been an owner or admin is stored outside the conversation too.
+//! A user's *usage* is the bytes that count against their storage quota. For a user who has never
+//! been an owner or admin, it is stored outside the conversation too.
 //!
-//! Joining and leaving record no change. They advance the membership epoch instead.
+//! Joining and leaving append nothing to the change log, because every member would receive it.
+//! They advance [`ChannelHead::membership_epoch`] instead.
 
 use std::collections::BTreeSet;
 
@@ -208,7 +210,8 @@ pub(super) fn unload_members(
     }
 }
 
-/// Makes `new` ordinary members, if the channel has room.
+/// Makes `new` ordinary members, unless that exceeds the channel's limit. `passive` is the value of
+/// [`Member::passive`] for all of them.
 pub(super) fn admit(
     conversation: &mut Conversation,
     (new, passive): (BTreeSet<UserId>, bool),
@@ -245,7 +248,8 @@ pub(super) fn remove_member(
 ) -> ApplyResult {
     let Some(member) = conversation.members.get(user) else {
         let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
-        // Removing a user who has left is recorded once, to defeat the invitations created so far.
+        // Removing a user who has left is recorded once, so that they cannot rejoin with an earlier
+        // invitation.
         let before = prefetched.departure(user);
         if before.left && before.removed == ChangeNumber(0) {
             let channel = channel_head(&mut conversation.head);
@@ -322,6 +326,7 @@ pub(super) fn purge_members(
     channel_head(&mut conversation.head).member_count -= members.len() as u64;
     let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     applied.writes.head = !members.is_empty();
+    // The retention index lists the channel until its last member row is gone.
     applied.writes.retention = !members.is_empty();
     for user in members {
         applied.outbox.push(OutboxOp::Unlink { user: user.clone(), conversation: id });

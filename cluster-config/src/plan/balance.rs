@@ -17,7 +17,8 @@ struct MoveRoles {
 }
 
 /// Moves single voters from more loaded to less loaded nodes without worsening zone diversity. Each
-/// move lowers the sorted list of loads, so this terminates. The bound is only a safeguard.
+/// move makes the list of node loads, sorted from the highest, lexicographically smaller, so this
+/// terminates. The bound is only a safeguard.
 ///
 /// Only some of a plan's moves start before the next plan is made. If sizes differ, no node
 /// therefore both gives and receives in one plan. Each move then lowers the list whichever of the
@@ -49,7 +50,7 @@ pub(super) fn balance_voters(
 }
 
 /// Finds one move that improves the balance, from the most loaded node to the least loaded one that
-/// can take over. Returns the group, the node to remove and the node to add.
+/// can take over. Returns the group, the node to remove (`out`) and the node to add (`id`).
 fn find_balancing_move(
     config: &ClusterConfig,
     loads: &NodeLoads<'_>,
@@ -61,14 +62,14 @@ fn find_balancing_move(
     ready.sort_by_key(|id| (loads.load(*id, 0), *id));
     for out in ready.iter().rev().filter(|out| !roles.receivers.contains(*out)) {
         let limit = loads.receiver_limit(*out);
-        let has_room = |id: NodeId, more: u128| loads.load(id, more) < limit;
+        let is_below_limit = |id: NodeId, more: u128| loads.load(id, more) < limit;
         let receivers = ready.iter().filter(|id| !roles.givers.contains(*id));
-        for id in receivers.filter(|id| has_room(**id, SMALL_SHARD_LOAD)) {
+        for id in receivers.filter(|id| is_below_limit(**id, SMALL_SHARD_LOAD)) {
             let can_swap = |group: &&GroupId| {
                 let current = &desired[*group];
                 current.contains(out)
                     && !current.contains(id)
-                    && has_room(*id, loads.shard_load(**group))
+                    && is_below_limit(*id, loads.shard_load(**group))
                     && loads.zone_conflicts(&swapped(current, *out, *id))
                         <= loads.zone_conflicts(current)
             };

@@ -5,7 +5,8 @@
 //!   which slots.
 //! * A replica with state runs until it is proven that its group no longer needs it (`removal`).
 //! * A replica without state starts on empty slots. `row_collector` first deletes all rows that no
-//!   replica owns. One task does both, so it never deletes the rows of a replica that has started.
+//!   replica owns. The same task deletes rows and starts replicas, so it never deletes the rows of
+//!   a replica that has started.
 //!
 //! See `docs/decisions/0070-replica-removal.md`.
 

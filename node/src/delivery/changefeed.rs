@@ -1,12 +1,13 @@
 //! The changefeed: gives a gateway (the node that a client is connected to) the events of the
-//! shards that it does not serve.
+//! shards that it does not serve. It is internal, in memory, and unrelated to the event feed that
+//! backends read (`delivery::feed`). See `docs/decisions/0069-changefeed.md`.
 //!
-//! Every replica keeps its recent events in an [`EventBuffer`]. A gateway's [`FeedFollower`]
+//! Every replica keeps its recent events in an [`EventBuffer`]. A gateway's [`ChangefeedPoller`]
 //! long-polls one replica of each remote shard, its *source*, for the events after a *checkpoint*:
-//! the log index up to which it has posted that shard's events. The [`FeedSource`] there returns
-//! one copy of each event that concerns a user of the gateway, and of each post in a channel. A
-//! checkpoint means the same on every replica, so after a lost response or a change of source the
-//! gateway just asks again.
+//! the log index up to which it has *posted* that shard's events, that is, put them into its
+//! sessions' mailboxes. The [`ChangefeedSource`] there returns one copy of each event that concerns
+//! a user of the gateway, and of each message in a channel. A checkpoint means the same on every
+//! replica, so after a lost response or a change of source the gateway just asks again.
 //!
 //! Invariants:
 //! * Loss is explicit. A checkpoint passes an event only after the event was posted, or after its
@@ -15,12 +16,12 @@
 //! * Subscribe, then read. After [`Changefeed::subscribe`], every event for a registered session is
 //!   either posted to it or visible to its queries.
 //! * A query sees every event that was posted before it.
-//! * A shard's events come from one place. Those of a local replica are ignored unless this node
-//!   serves it, and while it replays entries that the node has already seen elsewhere.
+//! * A shard's events come from one place. Those of a local replica are ignored if this node does
+//!   not serve it, or while it replays entries that the node has already seen elsewhere.
 
 mod buffer;
 mod cluster;
-mod follower;
+mod poller;
 mod protocol;
 mod source;
 
@@ -35,8 +36,8 @@ use tokio::sync::watch;
 
 pub(crate) use buffer::EventBuffer;
 pub(crate) use cluster::{ClusterTopology, Topology};
-pub(crate) use follower::FeedFollower;
-pub(crate) use source::FeedSource;
+pub(crate) use poller::ChangefeedPoller;
+pub(crate) use source::ChangefeedSource;
 
 use super::resume::AppliedIndexes;
 use crate::shard::state::{EventBatch, ShardListener};
@@ -57,11 +58,11 @@ pub(crate) struct Changefeed(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     origins: RwLock<BTreeMap<GroupId, Origin>>,
-    /// Whether the follower polls any node.
+    /// Whether the poller polls any node.
     has_sources: AtomicBool,
-    /// The number of the latest call of [`Changefeed::subscribe`].
+    /// Calls of [`Changefeed::subscribe`] are numbered from 1. This is the latest number.
     requested: watch::Sender<u64>,
-    /// The calls up to this number may return.
+    /// The calls up to this number may return: no source can omit their sessions' events any more.
     confirmed: watch::Sender<u64>,
 }
 
@@ -110,7 +111,7 @@ impl Changefeed {
 }
 
 /// Passes the events of the shards that this node serves to `sink`, which gets those of the other
-/// shards from the [`FeedFollower`].
+/// shards from the [`ChangefeedPoller`].
 pub(crate) struct ServedEvents {
     pub(crate) feed: Changefeed,
     pub(crate) sink: Arc<dyn ShardListener>,
@@ -128,9 +129,11 @@ impl ShardListener for ServedEvents {
         }
     }
 
-    /// A local shard that starts again at a later index has installed a snapshot. One that is split
-    /// off a local shard is local from its first entry on, so nothing is missed, unless the parent's
-    /// events are still being ignored. The [`FeedFollower`] then reports a gap for it.
+    /// A local shard that starts again at a later index has installed a snapshot, which is a gap.
+    ///
+    /// A shard that is split off a local one is local from its first entry on, so nothing is
+    /// missed. If the parent was still replaying entries that this node had seen elsewhere, the new
+    /// shard gets no origin here, and the [`ChangefeedPoller`] reports a gap for it.
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let served = (self.served)();
         let parent = served.iter().find(|(id, held)| *id != group && held.contains(&slots.start));

@@ -10,7 +10,7 @@ use super::RunningNode;
 use super::shard_access::ShardAccess;
 use crate::admin::operations::AdminBackend as _;
 use crate::delivery::changefeed::{
-    ClusterTopology, FeedFollower, FeedSource, ServedEvents, Topology,
+    ChangefeedPoller, ChangefeedSource, ClusterTopology, ServedEvents, Topology,
 };
 use crate::delivery::fanout::Fanout;
 use crate::node_handle::NodeHandle;
@@ -47,8 +47,8 @@ impl RunningNode {
         let topology: Arc<dyn Topology> =
             Arc::new(ClusterTopology { node, raft, peers, remote, config, reports });
         let buffer = self.node.event_buffer.clone();
-        FeedSource::new(buffer.clone(), Arc::clone(&topology)).register(&self.node.handlers);
-        let follower = FeedFollower {
+        ChangefeedSource::new(buffer.clone(), Arc::clone(&topology)).register(&self.node.handlers);
+        let poller = ChangefeedPoller {
             feed: changefeed.clone(),
             topology,
             buffer: buffer.clone(),
@@ -56,9 +56,9 @@ impl RunningNode {
             sessions,
             entropy: Arc::clone(&self.entropy),
         };
-        let (follower, stop) = (follower.run(local.subscribe()), self.stop.clone());
+        let (poller, stop) = (poller.run(local.subscribe()), self.stop.clone());
         self.tasks.spawn_critical("changefeed", async move {
-            stop.run_until_cancelled(follower).await;
+            stop.run_until_cancelled(poller).await;
         });
         let served = Box::new(move || local.served_slots());
         let listeners: Vec<Box<dyn ShardListener>> =

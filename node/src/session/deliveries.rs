@@ -16,7 +16,7 @@
 
 mod changes;
 pub(super) mod channels;
-mod unread;
+mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use chat::{ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
 use serde::{Deserialize, Serialize};
 
-use self::unread::UnreadSlots;
+use self::unreadable::UnreadableSlots;
 use super::protocol::Watermarks;
 use crate::shard::history::DeliveryStatuses;
 
@@ -174,7 +174,7 @@ pub(crate) struct DeliveryTracker {
     /// if the user rejoins.
     left: BTreeMap<ConversationId, Seq>,
     /// Boxed, because it is rare.
-    unread: Option<Box<UnreadSlots>>,
+    unreadable: Option<Box<UnreadableSlots>>,
     loaded: bool,
     caught_up: bool,
 }
@@ -192,7 +192,7 @@ impl DeliveryTracker {
         let is_reload = self.loaded;
         let listed: BTreeSet<ConversationId> = positions.iter().map(|(id, _)| *id).collect();
         // The device may have confirmed a change in a shard that could not be read.
-        let is_complete = !is_reload && self.unread.is_none();
+        let is_complete = !is_reload && self.unreadable.is_none();
         let skip_changes =
             is_complete && self.skips_old_changes && changes::never_confirmed_changes(&positions);
         for (id, position) in positions {
@@ -224,8 +224,8 @@ impl DeliveryTracker {
     }
 
     fn merge_position(&mut self, id: ConversationId, position: DevicePosition) {
-        if let Some(unread) = &mut self.unread {
-            unread.record_position(id, &position);
+        if let Some(unreadable) = &mut self.unreadable {
+            unreadable.record_position(id, &position);
         }
         self.channel_starts.remove(&id);
         let left = self.left.remove(&id).unwrap_or_default();

@@ -464,7 +464,7 @@ impl Driver {
                     mailbox,
                     resume_from,
                     initial_heads,
-                    unread_slots,
+                    unreadable_slots,
                     wants_resume_tokens,
                     expiry,
                 } = setup;
@@ -480,7 +480,7 @@ impl Driver {
                 (self.resume_from, self.initial_heads, self.wants_resume_tokens) =
                     (resume_from.map(Box::new), initial_heads, wants_resume_tokens);
                 self.opened_at = self.context.clock.now();
-                self.session.record_unread(&unread_slots, self.opened_at);
+                self.session.record_unreadable(&unreadable_slots, self.opened_at);
                 self.init_status_tracking();
                 if !(self.binary || self.wants_resume_tokens) {
                     self.session.skip_old_changes();

@@ -51,9 +51,9 @@ pub(super) fn is_permanent(problem: &Problem) -> bool {
 fn truncate_page<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize) {
     let mut bytes = 0;
     items.retain(|item| {
-        let has_room = bytes < PAGE_BYTES;
+        let is_below_limit = bytes < PAGE_BYTES;
         bytes += size(item);
-        has_room
+        is_below_limit
     });
 }
 

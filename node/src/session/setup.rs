@@ -59,7 +59,7 @@ pub(super) async fn authenticate(
     // These may wait for other nodes, so they come first: the session check must be the last step
     // before the connection opens.
     let heads = if skip_own { Some(read_initial_heads(&context, &identity).await?) } else { None };
-    let (initial_heads, unread_slots) = heads.unzip();
+    let (initial_heads, unreadable_slots) = heads.unzip();
     let presented = resume.as_deref().filter(|presented| !presented.is_empty());
     let resume_from = usable_resume_token(&context, &identity, presented).await?;
     context.authenticator.ensure_session(&claimed).await?;
@@ -84,7 +84,7 @@ pub(super) async fn authenticate(
         mailbox,
         resume_from,
         initial_heads,
-        unread_slots: unread_slots.unwrap_or_default(),
+        unreadable_slots: unreadable_slots.unwrap_or_default(),
         wants_resume_tokens: resume.is_some(),
         expiry,
     })
@@ -155,7 +155,7 @@ pub(super) struct SessionSetup {
     /// Set if the device's earlier messages are not sent back to it.
     pub(super) initial_heads: Option<InitialHeads>,
     /// The slots whose initial heads could not be read.
-    pub(super) unread_slots: BTreeSet<u16>,
+    pub(super) unreadable_slots: BTreeSet<u16>,
     /// The client asked for resume tokens.
     pub(super) wants_resume_tokens: bool,
     /// When the token stops keeping the connection open, if it is an issuer's.

@@ -1,5 +1,13 @@
 //! Tracks the shards that this node serves from its own replicas.
 //!
+//! A shard is *placed* on the nodes that the cluster config names. A node *serves* it if it is
+//! among [`ClusterConfig::serving_replicas`] and its replica has state, so a replica that is still
+//! being copied runs without being served. A served shard is *held*, and can be read, unless the
+//! replica is behind what this node has seen on another.
+//!
+//! A split gives the new shard a higher group id than its parent, and continues the parent's log
+//! indexes. Comparing two groups that have had the same slot therefore tells which is the newer.
+//!
 //! Invariants:
 //! * A shard that is not held never reads as empty. The only way to read a shard's rows is a
 //!   [`HeldShard`], and each of its reads fails unless the key is in that shard and the node still
@@ -111,7 +119,8 @@ impl HeldShard {
         self.0.applied_index.load(Ordering::Acquire)
     }
 
-    /// Returns the bytes of messages that were stored, less those erased, since this handle exists.
+    /// Returns the bytes of messages that were stored, less those erased, since this handle was
+    /// created. The shard's leader adds them to the size that it last scanned.
     pub(crate) fn growth_bytes(&self) -> i64 {
         self.0.growth_bytes.load(Ordering::Relaxed)
     }
@@ -150,7 +159,8 @@ struct Shared {
     tables: Arc<dyn Tables>,
     owners: SlotOwners,
     state: RwLock<State>,
-    /// For each group, the start time of the latest read barrier that succeeded.
+    /// For each group, the start time of the latest read barrier that succeeded. It bounds how
+    /// stale this node's reads of the group can be.
     last_barriers: Mutex<BTreeMap<GroupId, Instant>>,
     /// Notified whenever the served shards may have changed.
     changed: watch::Sender<()>,

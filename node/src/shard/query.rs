@@ -4,7 +4,10 @@
 //! one round trip however many rows it touches, and none if this node holds the shard.
 //!
 //! A query sees everything that an earlier query, read barrier or changefeed batch on this node
-//! has seen of its shard.
+//! has seen of its shard. A *read barrier* is Raft's ReadIndex: it returns once a replica has
+//! applied everything that was committed before it began.
+//!
+//! See `docs/decisions/0068-shard-queries.md`.
 
 mod rows;
 mod server;
@@ -189,7 +192,8 @@ impl Shards {
         }
     }
 
-    /// Returns the shards that this node serves.
+    /// Returns the shards that this node serves. Unlike [`Shards::held`], it includes a replica
+    /// that is behind what this node has seen elsewhere.
     pub(crate) fn all_held(&self) -> Vec<HeldShard> {
         match &self.0.replicas {
             Replicas::Cluster(remote) => remote.local().served(),
@@ -251,6 +255,7 @@ impl Shards {
                 }
             };
             match answer(shard.clone()).await {
+                // The shard was split or moved during the read, so look its slot up again.
                 Err(_) if shard.is_released() => {}
                 result => return result.map_err(Problem::from),
             }
@@ -295,7 +300,8 @@ impl Shards {
         }
     }
 
-    /// Returns `false` if a real node sends a request that it would not answer itself. That would
+    /// Returns whether this node answers the request `name` for other nodes, or has registered
+    /// none, as in unit tests. [`Shards::call`] asserts this, because a missing registration would
     /// otherwise go unnoticed until a cluster has more nodes than replicas.
     pub(crate) fn is_registered(&self, name: &str) -> bool {
         let registered = self.0.registered.read();

@@ -42,6 +42,7 @@ pub(super) struct RequestHeader {
     pub(super) slot: u16,
     /// The slot's owner as far as the sender knows.
     pub(super) group: u32,
+    /// The replica answers only once it has applied this index of `group`.
     pub(super) min_index: u64,
     /// Whether to run a read barrier first.
     pub(super) linearize: bool,
@@ -225,7 +226,8 @@ impl RemoteShards {
             return Ok(None);
         };
         let served = GroupId(served);
-        // The shard was split, and later reads could not be routed to the new group yet.
+        // The answer is from a new group that this node's cluster config lacks. Accepting it would
+        // route later reads to a group whose replicas are unknown.
         if self.owners.serving_replicas(served).is_empty() {
             return Ok(None);
         }

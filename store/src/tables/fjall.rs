@@ -174,7 +174,7 @@ impl TreeShared {
     }
 
     /// Waits until level 0 has room for another run.
-    fn wait_for_room(&self) -> Result<(), StoreError> {
+    fn wait_for_level_0(&self) -> Result<(), StoreError> {
         let mut state = self.compaction.lock();
         while state.failure.is_none() && self.is_level_0_full() {
             state.is_due = true;
@@ -316,7 +316,7 @@ impl Tables for FjallTables {
         }
         let shared = &self.shared;
         let _write_guard = shared.write_lock.lock();
-        shared.wait_for_room()?;
+        shared.wait_for_level_0()?;
         let written = shared.write_run(sorted_changes(batch), encrypt);
         let written = written.map_err(|error| shared.handle_error(error));
         written.inspect_err(|error| shared.record_failure(error))?;

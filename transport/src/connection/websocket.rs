@@ -191,9 +191,9 @@ impl Reader {
 
     /// Queues what has arrived, until the queue is full or the connection has ended.
     pub(crate) fn read_ahead(&mut self, cx: &mut Context<'_>) {
-        let has_room =
+        let can_queue =
             |socket: &Socket| !socket.ended && socket.queued_bytes < READ_AHEAD_BYTES_MAX;
-        while has_room(&self.socket.lock()) {
+        while can_queue(&self.socket.lock()) {
             let Poll::Ready(mut result) = self.poll_next(cx) else { return };
             let mut socket = self.socket.lock();
             if let Ok(Some(frame)) = &mut result {

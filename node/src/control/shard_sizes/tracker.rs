@@ -7,8 +7,8 @@ use std::time::Duration;
 use cluster_config::{Halves, ShardSize};
 use tokio::time::Instant;
 
-/// A shard that is written to is scanned again after one second for each this many bytes. So the
-/// average cost of a shard does not depend on its size.
+/// A shard that is written to is scanned again after its size divided by this. Its scans then read
+/// this many bytes per second on average, however large it is.
 const RESCAN_BYTES_PER_SECOND: u64 = 64 << 10;
 /// An estimate above the split threshold starts a scan early only if it exceeds the last scan by one
 /// part in this many, so that a shard just below the threshold is not scanned continuously.
@@ -16,7 +16,8 @@ const EARLY_SCAN_DIVISOR: u64 = 32;
 /// A change is reported once it exceeds one part in this many, and [`REPORT_BYTES_MIN`].
 const REPORT_DIVISOR: u64 = 64;
 const REPORT_BYTES_MIN: u64 = 1024;
-/// The pause after a scan that failed. The next one reads all rows before the damaged one again.
+/// The pause after a scan that failed. It is long because the next scan starts from the beginning,
+/// and probably fails at the same damaged row.
 const RETRY_DELAY: Duration = Duration::from_secs(600);
 
 /// The counters of the local replica at one moment.

@@ -9,6 +9,9 @@
 //! elsewhere. It therefore cannot replay a log that contains a split, and starts from a snapshot
 //! instead. It waits while another replica has any of its slots, such as a parent that lags behind
 //! the split, until that one catches up or is removed.
+//!
+//! The exception is a replica that has its whole log, and whose shard's initial slots are all free
+//! on this node. It claims those and replays the log, splits included.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -133,7 +136,8 @@ impl Inventory {
                 let can_replay =
                     log.has_entries() && log.purged.is_none() && is_free(&taken, &initial);
                 if can_replay || planted::bug(planted::Bug::ReplicaClaimsInitialSlots) {
-                    // After a power loss, no other replica may have state to send.
+                    // A power loss can leave every replica without state, and then none could send
+                    // a snapshot.
                     plan.slots = initial;
                 } else {
                     (plan.mode, plan.needs_snapshot) = (StartMode::Snapshot, true);

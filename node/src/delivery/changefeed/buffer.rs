@@ -49,7 +49,7 @@ struct Ring {
     stored_after: u64,
     batches: VecDeque<Arc<StoredBatch>>,
     bytes: usize,
-    /// When a gateway last read the ring, unless that is longer ago than [`AGE_MAX`].
+    /// When a gateway last read the ring. `None` if none has within [`AGE_MAX`].
     read_at: Option<Instant>,
 }
 
@@ -77,7 +77,8 @@ struct Shared {
     /// Whether some node does not serve some shard, so that this node may become its source.
     is_needed: AtomicBool,
     published: watch::Sender<()>,
-    /// How long events are kept, if not for [`AGE_MAX`].
+    /// Replaces [`AGE_MAX`] as the time for which events are kept. The simulator shortens it to
+    /// cause gaps.
     retention: Option<Duration>,
 }
 

@@ -64,13 +64,13 @@ pub(super) struct Progress {
     /// The new checkpoint.
     pub(super) index: u64,
     /// `None` for a gap: the source does not have all events since the old checkpoint.
-    pub(super) events: Option<Vec<FeedEvent>>,
+    pub(super) events: Option<Vec<ChangefeedEvent>>,
 }
 
 /// A [`ShardEvent`] that names only the recipients on one gateway. The messages and changes of a
 /// channel name none, because the gateway knows its subscribers.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum FeedEvent {
+pub(super) enum ChangefeedEvent {
     Message(Arc<Message>, Audience),
     Change(Arc<Change>, Audience),
     Cursor(CursorUpdate, Vec<UserId>),
@@ -80,7 +80,7 @@ pub(super) enum FeedEvent {
     GroupDeleted(ConversationId),
 }
 
-impl FeedEvent {
+impl ChangefeedEvent {
     /// Returns the form of `event` for a gateway with `users`, if that gateway needs it.
     ///
     /// Every gateway with users gets the changes of membership and visibility, because they decide
@@ -153,11 +153,13 @@ impl FeedEvent {
 
 /// Removes each suspension that a later one of `events` lifts. It would close the connections that
 /// the user has opened since.
-pub(super) fn remove_lifted_suspensions(events: &mut Vec<FeedEvent>) {
+pub(super) fn remove_lifted_suspensions(events: &mut Vec<ChangefeedEvent>) {
     let mut reinstated = BTreeSet::new();
     events.reverse();
     events.retain(|event| {
-        let FeedEvent::User(user, UserEvent::StateChanged { state }) = event else { return true };
+        let ChangefeedEvent::User(user, UserEvent::StateChanged { state }) = event else {
+            return true;
+        };
         if *state == chat::AccountState::Active {
             reinstated.insert(user.clone());
         }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::buffer::{AGE_MAX, BufferTail, EventBuffer};
 use super::cluster::Topology;
-use super::protocol::{FeedEvent, Poll, Progress, ShardUpdate};
+use super::protocol::{ChangefeedEvent, Poll, Progress, ShardUpdate};
 use crate::shard::rpc::{RpcHandlers, encoded_len};
 
 /// A poll without events is answered after this long, with new checkpoints.
@@ -35,13 +35,13 @@ struct Subscriber {
 }
 
 /// The serving side of the changefeed.
-pub(crate) struct FeedSource {
+pub(crate) struct ChangefeedSource {
     buffer: EventBuffer,
     topology: Arc<dyn Topology>,
     subscribers: Mutex<BTreeMap<NodeId, Arc<Mutex<Subscriber>>>>,
 }
 
-impl FeedSource {
+impl ChangefeedSource {
     pub(crate) fn new(buffer: EventBuffer, topology: Arc<dyn Topology>) -> Arc<Self> {
         Arc::new(Self { buffer, topology, subscribers: Mutex::default() })
     }
@@ -120,6 +120,8 @@ impl FeedSource {
         scan.scanned
     }
 
+    /// Flags the replicas that are behind the gateway's checkpoint or cut off from their group, so
+    /// that the gateway changes its source. Checks at most once per [`CHECKPOINT_INTERVAL`].
     fn mark_stale(&self, subscriber: &mut Subscriber, updates: &mut [ShardUpdate]) {
         let now = Instant::now();
         if now < subscriber.next_check_at {
@@ -148,7 +150,7 @@ impl Subscriber {
     }
 }
 
-/// Returns whether the gateway must act on `update`.
+/// Returns whether the gateway must act on `update`: it has events, a gap or no replica.
 fn has_news(update: &ShardUpdate) -> bool {
     let events = update.progress.as_ref().and_then(|progress| progress.events.as_ref());
     events.is_none_or(|events| !events.is_empty())
@@ -181,7 +183,7 @@ impl Scan<'_> {
             }
             last = *at;
             self.scanned += 1;
-            let Some(event) = FeedEvent::select(event, self.users) else { continue };
+            let Some(event) = ChangefeedEvent::select(event, self.users) else { continue };
             bytes += encoded_len(&event);
             if self.bytes + bytes > RESPONSE_BYTES_MAX {
                 return Progress { slots, index, events: None };

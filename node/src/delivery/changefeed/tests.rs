@@ -9,7 +9,7 @@ use raft::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Placement, PollFuture};
-use super::protocol::{FeedEvent, Poll};
+use super::protocol::{ChangefeedEvent, Poll};
 use super::*;
 use crate::api::fake::{fake_node, user};
 use crate::auth::tokens::Identity;
@@ -26,7 +26,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct FakeTopology {
     placement: Mutex<Placement>,
-    sources: Mutex<Vec<Arc<FeedSource>>>,
+    sources: Mutex<Vec<Arc<ChangefeedSource>>>,
     /// The index in `sources` of the source of every shard.
     current: AtomicUsize,
     /// While set, polls are answered but the responses are lost.
@@ -90,10 +90,11 @@ impl Fixture {
         topology.placement.lock().remote = vec![SHARD];
         let shared: Arc<dyn Topology> = Arc::new(Arc::clone(&topology));
         let replicas = [(); 2].map(|()| started_buffer());
-        let source = |buffer: &EventBuffer| FeedSource::new(buffer.clone(), Arc::clone(&shared));
+        let source =
+            |buffer: &EventBuffer| ChangefeedSource::new(buffer.clone(), Arc::clone(&shared));
         *topology.sources.lock() = replicas.iter().map(source).collect();
         let (feed, sessions) = (Changefeed::default(), SessionRegistry::default());
-        let follower = FeedFollower {
+        let poller = ChangefeedPoller {
             feed: feed.clone(),
             topology: shared,
             buffer: EventBuffer::default(),
@@ -102,7 +103,7 @@ impl Fixture {
             entropy: Arc::new(SeededEntropy::new(1)),
         };
         let placement_changed = watch::Sender::new(());
-        tokio::spawn(follower.run(placement_changed.subscribe()));
+        tokio::spawn(poller.run(placement_changed.subscribe()));
         sleep(SETTLE).await;
         Self { topology, replicas, feed, sessions, placement_changed }
     }
@@ -310,9 +311,9 @@ fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
     let members: BTreeMap<_, Member> = fake.members(id).expect("memory");
     let audience = Arc::new(Audience { kind, members, is_channel: false });
     let event = ShardEvent::Message { message: Arc::new(message), audience };
-    assert!(FeedEvent::select(&event, &[user("carol")].into()).is_none());
-    let selected = FeedEvent::select(&event, &[user("bob"), user("carol")].into());
-    let Some(FeedEvent::Message(_, audience)) = selected else { panic!("{selected:?}") };
+    assert!(ChangefeedEvent::select(&event, &[user("carol")].into()).is_none());
+    let selected = ChangefeedEvent::select(&event, &[user("bob"), user("carol")].into());
+    let Some(ChangefeedEvent::Message(_, audience)) = selected else { panic!("{selected:?}") };
     assert_eq!(Vec::from_iter(audience.members.into_keys()), [bob.user]);
 }
 
@@ -320,10 +321,10 @@ fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
 fn only_suspensions_that_are_lifted_later_are_removed() {
     use chat::AccountState::{Active, Suspended};
 
-    use super::protocol::{FeedEvent, remove_lifted_suspensions};
+    use super::protocol::{ChangefeedEvent, remove_lifted_suspensions};
 
     let event = |(name, state): (&str, chat::AccountState)| {
-        FeedEvent::User(crate::api::fake::user(name), chat::UserEvent::StateChanged { state })
+        ChangefeedEvent::User(crate::api::fake::user(name), chat::UserEvent::StateChanged { state })
     };
     let all = [("ann", Suspended), ("ben", Suspended), ("ann", Active), ("ann", Suspended)];
     let mut events = Vec::from(all.map(event));
@@ -341,15 +342,15 @@ async fn channel_events_reach_the_subscribers_of_a_gateway_that_has_no_admin() {
     let kind = fake.head(id).expect("memory").expect("it exists").kind;
     let audience = Audience { kind, members: fake.members(id).expect("memory"), is_channel: true };
     let post = ShardEvent::Message { message: Arc::new(message), audience: Arc::new(audience) };
-    let selected = FeedEvent::select(&post, &[user("alice")].into());
-    assert!(matches!(selected, Some(FeedEvent::Message(_, it)) if it.members.is_empty()));
+    let selected = ChangefeedEvent::select(&post, &[user("alice")].into());
+    assert!(matches!(selected, Some(ChangefeedEvent::Message(_, it)) if it.members.is_empty()));
     let read = ShardEvent::ChannelRead {
         conversation: id,
         user: bob.user,
         device: bob.device,
         read: Seq(1),
     };
-    assert!(FeedEvent::select(&read, &[alice.user].into()).is_none());
+    assert!(ChangefeedEvent::select(&read, &[alice.user].into()).is_none());
 
     let fixture = Fixture::start().await;
     let (staying, leaving) = (fixture.connect("bob").await, fixture.connect("carol").await);

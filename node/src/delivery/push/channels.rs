@@ -1,14 +1,17 @@
-//! Decides when the members of a channel are checked for its posts.
+//! Decides when the pusher checks whether a channel's member needs a notification of its posts.
 //!
 //! A post names no recipients, so it requests a *walk*: a task that reads the channel's members page
-//! by page and passes those who are behind to the pusher, no faster than the pusher takes them. A
-//! channel has at most one running and one waiting walk, however many posts arrive.
+//! by page and passes those who are *behind* (have not read the last post) to the pusher, no faster
+//! than the pusher takes them. A channel has at most one running and one waiting walk, however many
+//! posts arrive.
 //!
-//! A *check* concerns one member, and goes before the walks. It is requested for a mention, and by an
-//! ordinary job that comes across a post: after a scan, a failure or a change of the user's list.
+//! A *check* concerns one member, and has priority over the walks. A mention requests one. So does
+//! a user's regular push job that finds an unread post, which happens after a slot scan, a failure
+//! or a change of the user's conversation list.
 //!
-//! Nothing here is stored. Every node walks, also for users whom it does not lead, so that it knows
-//! which slots to scan if it becomes their leader. Push marks make a repeated walk harmless.
+//! Nothing here is stored. A node's walk also covers users whose shard another node leads, so that
+//! it knows which slots to scan if it becomes their leader. A repeated walk is harmless, because
+//! each push registration stores how far it has been notified of a conversation (its *push mark*).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -78,11 +81,11 @@ impl<K: Ord + Clone> DelayQueue<K> {
 
     /// Like `push`, but returns `false` if the queue is full.
     fn try_push(&mut self, key: K) -> bool {
-        let has_room = self.keys.len() < WAITING_MAX || self.keys.contains(&key);
-        if has_room {
+        let fits = self.keys.len() < WAITING_MAX || self.keys.contains(&key);
+        if fits {
             self.push(key);
         }
-        has_room
+        fits
     }
 
     /// Removes the first key if it was due before `now`. A key that is pushed again is therefore not
@@ -95,7 +98,8 @@ impl<K: Ord + Clone> DelayQueue<K> {
     }
 }
 
-/// The walks and checks of one node. Both start after the grace period.
+/// The walks and checks of one node. Both start after the push grace period, in which a member
+/// can still read the post without being notified.
 pub(super) struct ChannelQueue {
     checks: DelayQueue<MemberCheck>,
     waiting: DelayQueue<ConversationId>,

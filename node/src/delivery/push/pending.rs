@@ -133,7 +133,7 @@ impl<'a> PendingScan<'a> {
             let shortest = self.batches.iter().map(|(_, batch)| batch.items.len()).min();
             match shortest.map_or(0, |len| NOTIFICATIONS_OUTSTANDING_MAX as usize - len) {
                 0 => break,
-                room => self.read_next(room).await,
+                missing => self.read_next(missing).await,
             }
         }
         let batches = self.batches.drain(..).map(|(_, batch)| batch);

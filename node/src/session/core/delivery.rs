@@ -56,8 +56,8 @@ impl Session {
 
     /// Records that `slots` could not be read when a JSON client connected, at `opened_at`. The
     /// messages that it would have skipped there are skipped once they are read.
-    pub(crate) fn record_unread(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
-        self.deliveries.record_unread(slots, opened_at);
+    pub(crate) fn record_unreadable(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
+        self.deliveries.record_unreadable(slots, opened_at);
     }
 
     /// Handles the failure of [`Action::ReadMessages`] because the shard is unavailable.

@@ -1,13 +1,14 @@
-//! Delivery in channels, which have no cursors: a connection is sent a channel's head, and then
-//! what follows it.
+//! Delivery in channels, which have no cursors: a connection is sent a channel's *head* (its last
+//! seq and change number, and the user's read marker), and then what follows it.
 //!
 //! A channel's position comes only from a *check*, in which the driver subscribes to the channel
 //! and then reads the membership and the head. Any other read that finds a channel requests a
 //! check. So does a gap of more than [`GAP_MAX`], so that slow connections cannot each read a long
 //! history.
 //!
-//! Posts can be stored between the moment that a client expects them from, when it is welcomed or its
-//! user joins, and the first check. The head that is sent is then the one of that earlier moment.
+//! A client expects every post from the moment that it is welcomed or its user joins, but the first
+//! check runs later. So that the posts in between are delivered, the head that is sent has the seq
+//! of that earlier moment, unless more than [`GAP_MAX`] posts have followed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

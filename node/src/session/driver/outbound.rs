@@ -164,7 +164,7 @@ impl Driver {
         // A reload means that updates were missed, and a resumed connection may have missed some.
         let is_reload = std::mem::replace(&mut self.positions_loaded, true);
         if !is_reload && !self.binary {
-            self.session.record_unread(&unavailable, self.opened_at);
+            self.session.record_unreadable(&unavailable, self.opened_at);
         }
         let mut missed: Vec<ConversationId> = Vec::new();
         match is_reload || matches!(mode, LoadMode::Resumed | LoadMode::PartlyResumed) {

@@ -22,9 +22,9 @@ const PART_BYTES: usize = 2 << 20;
 pub(crate) fn part_len<T: Serialize>(items: impl Iterator<Item = T>) -> usize {
     let mut bytes = 0;
     let fits = |item: &T| {
-        let has_room = bytes < PART_BYTES;
+        let is_below_limit = bytes < PART_BYTES;
         bytes += encoded_len(item);
-        has_room
+        is_below_limit
     };
     items.take_while(fits).count()
 }

@@ -6,7 +6,11 @@
 //! leaders and sources that the run's faults have left.
 //!
 //! A *gateway* is the node that a client is connected to. Its *source* is the replica that it
-//! queries and polls for a shard that it does not hold.
+//! queries and polls for a shard that it does not hold. A *probe* is a client that the script
+//! drives step by step, unlike the *devices* that make the random traffic.
+//!
+//! A failed `ensure` or `wait_for` only skips the episode, because its situation did not arise. A
+//! failed `check` or `expect` is a violation.
 
 mod delivery;
 mod placement;
@@ -29,7 +33,7 @@ use crate::rng::SeededRng;
 const NETWORK_DELAY_MAX: Time = 5 * MS;
 /// After this time, a node has noticed a change of connectivity and has chosen its sources again.
 const DETECTION_TIME: Time = 700 * MS;
-/// How long a connection may take to get something that it is owed.
+/// How long a connection may take to receive an expected frame.
 const DELIVERY_TIMEOUT: Time = 20 * SECOND;
 /// How many names are tried to find one in a given shard.
 const NAMES_MAX: usize = 1 << 20;

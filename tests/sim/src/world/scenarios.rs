@@ -303,10 +303,10 @@ fn an_overloaded_shard_refuses_commands_before_their_senders_time_out() {
         for node in 0..3 {
             world.inject(Fault::SlowDisk(node, 40), 2 * TIMEOUT);
         }
-        let was_told =
+        let got_code =
             |world: &World, code: &str| world.devices.iter().any(|it| it.last_problem() == code);
-        world.wait_for("a send is refused", |world| was_told(world, "overloaded"))?;
-        let timed_out = |world: &World| was_told(world, "unknown_outcome");
+        world.wait_for("a send is refused", |world| got_code(world, "overloaded"))?;
+        let timed_out = |world: &World| got_code(world, "unknown_outcome");
         ensure("no send times out", !world.run_until(world.now + 10 * SECOND, timed_out))?;
         world.heal();
         Ok(())

@@ -126,7 +126,7 @@ fn old_changes_are_sent_if_an_unavailable_shard_may_have_a_confirmation() {
     let mut script = Script::authenticated();
     script.session.skip_old_changes();
     let other_slot = (conversation().slot() + 1) % chat::SLOTS;
-    script.session.record_unread(&[other_slot].into(), Timestamp(100));
+    script.session.record_unreadable(&[other_slot].into(), Timestamp(100));
     let (next_change, last_change) = (ChangeNumber(1), ChangeNumber(2));
     let position = DevicePosition { next_change, last_change, ..position_at(3, 2) };
     script.session.handle_positions(vec![(conversation(), position)], &all_slots());

@@ -42,7 +42,7 @@ async fn only_own_messages_from_before_connecting_are_skipped() {
 async fn own_old_messages_are_skipped_in_a_shard_that_was_unavailable_at_connect() {
     let mut script = Script::authenticated();
     // The time of a message is its seq.
-    script.session.record_unread(&all_slots(), Timestamp(6));
+    script.session.record_unreadable(&all_slots(), Timestamp(6));
     script.session.handle_positions(Vec::new(), &all_slots());
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
     script.session.handle_positions(vec![(conversation(), position_at(3, 6))], &all_slots());

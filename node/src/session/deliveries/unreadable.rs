@@ -1,8 +1,8 @@
-//! Decides what is older than the connection in a shard that could not be read when it opened.
+//! Decides which messages predate a connection, in a shard that was unavailable when it opened.
 //!
-//! Elsewhere the conversation's head at that moment decides. Here it is unknown, so the time of a
-//! message decides. That comes from another node's clock, so it counts only for what was
-//! already stored when the conversation was first read.
+//! In other shards, those are the messages up to the conversation's head at that moment. Here that
+//! head is unknown, so the message's timestamp is used. It comes from another node's clock, so it
+//! is trusted only for messages that were already stored when the conversation was first read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,14 +12,14 @@ use super::{DeliveryTracker, DevicePosition};
 
 /// The slots that could not be read when the connection opened.
 #[derive(Debug, Default)]
-pub(super) struct UnreadSlots {
+pub(super) struct UnreadableSlots {
     slots: BTreeSet<u16>,
     opened_at: Timestamp,
     /// Their conversations that have been read since.
     cutoffs: BTreeMap<ConversationId, Cutoff>,
 }
 
-impl UnreadSlots {
+impl UnreadableSlots {
     /// Sets the conversation's cutoff, if it is in these slots and this is its first position.
     pub(super) fn record_position(&mut self, id: ConversationId, position: &DevicePosition) {
         if self.slots.contains(&id.slot()) {
@@ -44,15 +44,19 @@ impl Cutoff {
 
 impl DeliveryTracker {
     /// Records that `slots` could not be read for this connection, which opened at `opened_at`.
-    pub(crate) fn record_unread(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
+    pub(crate) fn record_unreadable(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
         if !slots.is_empty() {
-            let unread = self.unread.get_or_insert_default();
-            unread.slots.extend(slots);
-            unread.opened_at = opened_at;
+            let unreadable = self.unreadable.get_or_insert_default();
+            unreadable.slots.extend(slots);
+            unreadable.opened_at = opened_at;
         }
     }
 
     pub(crate) fn cutoff(&self, id: ConversationId) -> Cutoff {
-        self.unread.as_ref().and_then(|unread| unread.cutoffs.get(&id)).copied().unwrap_or_default()
+        self.unreadable
+            .as_ref()
+            .and_then(|unreadable| unreadable.cutoffs.get(&id))
+            .copied()
+            .unwrap_or_default()
     }
 }

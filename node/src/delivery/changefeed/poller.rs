@@ -32,10 +32,10 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const USER_CHANGES_MAX: usize = 4096;
 
 /// Receives the events of remote shards, and decides which shards are remote.
-pub(crate) struct FeedFollower {
+pub(crate) struct ChangefeedPoller {
     pub(crate) feed: Changefeed,
     pub(crate) topology: Arc<dyn Topology>,
-    /// This node's own buffer. The follower enables it while some node lacks a shard.
+    /// This node's own buffer. The poller enables it while some node lacks a shard.
     pub(crate) buffer: EventBuffer,
     /// Receives the events and the gaps.
     pub(crate) sink: Arc<dyn ShardListener>,
@@ -60,13 +60,14 @@ struct PendingPoll {
     response: PollFuture,
     may_wait: bool,
     changes_users: bool,
-    /// What the response confirms. `None` if some changes of the user set did not fit.
+    /// The response lets the calls of [`Changefeed::subscribe`] up to this number return. `None` if
+    /// some changes of the user set did not fit in the poll.
     confirms: Option<u64>,
 }
 
 type Subscriptions = BTreeMap<NodeId, Subscription>;
 
-impl FeedFollower {
+impl ChangefeedPoller {
     /// Runs until it is dropped. `placement` is notified when shards may have moved.
     pub(crate) async fn run(self, mut placement: watch::Receiver<()>) {
         let mut requested = self.feed.0.requested.subscribe();
@@ -136,7 +137,8 @@ impl FeedFollower {
             }
         }
         subscriptions.retain(|node, _| by_source.contains_key(node));
-        // Set before users are tracked: a session is among the initial users, or waits.
+        // Set before `track_users`, so that each session either is among a new subscription's
+        // initial users or sees the flag and waits in `subscribe`.
         self.feed.0.has_sources.store(!by_source.is_empty(), Ordering::SeqCst);
         for (node, groups) in by_source {
             let subscription = subscriptions.entry(node).or_insert_with(|| Subscription {
@@ -155,7 +157,8 @@ impl FeedFollower {
         }
     }
 
-    /// Sends a poll unless one is in flight. A waiting one is abandoned for a new session.
+    /// Sends a poll unless one is in flight. A long poll is abandoned if a new session waits in
+    /// [`Changefeed::subscribe`], because the source must learn of its user at once.
     fn start_poll(&self, node: NodeId, subscription: &mut Subscription, number: u64) {
         let is_awaited = subscription.confirmed < number;
         if subscription.in_flight.as_ref().is_some_and(|poll| !(poll.may_wait && is_awaited)) {
@@ -221,7 +224,8 @@ impl FeedFollower {
             super::protocol::remove_lifted_suspensions(&mut events);
             events.into_iter().for_each(|event| event.post(&*self.sink, &self.sessions));
         } else {
-            // Sessions are about to read at least this, so older events would only mislead them.
+            // A gap, or the first response. Sessions now reload at this index or later, so the
+            // checkpoint skips the events that are older than what they will read.
             index = self.topology.min_index(group);
             metrics::counter!("synod_changefeed_gaps_total").increment(u64::from(after.is_some()));
             if !planted::bug(planted::Bug::ChangefeedGapIgnored) {
