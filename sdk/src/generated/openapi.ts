@@ -1303,7 +1303,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Create a group */
+        /** Create a group or a channel */
         post: operations["createGroup"];
         delete?: never;
         options?: never;
@@ -1318,7 +1318,10 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** Get a group that you belong to */
+        /**
+         * Get a group that you belong to
+         * @description Of a channel's members, it lists only the owners and admins.
+         */
         get: operations["getGroup"];
         put?: never;
         post?: never;
@@ -1408,12 +1411,16 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List a group's members */
+        /**
+         * List a group's members
+         * @description In a channel, owners and admins only.
+         */
         get: operations["listMembers"];
         put?: never;
         /**
          * Add members to a group
-         * @description A user who has left can be added only with an API key, but can accept an invitation.
+         * @description A user who has left can be added only with an API key, but can accept an invitation. A channel
+         *     takes up to 1,000 users in one request.
          */
         post: operations["addMembers"];
         delete?: never;
@@ -1542,7 +1549,8 @@ export interface paths {
          * Stream the text of an unfinished message
          * @description Shows the text so far to the members who are connected. It is not stored, and may be skipped in
          *     favour of a later one. Finish by sending a message with the same `messageId`. The conversation
-         *     must exist and be unencrypted. While a before-send hook is set, only an API key may stream.
+         *     must exist, be unencrypted and not be a channel. While a before-send hook is set, only an API
+         *     key may stream.
          */
         post: operations["sendPartialMessage"];
         delete?: never;
@@ -1560,7 +1568,8 @@ export interface paths {
         };
         /**
          * Get a message and its delivery status
-         * @description In a group, also lists the members who have received it and who have read it.
+         * @description In a group, also lists the members who have received it and who have read it. A channel has no
+         *     receipts.
          */
         get: operations["getMessage"];
         put?: never;
@@ -2043,7 +2052,7 @@ export interface components {
         };
         /** @description Adds users to a group. */
         AddMembersRequest: {
-            /** @description The users to add. */
+            /** @description The users to add; at most 1,000 for a channel. */
             members: components["schemas"]["Name"][];
         };
         /** @description An API key, without its secret. */
@@ -2415,6 +2424,11 @@ export interface components {
             repair_after?: number;
             /** @description Who may set a conversation's retention period: `anyone` or `backend`. */
             set_retention?: components["schemas"]["Policy"];
+            /**
+             * Format: int64
+             * @description The size above which a shard is split: at least 65,536, or 0 for never.
+             */
+            shard_split_bytes?: number;
             /** @description Who may start a direct conversation. */
             start_direct?: components["schemas"]["Policy"];
             /**
@@ -2626,6 +2640,11 @@ export interface components {
             repair_after: number;
             /** @description Who may set a conversation's retention period: `anyone` or `backend`. */
             set_retention: components["schemas"]["Policy"];
+            /**
+             * Format: int64
+             * @description The size above which a shard is split; 0 for never.
+             */
+            shard_split_bytes: number;
             /** @description Who may start a direct conversation. */
             start_direct: components["schemas"]["Policy"];
             /**
@@ -2644,7 +2663,7 @@ export interface components {
             custom?: components["schemas"]["Custom"];
             /**
              * Format: int64
-             * @description The caller has received the messages up to this sequence.
+             * @description The caller has received the messages up to this sequence. In a channel, the same as `read`.
              */
             delivered: number;
             /** @description True if end-to-end encrypted; plaintext messages are then rejected. */
@@ -2654,9 +2673,9 @@ export interface components {
              * @description Messages up to this sequence have expired; 0 if none has.
              */
             expiredUpTo: number;
-            /** @description Group conversations only. */
+            /** @description Groups and channels only. */
             groupId?: components["schemas"]["Name"];
-            /** @description Direct or group. */
+            /** @description Direct, group or channel. */
             kind: components["schemas"]["ConversationKind"];
             /** @description When the conversation was last active. */
             lastActivity: components["schemas"]["DateTime"];
@@ -2671,7 +2690,7 @@ export interface components {
              * @description The sequence of the latest message; 0 if there is none.
              */
             lastSequence: number;
-            /** @description The number of members of the group. */
+            /** @description The number of members of the group or channel. */
             memberCount?: number;
             /** @description True if the caller gets no push notifications for this conversation. */
             muted?: boolean;
@@ -2725,8 +2744,8 @@ export interface components {
             custom?: components["schemas"]["Custom"] | null;
             groupId?: components["schemas"]["Name"] | null;
             history?: components["schemas"]["HistoryVisibility"] | null;
-            kind?: null | components["schemas"]["GroupKind"];
-            /** @description The other initial members. */
+            kind?: components["schemas"]["GroupKind"] | null;
+            /** @description The other initial members; at most 1,000 for a channel. */
             members?: components["schemas"]["Name"][] | null;
             /** @description The display name. At most 256 bytes. */
             name?: string | null;
@@ -2998,7 +3017,7 @@ export interface components {
             kind: components["schemas"]["GroupKind"];
             /** @description The number of all members. */
             memberCount: number;
-            /** @description The current members. */
+            /** @description The current members; of a channel, only the owners and admins. */
             members: components["schemas"]["Member"][];
             /** @description The display name. */
             name: string;
@@ -3580,7 +3599,7 @@ export interface components {
              * @description A stable identifier of the kind of problem.
              * @enum {string}
              */
-            code: "invalid_request" | "unauthenticated" | "wrong_credentials" | "session_ended" | "stale_refresh" | "not_a_member" | "not_allowed" | "inviter_not_allowed" | "asset_not_accessible" | "suspended" | "insufficient_scope" | "blocked" | "banned" | "left_group" | "policy_denied" | "no_such_conversation" | "no_such_user" | "no_such_device" | "no_such_message" | "no_such_registration" | "no_such_invitation" | "not_found" | "method_not_allowed" | "name_taken" | "out_of_order" | "wrong_predecessor" | "conflict" | "cluster_refused" | "beyond_end" | "ambiguous_id" | "message_deleted" | "offset_mismatch" | "encrypted_only" | "not_encrypted" | "stale_epoch" | "rekey_due" | "stale_members" | "message_expired" | "invitation_expired" | "cursor_expired" | "user_deleted" | "invitation_revoked" | "unsupported_version" | "too_large" | "frame_too_large" | "unsupported_media_type" | "range_not_satisfiable" | "too_many_attachments" | "too_many_members" | "too_many_registrations" | "too_many_conversations" | "too_many_reactions" | "too_many_edits" | "too_many_mentions" | "too_many_blocks" | "too_many_reports" | "too_many_revocations" | "too_many_grants" | "quota_exceeded" | "target_not_allowed" | "message_rejected" | "checksum_mismatch" | "limit_out_of_range" | "bad_frame" | "rate_limited" | "overloaded" | "unavailable" | "unknown_outcome" | "internal";
+            code: "invalid_request" | "unauthenticated" | "wrong_credentials" | "session_ended" | "stale_refresh" | "not_a_member" | "not_allowed" | "posting_not_allowed" | "inviter_not_allowed" | "asset_not_accessible" | "suspended" | "insufficient_scope" | "blocked" | "banned" | "left_group" | "policy_denied" | "no_such_conversation" | "no_such_user" | "no_such_device" | "no_such_message" | "no_such_registration" | "no_such_invitation" | "not_found" | "method_not_allowed" | "name_taken" | "out_of_order" | "wrong_predecessor" | "conflict" | "cluster_refused" | "beyond_end" | "ambiguous_id" | "message_deleted" | "offset_mismatch" | "encrypted_only" | "not_encrypted" | "stale_epoch" | "rekey_due" | "stale_members" | "message_expired" | "invitation_expired" | "cursor_expired" | "user_deleted" | "invitation_revoked" | "unsupported_version" | "too_large" | "frame_too_large" | "unsupported_media_type" | "range_not_satisfiable" | "too_many_attachments" | "too_many_members" | "too_many_registrations" | "too_many_conversations" | "too_many_reactions" | "too_many_edits" | "too_many_mentions" | "too_many_blocks" | "too_many_reports" | "too_many_revocations" | "too_many_grants" | "quota_exceeded" | "target_not_allowed" | "message_rejected" | "checksum_mismatch" | "limit_out_of_range" | "bad_frame" | "rate_limited" | "overloaded" | "unavailable" | "unknown_outcome" | "internal";
             /** @description What went wrong in this case. */
             detail: string;
             /**
@@ -3770,6 +3789,11 @@ export interface components {
             leader?: number | null;
             /** @description The voters in the cluster config. */
             replicas: number[];
+            /**
+             * Format: int64
+             * @description The size that the shard's leader last reported.
+             */
+            sizeBytes?: number | null;
             /**
              * Format: int64
              * @description The current term; 0 if no replica responded.
@@ -4133,6 +4157,11 @@ export interface components {
              * @description The shard from which this one was split off.
              */
             parent?: number | null;
+            /**
+             * Format: int64
+             * @description The size that the shard's leader last reported; null for the metadata group.
+             */
+            sizeBytes?: number | null;
             /** @description The first slot and the slot after the last; null for the metadata group. */
             slots?: number[] | null;
             splitting?: components["schemas"]["PendingSplit"] | null;
@@ -4233,6 +4262,11 @@ export interface components {
             quorum?: boolean;
             /** @description The reporting node's role in the group. */
             role: components["schemas"]["ReplicaRole"];
+            /**
+             * Format: int64
+             * @description The size that the shard's leader last reported; absent for the metadata group.
+             */
+            sizeBytes?: number | null;
             /**
              * Format: int64
              * @description The current term.
@@ -4342,10 +4376,13 @@ export interface components {
         };
         /** @description A conversation of the caller that cannot be read right now. */
         UnavailableConversation: {
+            /** @description The conversation. */
             conversationId: components["schemas"]["ConversationId"];
+            /** @description Groups and channels only. */
             groupId?: components["schemas"]["Name"];
             /** @description True if the caller gets no push notifications for this conversation. */
             muted: boolean;
+            /** @description The other user; direct conversations only. */
             userId?: components["schemas"]["Name"];
         };
         /** @description Changes a group. At least one field is required. */
@@ -13949,7 +13986,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `too_many_members`: Too many members; `too_many_conversations`: Too many conversations */
+            /** @description `too_many_members`: Too many members; `too_many_conversations`: Too many conversations; `quota_exceeded`: The storage quota is exceeded */
             422: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -13960,7 +13997,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "too_many_members" | "too_many_conversations";
+                        code?: "too_many_members" | "too_many_conversations" | "quota_exceeded";
                     };
                 };
             };
@@ -14150,6 +14187,21 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
                         code?: "too_large";
+                    };
+                };
+            };
+            /** @description `too_many_members`: Too many members */
+            422: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "too_many_members";
                     };
                 };
             };
@@ -15175,7 +15227,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `not_a_member`: Not a member of this conversation; `not_allowed`: Not allowed; `asset_not_accessible`: The asset is not accessible; `suspended`: The account is suspended; `insufficient_scope`: The API key lacks the required scope; `blocked`: Blocked by this user; `policy_denied`: The cluster's policy does not allow this */
+            /** @description `not_a_member`: Not a member of this conversation; `not_allowed`: Not allowed; `posting_not_allowed`: Only owners and admins may post in this channel; `asset_not_accessible`: The asset is not accessible; `suspended`: The account is suspended; `insufficient_scope`: The API key lacks the required scope; `blocked`: Blocked by this user; `policy_denied`: The cluster's policy does not allow this */
             403: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -15186,7 +15238,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "not_a_member" | "not_allowed" | "asset_not_accessible" | "suspended" | "insufficient_scope" | "blocked" | "policy_denied";
+                        code?: "not_a_member" | "not_allowed" | "posting_not_allowed" | "asset_not_accessible" | "suspended" | "insufficient_scope" | "blocked" | "policy_denied";
                     };
                 };
             };
@@ -15387,7 +15439,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `not_a_member`: Not a member of this conversation; `not_allowed`: Not allowed; `suspended`: The account is suspended; `insufficient_scope`: The API key lacks the required scope; `blocked`: Blocked by this user */
+            /** @description `not_a_member`: Not a member of this conversation; `not_allowed`: Not allowed; `posting_not_allowed`: Only owners and admins may post in this channel; `suspended`: The account is suspended; `insufficient_scope`: The API key lacks the required scope; `blocked`: Blocked by this user */
             403: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -15398,7 +15450,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "not_a_member" | "not_allowed" | "suspended" | "insufficient_scope" | "blocked";
+                        code?: "not_a_member" | "not_allowed" | "posting_not_allowed" | "suspended" | "insufficient_scope" | "blocked";
                     };
                 };
             };
