@@ -38,6 +38,12 @@ pub(crate) async fn run(args: SendArgs) -> CommandResult {
         {
             Failure::new(Exit::Rejected, "this conversation is encrypted: write with `synod chat`")
         }
+        SendError::Refused(ref problem)
+            if problem.known_code() == Some(proto::ProblemCode::NoSuchUser) =>
+        {
+            let hint = format!("{error}; for a group or channel, use --group");
+            Failure::new(send_failure(&error).exit, hint)
+        }
         error => send_failure(&error),
     })?;
     let canonical = format!("{}-{}", receipt.conversation, receipt.seq.0);

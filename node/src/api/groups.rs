@@ -421,7 +421,7 @@ impl ApiState {
         is_channel: bool,
     ) -> Result<BTreeSet<UserId>, Problem> {
         let (limit, subject) = match is_channel {
-            true => (CHANNEL_BATCH_MAX, "a request can add to a channel"),
+            true => (CHANNEL_BATCH_MAX, "one request can add"),
             false => (MEMBERS_MAX, "a group can have"),
         };
         if names.len() > limit {

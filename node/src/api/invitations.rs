@@ -226,7 +226,9 @@ pub(super) fn require_group_admin(
     let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
     match shard.member(id, user)?.map(|member| member.role) {
         Some(Role::Owner | Role::Admin) => Ok(head),
-        Some(Role::Member) => Err(Problem::from_code(ProblemCode::NotAllowed).into()),
+        Some(Role::Member) => {
+            Err(Problem::new(ProblemCode::NotAllowed, "only owners and admins may do this").into())
+        }
         None => Err(Problem::from_code(ProblemCode::NotAMember).into()),
     }
 }
