@@ -274,7 +274,7 @@ export function withHead(old: Conversation, head: ChannelHead, now: number): Con
   return withRead({ ...next, changes: head.lastChange, lastMessage: undefined, skipped: { seq: head.last, change: head.lastChange } }, head.read)
 }
 
-/** Whether this user's role in a channel has to be fetched: it is unknown, or a skipped change may have set it. */
+/** @internal Whether this user's role in a channel has to be fetched: it is unknown, or a skipped change may have set it. */
 export function needsRole({ kind, left, roleAsOf, skipped }: Conversation): boolean {
   return kind === 'channel' && !left && (roleAsOf ?? -1) < (skipped?.change ?? 0)
 }
