@@ -109,7 +109,8 @@ impl<'a> Provisioner<'a> {
         owner: &Account,
         members: usize,
     ) -> Result<String, Failure> {
-        let body = json!({ "kind": "channel", "groupId": format!("{}-channel", self.prefix) });
+        // While registration is closed, a user may not choose the id.
+        let body = json!({ "kind": "channel" });
         let channel = self.post_group(owner, &body).await?;
         let path = format!("/v1/groups/{channel}/members");
         let names: Vec<String> = (1..=members).map(|number| self.user_details(number).1).collect();
