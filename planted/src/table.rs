@@ -133,7 +133,7 @@ bugs! {
     ReadBeforeSubscribe, "read_before_subscribe", "node", "delivery", "a slow changefeed poll during a connect",
         "A new connection reads its positions before the changefeed's sources know its user";
     ChangefeedGapIgnored, "changefeed_gap_ignored", "node", "delivery", "a partition that outlasts the changefeed's buffer",
-        "Sessions are not told that the changefeed has skipped events";
+        "A node does not notify its sessions of a gap in the changefeed";
     StalledSourceKept, "stalled_source_kept", "node", "delivery", "the source's Raft lane stalls",
         "A node keeps polling a changefeed source that no longer applies entries";
     MinIndexIgnored, "min_index_ignored", "node", "reads", "only a lagging replica is reachable",
