@@ -17,7 +17,7 @@ import type { Message as Message$1 } from "@bufbuild/protobuf";
  * Describes the file frames.proto.
  */
 export const file_frames: GenFile = /*@__PURE__*/
-  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSLLAwoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIAEIHCgVmcmFtZSKzBwoLU2VydmVyRnJhbWUSKwoHd2VsY29tZRgBIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5XZWxjb21lSAASJQoEc2VudBgCIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5TZW50SAASKwoHZGVsaXZlchgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5EZWxpdmVySAASKQoGc3RhdHVzGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0YXR1c0gAEi8KCWNvbmZpcm1lZBgFIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5Db25maXJtZWRIABI0CgxoaXN0b3J5X3BhZ2UYBiABKAsyHC5zeW5vZC5mcmFtZXMudjEuSGlzdG9yeVBhZ2VIABIrCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IABIlCgRwb25nGAggASgLMhUuc3lub2QuZnJhbWVzLnYxLlBvbmdIABIqCgdnb19hd2F5GAkgASgLMhcuc3lub2QuZnJhbWVzLnYxLkdvQXdheUgAEi4KCWNhdWdodF91cBgKIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5DYXVnaHRVcEgAEisKB2NoYW5nZWQYFCABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlZEgAEisKB2NoYW5nZXMYFSABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlc0gAEj4KEWNoYW5nZXNfY29uZmlybWVkGBYgASgLMiEuc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNDb25maXJtZWRIABIpCgZ0eXBpbmcYFyABKAsyFy5zeW5vZC5mcmFtZXMudjEuVHlwaW5nSAASLQoIcHJlc2VuY2UYGSABKAsyGS5zeW5vZC5mcmFtZXMudjEuUHJlc2VuY2VIABIpCgZyZXN1bWUYGiABKAsyFy5zeW5vZC5mcmFtZXMudjEuUmVzdW1lSAASJQoEbGVmdBgbIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5MZWZ0SAASJwoFbm9kZXMYHCABKAsyFi5zeW5vZC5mcmFtZXMudjEuTm9kZXNIABIrCgdwYXJ0aWFsGB4gASgLMhguc3lub2QuZnJhbWVzLnYxLlBhcnRpYWxIABI2Cg1jaGFubmVsX2hlYWRzGB8gASgLMh0uc3lub2QuZnJhbWVzLnYxLkNoYW5uZWxIZWFkc0gAQgcKBWZyYW1lSgQIHRAeIlYKBUhlbGxvEg0KBXRva2VuGAEgASgJEg8KB3ZlcnNpb24YAiABKA0SEwoGcmVzdW1lGA8gASgJSACIAQESDQoFbm9kZXMYECABKAhCCQoHX3Jlc3VtZSKJAQoHV2VsY29tZRIVCg1jb25uZWN0aW9uX2lkGAEgASgJEgwKBHVzZXIYAiABKAkSDgoGZGV2aWNlGAMgASgGEgwKBG5vZGUYBCABKAQSDQoFYXRfbXMYBSABKAQSDgoGcmVzdW1lGA8gASgJEg0KBXJlc2V0GBAgASgIEg0KBW5vZGVzGBEgAygJIhoKBU5vZGVzEhEKCWFkZHJlc3NlcxgBIAMoCSImCgZSZXN1bWUSDQoFdG9rZW4YASABKAkSDQoFcmVzZXQYAiABKAgiKwoNV2F0Y2hQcmVzZW5jZRILCgN0YWcYASABKAQSDQoFdXNlcnMYAiADKAkigQEKCFByZXNlbmNlEiwKBXVzZXJzGAEgAygLMh0uc3lub2QuZnJhbWVzLnYxLlVzZXJQcmVzZW5jZRILCgN0YWcYAiABKAQSLgoHcHJvYmxlbRgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iUwoMVXNlclByZXNlbmNlEgwKBHVzZXIYASABKAkSDgoGb25saW5lGAIgASgIEhQKDGxhc3Rfc2Vlbl9tcxgDIAEoBBIPCgdwcm9ibGVtGAQgASgJIs8BCgRTZW5kEgsKA3RhZxgBIAEoBBISCghyZWNlaXZlchgCIAEoCUgAEg8KBWdyb3VwGAMgASgJSAASFgoMY29udmVyc2F0aW9uGAQgASgMSAASDQoFb3JkZXIYBSABKAQSEgoKbWVzc2FnZV9pZBgGIAEoCRIqCgRib2R5GAcgASgLMhwuc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2VCb2R5EhgKC3ByZWRlY2Vzc29yGAggASgESAGIAQFCBAoCdG9CDgoMX3ByZWRlY2Vzc29yIqECCgtNZXNzYWdlQm9keRIMCgR0ZXh0GAEgASgJEhgKEGNsaWVudF90aW1lc3RhbXAYAiABKAkSEgoKYXR0YWNobWVudBgDIAEoCBIXCg9hdHRhY2htZW50X3VyaXMYBCADKAkSMAoLYXR0YWNobWVudHMYBSADKAsyGy5zeW5vZC5mcmFtZXMudjEuQXR0YWNobWVudBIQCghyZXBseV90bxgKIAEoBBIOCgZ0aHJlYWQYCyABKAQSEAoIbWVudGlvbnMYDCADKAkSDgoGY3VzdG9tGA0gASgJEg4KBnN5c3RlbRgOIAEoCBIsCgZzZWFsZWQYFCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU2VhbGVkSACIAQFCCQoHX3NlYWxlZCJLCgpBdHRhY2htZW50Eg0KBWFzc2V0GAEgASgMEgwKBG5hbWUYAiABKAkSEgoKbWVkaWFfdHlwZRgDIAEoCRIMCgRzaXplGAQgASgEImYKBlNlYWxlZBINCgVlcG9jaBgBIAEoBBIRCgdtZXNzYWdlGAIgASgMSAASLwoJaGFuZHNoYWtlGAMgASgLMhouc3lub2QuZnJhbWVzLnYxLkhhbmRzaGFrZUgAQgkKB2NvbnRlbnQiUAoJSGFuZHNoYWtlEg4KBmNvbW1pdBgBIAEoDBIPCgd3ZWxjb21lGAIgASgMEhIKCmdyb3VwX2luZm8YAyABKAwSDgoGY2hhbmdlGAQgASgEIp8BCgRTZW50EgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEgoKbWVzc2FnZV9pZBgDIAEoCRIpCgZzdG9yZWQYBCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU3RvcmVkSAASKwoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSABCCAoGcmVzdWx0IloKBlN0b3JlZBILCgNzZXEYASABKAQSDQoFYXRfbXMYAiABKAQSEQoJZHVwbGljYXRlGAMgASgIEg0KBW9yZGVyGAQgASgEEhIKCmNvbnRpZ3VvdXMYBSABKAgiSgoHRGVsaXZlchIqCghtZXNzYWdlcxgBIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhMKC2NhdGNoaW5nX3VwGAIgASgIIgoKCENhdWdodFVwIqUCCgdNZXNzYWdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBILCgNzZXEYAiABKAQSDgoGc2VuZGVyGAMgASgJEg4KBmRldmljZRgEIAEoBhIQCghyZWNlaXZlchgFIAEoCRINCgVncm91cBgGIAEoCRINCgVvcmRlchgHIAEoBBISCgptZXNzYWdlX2lkGAggASgJEg0KBWF0X21zGAkgASgEEioKBGJvZHkYCiABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkSDQoFY2hhaW4YCyABKAwSMQoFc3RhdGUYDCABKAsyHS5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZVN0YXRlSACIAQESDAoEc2FsdBgPIAEoDEIICgZfc3RhdGUiggEKDE1lc3NhZ2VTdGF0ZRIUCgxlZGl0ZWRfYXRfbXMYASABKAQSDQoFZWRpdHMYAiABKA0SDwoHZGVsZXRlZBgDIAEoCBIsCglyZWFjdGlvbnMYBCADKAsyGS5zeW5vZC5mcmFtZXMudjEuUmVhY3Rpb24SDgoGZGlnZXN0GAUgASgMIjYKCFJlYWN0aW9uEgwKBHVzZXIYASABKAkSDAoEdGV4dBgCIAEoCRIOCgZjaGFuZ2UYAyABKAQiowEKDUNoYW5nZU1lc3NhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBILCgNzZXEYAyABKAQSEQoJY2hhbmdlX2lkGAQgASgJEg4KBGVkaXQYBSABKAlIABIoCgZkZWxldGUYBiABKAsyFi5zeW5vZC5mcmFtZXMudjEuRW1wdHlIABIPCgVyZWFjdBgHIAEoCUgAQgQKAm9wIgcKBUVtcHR5Iq0BCgdDaGFuZ2VkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEQoJY2hhbmdlX2lkGAMgASgJEg4KBm51bWJlchgEIAEoBBINCgVhdF9tcxgFIAEoBBIRCglkdXBsaWNhdGUYBiABKAgSLgoHcHJvYmxlbRgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iMwoHQ2hhbmdlcxIoCgdjaGFuZ2VzGAEgAygLMhcuc3lub2QuZnJhbWVzLnYxLkNoYW5nZSKDAQoGQ2hhbmdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIOCgZudW1iZXIYAiABKAQSCgoCYnkYAyABKAkSDQoFYXRfbXMYBCABKAQSDQoFYWZ0ZXIYBSABKAQSKQoEa2luZBgGIAEoCzIbLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VLaW5kIs4CCgpDaGFuZ2VLaW5kEikKBmVkaXRlZBgBIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5FZGl0ZWRIABIRCgdkZWxldGVkGAIgASgESAASKwoHcmVhY3RlZBgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5SZWFjdGVkSAASEQoHcmVuYW1lZBgEIAEoCUgAEiwKCHJvbGVfc2V0GAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlJvbGVTZXRIABInCgVhZGRlZBgGIAEoCzIWLnN5bm9kLmZyYW1lcy52MS5BZGRlZEgAEisKB3JlbW92ZWQYByABKAsyGC5zeW5vZC5mcmFtZXMudjEuUmVtb3ZlZEgAEjYKDXJldGVudGlvbl9zZXQYFCABKAsyHS5zeW5vZC5mcmFtZXMudjEuUmV0ZW50aW9uU2V0SABCBgoEa2luZCIxCgZFZGl0ZWQSCwoDc2VxGAEgASgEEhEKBHRleHQYAiABKAlIAIgBAUIHCgVfdGV4dCIoCgdSZWFjdGVkEgsKA3NlcRgBIAEoBBIQCghyZWFjdGlvbhgCIAEoCSInCgdSb2xlU2V0Eg4KBm1lbWJlchgBIAEoCRIMCgRyb2xlGAIgASgNIhgKBUFkZGVkEg8KB21lbWJlcnMYASADKAkiKwoHUmVtb3ZlZBIOCgZtZW1iZXIYASABKAkSEAoIcHJvbW90ZWQYAiABKAkiHAoETGVmdBIUCgxjb252ZXJzYXRpb24YASABKAwiOwoMQ2hhbm5lbEhlYWRzEisKBWhlYWRzGAEgAygLMhwuc3lub2QuZnJhbWVzLnYxLkNoYW5uZWxIZWFkImcKC0NoYW5uZWxIZWFkEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBINCgVncm91cBgCIAEoCRIQCghsYXN0X3NlcRgDIAEoBBITCgtsYXN0X2NoYW5nZRgEIAEoBBIMCgRyZWFkGAUgASgEIh8KDFJldGVudGlvblNldBIPCgdzZWNvbmRzGAEgASgEIkMKDkNvbmZpcm1DaGFuZ2VzEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEIoEBChBDaGFuZ2VzQ29uZmlybWVkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEEi4KB3Byb2JsZW0YBCABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIjgKBlR5cGluZxIUCgxjb252ZXJzYXRpb24YASABKAwSDAoEdXNlchgCIAEoCRIKCgJvbhgDIAEoCCJPCgdQYXJ0aWFsEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIMCgR1c2VyGAIgASgJEhIKCm1lc3NhZ2VfaWQYAyABKAkSDAoEdGV4dBgEIAEoCSJHCgdDb25maXJtEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSCwoDc2VxGAMgASgEEgwKBHJlYWQYBCABKAgiiwEKCUNvbmZpcm1lZBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEhEKCWRlbGl2ZXJlZBgDIAEoBBIMCgRyZWFkGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIj8KBlN0YXR1cxIUCgxjb252ZXJzYXRpb24YASABKAwSEQoJZGVsaXZlcmVkGAIgASgEEgwKBHJlYWQYAyABKAQiywEKC1JlYWRIaXN0b3J5EgsKA3RhZxgBIAEoBBIOCgRwZWVyGAIgASgJSAASFgoMY29udmVyc2F0aW9uGAMgASgMSAASDQoFYWZ0ZXIYBCABKAQSDgoGYmVmb3JlGAUgASgEEg0KBWxpbWl0GAYgASgNEjEKC2NvbnNpc3RlbmN5GAcgASgOMhwuc3lub2QuZnJhbWVzLnYxLkNvbnNpc3RlbmN5EhAKCGF0X2xlYXN0GAggASgEEg4KBmFyb3VuZBgKIAEoBEIECgJvZiK7AQoLSGlzdG9yeVBhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIqCghtZXNzYWdlcxgDIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhAKCGxhc3Rfc2VxGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBEg8KB2V4cGlyZWQYFCABKARCCgoIX3Byb2JsZW0idQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg4KBmRldGFpbBgCIAEoCRIRCglyZXRyeWFibGUYAyABKAgSFgoOcmV0cnlfYWZ0ZXJfbXMYBCABKAQSDwoHdW5rbm93bhgFIAEoCBIQCghleHBlY3RlZBgGIAEoBCITCgRQaW5nEgsKA3RhZxgBIAEoBCITCgRQb25nEgsKA3RhZxgBIAEoBCI9CgZHb0F3YXkSEQoJYWRkcmVzc2VzGAEgAygJEhAKCGFmdGVyX21zGAIgASgEEg4KBnJlc3VtZRgPIAEoCSpcCgtDb25zaXN0ZW5jeRIcChhDT05TSVNURU5DWV9MSU5FQVJJWkFCTEUQABIYChRDT05TSVNURU5DWV9BVF9MRUFTVBABEhUKEUNPTlNJU1RFTkNZX0xPQ0FMEAJiBnByb3RvMw");
+  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSLLAwoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIAEIHCgVmcmFtZSKzBwoLU2VydmVyRnJhbWUSKwoHd2VsY29tZRgBIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5XZWxjb21lSAASJQoEc2VudBgCIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5TZW50SAASKwoHZGVsaXZlchgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5EZWxpdmVySAASKQoGc3RhdHVzGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0YXR1c0gAEi8KCWNvbmZpcm1lZBgFIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5Db25maXJtZWRIABI0CgxoaXN0b3J5X3BhZ2UYBiABKAsyHC5zeW5vZC5mcmFtZXMudjEuSGlzdG9yeVBhZ2VIABIrCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IABIlCgRwb25nGAggASgLMhUuc3lub2QuZnJhbWVzLnYxLlBvbmdIABIqCgdnb19hd2F5GAkgASgLMhcuc3lub2QuZnJhbWVzLnYxLkdvQXdheUgAEi4KCWNhdWdodF91cBgKIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5DYXVnaHRVcEgAEisKB2NoYW5nZWQYFCABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlZEgAEisKB2NoYW5nZXMYFSABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlc0gAEj4KEWNoYW5nZXNfY29uZmlybWVkGBYgASgLMiEuc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNDb25maXJtZWRIABIpCgZ0eXBpbmcYFyABKAsyFy5zeW5vZC5mcmFtZXMudjEuVHlwaW5nSAASLQoIcHJlc2VuY2UYGSABKAsyGS5zeW5vZC5mcmFtZXMudjEuUHJlc2VuY2VIABIpCgZyZXN1bWUYGiABKAsyFy5zeW5vZC5mcmFtZXMudjEuUmVzdW1lSAASJQoEbGVmdBgbIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5MZWZ0SAASJwoFbm9kZXMYHCABKAsyFi5zeW5vZC5mcmFtZXMudjEuTm9kZXNIABIrCgdwYXJ0aWFsGB4gASgLMhguc3lub2QuZnJhbWVzLnYxLlBhcnRpYWxIABI2Cg1jaGFubmVsX2hlYWRzGB8gASgLMh0uc3lub2QuZnJhbWVzLnYxLkNoYW5uZWxIZWFkc0gAQgcKBWZyYW1lSgQIHRAeIlYKBUhlbGxvEg0KBXRva2VuGAEgASgJEg8KB3ZlcnNpb24YAiABKA0SEwoGcmVzdW1lGA8gASgJSACIAQESDQoFbm9kZXMYECABKAhCCQoHX3Jlc3VtZSKJAQoHV2VsY29tZRIVCg1jb25uZWN0aW9uX2lkGAEgASgJEgwKBHVzZXIYAiABKAkSDgoGZGV2aWNlGAMgASgGEgwKBG5vZGUYBCABKAQSDQoFYXRfbXMYBSABKAQSDgoGcmVzdW1lGA8gASgJEg0KBXJlc2V0GBAgASgIEg0KBW5vZGVzGBEgAygJIhoKBU5vZGVzEhEKCWFkZHJlc3NlcxgBIAMoCSImCgZSZXN1bWUSDQoFdG9rZW4YASABKAkSDQoFcmVzZXQYAiABKAgiKwoNV2F0Y2hQcmVzZW5jZRILCgN0YWcYASABKAQSDQoFdXNlcnMYAiADKAkigQEKCFByZXNlbmNlEiwKBXVzZXJzGAEgAygLMh0uc3lub2QuZnJhbWVzLnYxLlVzZXJQcmVzZW5jZRILCgN0YWcYAiABKAQSLgoHcHJvYmxlbRgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iUwoMVXNlclByZXNlbmNlEgwKBHVzZXIYASABKAkSDgoGb25saW5lGAIgASgIEhQKDGxhc3Rfc2Vlbl9tcxgDIAEoBBIPCgdwcm9ibGVtGAQgASgJIs8BCgRTZW5kEgsKA3RhZxgBIAEoBBISCghyZWNlaXZlchgCIAEoCUgAEg8KBWdyb3VwGAMgASgJSAASFgoMY29udmVyc2F0aW9uGAQgASgMSAASDQoFb3JkZXIYBSABKAQSEgoKbWVzc2FnZV9pZBgGIAEoCRIqCgRib2R5GAcgASgLMhwuc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2VCb2R5EhgKC3ByZWRlY2Vzc29yGAggASgESAGIAQFCBAoCdG9CDgoMX3ByZWRlY2Vzc29yIuACCgtNZXNzYWdlQm9keRIMCgR0ZXh0GAEgASgJEhgKEGNsaWVudF90aW1lc3RhbXAYAiABKAkSEgoKYXR0YWNobWVudBgDIAEoCBIXCg9hdHRhY2htZW50X3VyaXMYBCADKAkSMAoLYXR0YWNobWVudHMYBSADKAsyGy5zeW5vZC5mcmFtZXMudjEuQXR0YWNobWVudBIQCghyZXBseV90bxgKIAEoBBIOCgZ0aHJlYWQYCyABKAQSEAoIbWVudGlvbnMYDCADKAkSDgoGY3VzdG9tGA0gASgJEg4KBnN5c3RlbRgOIAEoCBIwCghyZWxhdGlvbhgPIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5SZWxhdGlvbkgAiAEBEiwKBnNlYWxlZBgUIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5TZWFsZWRIAYgBAUILCglfcmVsYXRpb25CCQoHX3NlYWxlZCJoCghSZWxhdGlvbhIrCgRraW5kGAEgASgOMh0uc3lub2QuZnJhbWVzLnYxLlJlbGF0aW9uS2luZBILCgNzZXEYAiABKAQSDgoGc2VuZGVyGAMgASgJEhIKCm1lc3NhZ2VfaWQYBCABKAkiYQoPQmFja2VkVXBNZXNzYWdlEg4KBnNlbmRlchgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEioKBGJvZHkYAyABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkiPQoPQmFja2VkVXBDb250YWN0EhYKDnNpZ25hdHVyZV9rZXlzGAEgAygMEhIKCmNoYW5nZWRfYXQYAiABKAQiSwoKQXR0YWNobWVudBINCgVhc3NldBgBIAEoDBIMCgRuYW1lGAIgASgJEhIKCm1lZGlhX3R5cGUYAyABKAkSDAoEc2l6ZRgEIAEoBCJ2CgZTZWFsZWQSDQoFZXBvY2gYASABKAQSEQoHbWVzc2FnZRgCIAEoDEgAEi8KCWhhbmRzaGFrZRgDIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5IYW5kc2hha2VIABIOCgZzaWxlbnQYBCABKAhCCQoHY29udGVudCJQCglIYW5kc2hha2USDgoGY29tbWl0GAEgASgMEg8KB3dlbGNvbWUYAiABKAwSEgoKZ3JvdXBfaW5mbxgDIAEoDBIOCgZjaGFuZ2UYBCABKAQinwEKBFNlbnQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBISCgptZXNzYWdlX2lkGAMgASgJEikKBnN0b3JlZBgEIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5TdG9yZWRIABIrCgdwcm9ibGVtGAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAEIICgZyZXN1bHQiWgoGU3RvcmVkEgsKA3NlcRgBIAEoBBINCgVhdF9tcxgCIAEoBBIRCglkdXBsaWNhdGUYAyABKAgSDQoFb3JkZXIYBCABKAQSEgoKY29udGlndW91cxgFIAEoCCJKCgdEZWxpdmVyEioKCG1lc3NhZ2VzGAEgAygLMhguc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2USEwoLY2F0Y2hpbmdfdXAYAiABKAgiCgoIQ2F1Z2h0VXAipQIKB01lc3NhZ2USFAoMY29udmVyc2F0aW9uGAEgASgMEgsKA3NlcRgCIAEoBBIOCgZzZW5kZXIYAyABKAkSDgoGZGV2aWNlGAQgASgGEhAKCHJlY2VpdmVyGAUgASgJEg0KBWdyb3VwGAYgASgJEg0KBW9yZGVyGAcgASgEEhIKCm1lc3NhZ2VfaWQYCCABKAkSDQoFYXRfbXMYCSABKAQSKgoEYm9keRgKIAEoCzIcLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlQm9keRINCgVjaGFpbhgLIAEoDBIxCgVzdGF0ZRgMIAEoCzIdLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlU3RhdGVIAIgBARIMCgRzYWx0GA8gASgMQggKBl9zdGF0ZSKCAQoMTWVzc2FnZVN0YXRlEhQKDGVkaXRlZF9hdF9tcxgBIAEoBBINCgVlZGl0cxgCIAEoDRIPCgdkZWxldGVkGAMgASgIEiwKCXJlYWN0aW9ucxgEIAMoCzIZLnN5bm9kLmZyYW1lcy52MS5SZWFjdGlvbhIOCgZkaWdlc3QYBSABKAwiNgoIUmVhY3Rpb24SDAoEdXNlchgBIAEoCRIMCgR0ZXh0GAIgASgJEg4KBmNoYW5nZRgDIAEoBCKjAQoNQ2hhbmdlTWVzc2FnZRILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEgsKA3NlcRgDIAEoBBIRCgljaGFuZ2VfaWQYBCABKAkSDgoEZWRpdBgFIAEoCUgAEigKBmRlbGV0ZRgGIAEoCzIWLnN5bm9kLmZyYW1lcy52MS5FbXB0eUgAEg8KBXJlYWN0GAcgASgJSABCBAoCb3AiBwoFRW1wdHkirQEKB0NoYW5nZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIRCgljaGFuZ2VfaWQYAyABKAkSDgoGbnVtYmVyGAQgASgEEg0KBWF0X21zGAUgASgEEhEKCWR1cGxpY2F0ZRgGIAEoCBIuCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSIzCgdDaGFuZ2VzEigKB2NoYW5nZXMYASADKAsyFy5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlIoMBCgZDaGFuZ2USFAoMY29udmVyc2F0aW9uGAEgASgMEg4KBm51bWJlchgCIAEoBBIKCgJieRgDIAEoCRINCgVhdF9tcxgEIAEoBBINCgVhZnRlchgFIAEoBBIpCgRraW5kGAYgASgLMhsuc3lub2QuZnJhbWVzLnYxLkNoYW5nZUtpbmQizgIKCkNoYW5nZUtpbmQSKQoGZWRpdGVkGAEgASgLMhcuc3lub2QuZnJhbWVzLnYxLkVkaXRlZEgAEhEKB2RlbGV0ZWQYAiABKARIABIrCgdyZWFjdGVkGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLlJlYWN0ZWRIABIRCgdyZW5hbWVkGAQgASgJSAASLAoIcm9sZV9zZXQYBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUm9sZVNldEgAEicKBWFkZGVkGAYgASgLMhYuc3lub2QuZnJhbWVzLnYxLkFkZGVkSAASKwoHcmVtb3ZlZBgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5SZW1vdmVkSAASNgoNcmV0ZW50aW9uX3NldBgUIAEoCzIdLnN5bm9kLmZyYW1lcy52MS5SZXRlbnRpb25TZXRIAEIGCgRraW5kIjEKBkVkaXRlZBILCgNzZXEYASABKAQSEQoEdGV4dBgCIAEoCUgAiAEBQgcKBV90ZXh0IigKB1JlYWN0ZWQSCwoDc2VxGAEgASgEEhAKCHJlYWN0aW9uGAIgASgJIicKB1JvbGVTZXQSDgoGbWVtYmVyGAEgASgJEgwKBHJvbGUYAiABKA0iGAoFQWRkZWQSDwoHbWVtYmVycxgBIAMoCSIrCgdSZW1vdmVkEg4KBm1lbWJlchgBIAEoCRIQCghwcm9tb3RlZBgCIAEoCSIcCgRMZWZ0EhQKDGNvbnZlcnNhdGlvbhgBIAEoDCI7CgxDaGFubmVsSGVhZHMSKwoFaGVhZHMYASADKAsyHC5zeW5vZC5mcmFtZXMudjEuQ2hhbm5lbEhlYWQiZwoLQ2hhbm5lbEhlYWQSFAoMY29udmVyc2F0aW9uGAEgASgMEg0KBWdyb3VwGAIgASgJEhAKCGxhc3Rfc2VxGAMgASgEEhMKC2xhc3RfY2hhbmdlGAQgASgEEgwKBHJlYWQYBSABKAQiHwoMUmV0ZW50aW9uU2V0Eg8KB3NlY29uZHMYASABKAQiQwoOQ29uZmlybUNoYW5nZXMSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIOCgZjaGFuZ2UYAyABKAQigQEKEENoYW5nZXNDb25maXJtZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIOCgZjaGFuZ2UYAyABKAQSLgoHcHJvYmxlbRgEIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iOAoGVHlwaW5nEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIMCgR1c2VyGAIgASgJEgoKAm9uGAMgASgIIk8KB1BhcnRpYWwSFAoMY29udmVyc2F0aW9uGAEgASgMEgwKBHVzZXIYAiABKAkSEgoKbWVzc2FnZV9pZBgDIAEoCRIMCgR0ZXh0GAQgASgJInYKB0NvbmZpcm0SCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBILCgNzZXEYAyABKAQSDAoEcmVhZBgEIAEoCBItCgp1bnJlYWRhYmxlGAUgAygLMhkuc3lub2QuZnJhbWVzLnYxLlNlcVJhbmdlIicKCFNlcVJhbmdlEg0KBWZpcnN0GAEgASgEEgwKBGxhc3QYAiABKAQiiwEKCUNvbmZpcm1lZBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEhEKCWRlbGl2ZXJlZBgDIAEoBBIMCgRyZWFkGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIm4KBlN0YXR1cxIUCgxjb252ZXJzYXRpb24YASABKAwSEQoJZGVsaXZlcmVkGAIgASgEEgwKBHJlYWQYAyABKAQSLQoKdW5yZWFkYWJsZRgEIAMoCzIZLnN5bm9kLmZyYW1lcy52MS5TZXFSYW5nZSLLAQoLUmVhZEhpc3RvcnkSCwoDdGFnGAEgASgEEg4KBHBlZXIYAiABKAlIABIWCgxjb252ZXJzYXRpb24YAyABKAxIABINCgVhZnRlchgEIAEoBBIOCgZiZWZvcmUYBSABKAQSDQoFbGltaXQYBiABKA0SMQoLY29uc2lzdGVuY3kYByABKA4yHC5zeW5vZC5mcmFtZXMudjEuQ29uc2lzdGVuY3kSEAoIYXRfbGVhc3QYCCABKAQSDgoGYXJvdW5kGAogASgEQgQKAm9mIrsBCgtIaXN0b3J5UGFnZRILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEioKCG1lc3NhZ2VzGAMgAygLMhguc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2USEAoIbGFzdF9zZXEYBCABKAQSLgoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQESDwoHZXhwaXJlZBgUIAEoBEIKCghfcHJvYmxlbSJ1CgdQcm9ibGVtEgwKBGNvZGUYASABKAkSDgoGZGV0YWlsGAIgASgJEhEKCXJldHJ5YWJsZRgDIAEoCBIWCg5yZXRyeV9hZnRlcl9tcxgEIAEoBBIPCgd1bmtub3duGAUgASgIEhAKCGV4cGVjdGVkGAYgASgEIhMKBFBpbmcSCwoDdGFnGAEgASgEIhMKBFBvbmcSCwoDdGFnGAEgASgEIj0KBkdvQXdheRIRCglhZGRyZXNzZXMYASADKAkSEAoIYWZ0ZXJfbXMYAiABKAQSDgoGcmVzdW1lGA8gASgJKmEKDFJlbGF0aW9uS2luZBIdChlSRUxBVElPTl9LSU5EX1VOU1BFQ0lGSUVEEAASFgoSUkVMQVRJT05fS0lORF9FRElUEAESGgoWUkVMQVRJT05fS0lORF9SRUFDVElPThACKlwKC0NvbnNpc3RlbmN5EhwKGENPTlNJU1RFTkNZX0xJTkVBUklaQUJMRRAAEhgKFENPTlNJU1RFTkNZX0FUX0xFQVNUEAESFQoRQ09OU0lTVEVOQ1lfTE9DQUwQAmIGcHJvdG8z");
 
 /**
  * A frame from a client to a node.
@@ -623,6 +623,14 @@ export type MessageBody = Message$1<"synod.frames.v1.MessageBody"> & {
   system: boolean;
 
   /**
+   * Makes this message an edit of, or a reaction to, an earlier one. It is valid only inside a
+   * ciphertext; a plaintext message is changed with ChangeMessage.
+   *
+   * @generated from field: optional synod.frames.v1.Relation relation = 15;
+   */
+  relation?: Relation | undefined;
+
+  /**
    * Set if the message is end-to-end encrypted. All fields above except `client_timestamp` are then
    * inside the ciphertext and empty here.
    *
@@ -637,6 +645,103 @@ export type MessageBody = Message$1<"synod.frames.v1.MessageBody"> & {
  */
 export const MessageBodySchema: GenMessage<MessageBody> = /*@__PURE__*/
   messageDesc(file_frames, 10);
+
+/**
+ * An edit or a reaction in an end-to-end encrypted conversation. The body's `text` is the new text,
+ * or the reaction (empty to remove it). Of several for one target and sender, the last one counts.
+ *
+ * @generated from message synod.frames.v1.Relation
+ */
+export type Relation = Message$1<"synod.frames.v1.Relation"> & {
+  /**
+   * @generated from field: synod.frames.v1.RelationKind kind = 1;
+   */
+  kind: RelationKind;
+
+  /**
+   * The target. All three fields must match it, so a node cannot redirect a relation by
+   * renumbering messages.
+   *
+   * @generated from field: uint64 seq = 2;
+   */
+  seq: bigint;
+
+  /**
+   * @generated from field: string sender = 3;
+   */
+  sender: string;
+
+  /**
+   * @generated from field: string message_id = 4;
+   */
+  messageId: string;
+};
+
+/**
+ * Describes the message synod.frames.v1.Relation.
+ * Use `create(RelationSchema)` to create a new message.
+ */
+export const RelationSchema: GenMessage<Relation> = /*@__PURE__*/
+  messageDesc(file_frames, 11);
+
+/**
+ * The plaintext of a key backup entry with the id `m/<conversation>/<seq>`.
+ *
+ * @generated from message synod.frames.v1.BackedUpMessage
+ */
+export type BackedUpMessage = Message$1<"synod.frames.v1.BackedUpMessage"> & {
+  /**
+   * @generated from field: string sender = 1;
+   */
+  sender: string;
+
+  /**
+   * @generated from field: string message_id = 2;
+   */
+  messageId: string;
+
+  /**
+   * The decrypted body, as it was sent.
+   *
+   * @generated from field: synod.frames.v1.MessageBody body = 3;
+   */
+  body?: MessageBody | undefined;
+};
+
+/**
+ * Describes the message synod.frames.v1.BackedUpMessage.
+ * Use `create(BackedUpMessageSchema)` to create a new message.
+ */
+export const BackedUpMessageSchema: GenMessage<BackedUpMessage> = /*@__PURE__*/
+  messageDesc(file_frames, 12);
+
+/**
+ * The plaintext of a key backup entry with the id `v/<user>`.
+ *
+ * @generated from message synod.frames.v1.BackedUpContact
+ */
+export type BackedUpContact = Message$1<"synod.frames.v1.BackedUpContact"> & {
+  /**
+   * The signature keys of the contact's verified devices; empty if the verification was removed.
+   *
+   * @generated from field: repeated bytes signature_keys = 1;
+   */
+  signatureKeys: Uint8Array[];
+
+  /**
+   * Unix time in milliseconds. Of two versions, the later one counts.
+   *
+   * @generated from field: uint64 changed_at = 2;
+   */
+  changedAt: bigint;
+};
+
+/**
+ * Describes the message synod.frames.v1.BackedUpContact.
+ * Use `create(BackedUpContactSchema)` to create a new message.
+ */
+export const BackedUpContactSchema: GenMessage<BackedUpContact> = /*@__PURE__*/
+  messageDesc(file_frames, 13);
 
 /**
  * @generated from message synod.frames.v1.Attachment
@@ -674,7 +779,7 @@ export type Attachment = Message$1<"synod.frames.v1.Attachment"> & {
  * Use `create(AttachmentSchema)` to create a new message.
  */
 export const AttachmentSchema: GenMessage<Attachment> = /*@__PURE__*/
-  messageDesc(file_frames, 11);
+  messageDesc(file_frames, 14);
 
 /**
  * End-to-end encrypted content in MLS (RFC 9420), which only the members can read.
@@ -707,6 +812,13 @@ export type Sealed = Message$1<"synod.frames.v1.Sealed"> & {
     value: Handshake;
     case: "handshake";
   } | { case: undefined; value?: undefined };
+
+  /**
+   * The message is an edit or a reaction, and triggers no push notification.
+   *
+   * @generated from field: bool silent = 4;
+   */
+  silent: boolean;
 };
 
 /**
@@ -714,7 +826,7 @@ export type Sealed = Message$1<"synod.frames.v1.Sealed"> & {
  * Use `create(SealedSchema)` to create a new message.
  */
 export const SealedSchema: GenMessage<Sealed> = /*@__PURE__*/
-  messageDesc(file_frames, 12);
+  messageDesc(file_frames, 15);
 
 /**
  * A key change that advances the conversation from `epoch` to the next epoch.
@@ -760,7 +872,7 @@ export type Handshake = Message$1<"synod.frames.v1.Handshake"> & {
  * Use `create(HandshakeSchema)` to create a new message.
  */
 export const HandshakeSchema: GenMessage<Handshake> = /*@__PURE__*/
-  messageDesc(file_frames, 13);
+  messageDesc(file_frames, 16);
 
 /**
  * The response to Send.
@@ -806,7 +918,7 @@ export type Sent = Message$1<"synod.frames.v1.Sent"> & {
  * Use `create(SentSchema)` to create a new message.
  */
 export const SentSchema: GenMessage<Sent> = /*@__PURE__*/
-  messageDesc(file_frames, 14);
+  messageDesc(file_frames, 17);
 
 /**
  * The message is on the stable storage of a quorum, and its seq is final.
@@ -851,7 +963,7 @@ export type Stored = Message$1<"synod.frames.v1.Stored"> & {
  * Use `create(StoredSchema)` to create a new message.
  */
 export const StoredSchema: GenMessage<Stored> = /*@__PURE__*/
-  messageDesc(file_frames, 15);
+  messageDesc(file_frames, 18);
 
 /**
  * Messages for this device, in ascending order and without gaps within each conversation.
@@ -877,7 +989,7 @@ export type Deliver = Message$1<"synod.frames.v1.Deliver"> & {
  * Use `create(DeliverSchema)` to create a new message.
  */
 export const DeliverSchema: GenMessage<Deliver> = /*@__PURE__*/
-  messageDesc(file_frames, 16);
+  messageDesc(file_frames, 19);
 
 /**
  * All messages stored before this connection was opened have been delivered.
@@ -892,7 +1004,7 @@ export type CaughtUp = Message$1<"synod.frames.v1.CaughtUp"> & {
  * Use `create(CaughtUpSchema)` to create a new message.
  */
 export const CaughtUpSchema: GenMessage<CaughtUp> = /*@__PURE__*/
-  messageDesc(file_frames, 17);
+  messageDesc(file_frames, 20);
 
 /**
  * A stored message.
@@ -980,7 +1092,7 @@ export type Message = Message$1<"synod.frames.v1.Message"> & {
  * Use `create(MessageSchema)` to create a new message.
  */
 export const MessageSchema: GenMessage<Message> = /*@__PURE__*/
-  messageDesc(file_frames, 18);
+  messageDesc(file_frames, 21);
 
 /**
  * The edits, deletion and reactions of a message.
@@ -1022,7 +1134,7 @@ export type MessageState = Message$1<"synod.frames.v1.MessageState"> & {
  * Use `create(MessageStateSchema)` to create a new message.
  */
 export const MessageStateSchema: GenMessage<MessageState> = /*@__PURE__*/
-  messageDesc(file_frames, 19);
+  messageDesc(file_frames, 22);
 
 /**
  * @generated from message synod.frames.v1.Reaction
@@ -1049,7 +1161,7 @@ export type Reaction = Message$1<"synod.frames.v1.Reaction"> & {
  * Use `create(ReactionSchema)` to create a new message.
  */
 export const ReactionSchema: GenMessage<Reaction> = /*@__PURE__*/
-  messageDesc(file_frames, 20);
+  messageDesc(file_frames, 23);
 
 /**
  * Edits, deletes or reacts to a message. The node responds with exactly one Changed that has the
@@ -1111,7 +1223,7 @@ export type ChangeMessage = Message$1<"synod.frames.v1.ChangeMessage"> & {
  * Use `create(ChangeMessageSchema)` to create a new message.
  */
 export const ChangeMessageSchema: GenMessage<ChangeMessage> = /*@__PURE__*/
-  messageDesc(file_frames, 21);
+  messageDesc(file_frames, 24);
 
 /**
  * @generated from message synod.frames.v1.Empty
@@ -1124,7 +1236,7 @@ export type Empty = Message$1<"synod.frames.v1.Empty"> & {
  * Use `create(EmptySchema)` to create a new message.
  */
 export const EmptySchema: GenMessage<Empty> = /*@__PURE__*/
-  messageDesc(file_frames, 22);
+  messageDesc(file_frames, 25);
 
 /**
  * The response to ChangeMessage.
@@ -1175,7 +1287,7 @@ export type Changed = Message$1<"synod.frames.v1.Changed"> & {
  * Use `create(ChangedSchema)` to create a new message.
  */
 export const ChangedSchema: GenMessage<Changed> = /*@__PURE__*/
-  messageDesc(file_frames, 23);
+  messageDesc(file_frames, 26);
 
 /**
  * Changes for this device, in ascending order within each conversation. A change is sent after the
@@ -1195,7 +1307,7 @@ export type Changes = Message$1<"synod.frames.v1.Changes"> & {
  * Use `create(ChangesSchema)` to create a new message.
  */
 export const ChangesSchema: GenMessage<Changes> = /*@__PURE__*/
-  messageDesc(file_frames, 24);
+  messageDesc(file_frames, 27);
 
 /**
  * A change to a message or to a conversation.
@@ -1243,7 +1355,7 @@ export type Change = Message$1<"synod.frames.v1.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_frames, 25);
+  messageDesc(file_frames, 28);
 
 /**
  * @generated from message synod.frames.v1.ChangeKind
@@ -1312,7 +1424,7 @@ export type ChangeKind = Message$1<"synod.frames.v1.ChangeKind"> & {
  * Use `create(ChangeKindSchema)` to create a new message.
  */
 export const ChangeKindSchema: GenMessage<ChangeKind> = /*@__PURE__*/
-  messageDesc(file_frames, 26);
+  messageDesc(file_frames, 29);
 
 /**
  * `text` is absent if the message has since been deleted.
@@ -1336,7 +1448,7 @@ export type Edited = Message$1<"synod.frames.v1.Edited"> & {
  * Use `create(EditedSchema)` to create a new message.
  */
 export const EditedSchema: GenMessage<Edited> = /*@__PURE__*/
-  messageDesc(file_frames, 27);
+  messageDesc(file_frames, 30);
 
 /**
  * @generated from message synod.frames.v1.Reacted
@@ -1358,7 +1470,7 @@ export type Reacted = Message$1<"synod.frames.v1.Reacted"> & {
  * Use `create(ReactedSchema)` to create a new message.
  */
 export const ReactedSchema: GenMessage<Reacted> = /*@__PURE__*/
-  messageDesc(file_frames, 28);
+  messageDesc(file_frames, 31);
 
 /**
  * `role` is 1 for member, 2 for admin, 3 for owner.
@@ -1382,7 +1494,7 @@ export type RoleSet = Message$1<"synod.frames.v1.RoleSet"> & {
  * Use `create(RoleSetSchema)` to create a new message.
  */
 export const RoleSetSchema: GenMessage<RoleSet> = /*@__PURE__*/
-  messageDesc(file_frames, 29);
+  messageDesc(file_frames, 32);
 
 /**
  * @generated from message synod.frames.v1.Added
@@ -1399,7 +1511,7 @@ export type Added = Message$1<"synod.frames.v1.Added"> & {
  * Use `create(AddedSchema)` to create a new message.
  */
 export const AddedSchema: GenMessage<Added> = /*@__PURE__*/
-  messageDesc(file_frames, 30);
+  messageDesc(file_frames, 33);
 
 /**
  * @generated from message synod.frames.v1.Removed
@@ -1421,7 +1533,7 @@ export type Removed = Message$1<"synod.frames.v1.Removed"> & {
  * Use `create(RemovedSchema)` to create a new message.
  */
 export const RemovedSchema: GenMessage<Removed> = /*@__PURE__*/
-  messageDesc(file_frames, 31);
+  messageDesc(file_frames, 34);
 
 /**
  * The user left the conversation or was removed from it. The node sends nothing more for it.
@@ -1440,7 +1552,7 @@ export type Left = Message$1<"synod.frames.v1.Left"> & {
  * Use `create(LeftSchema)` to create a new message.
  */
 export const LeftSchema: GenMessage<Left> = /*@__PURE__*/
-  messageDesc(file_frames, 32);
+  messageDesc(file_frames, 35);
 
 /**
  * Says where live delivery of some channels starts. A channel has no delivery cursor, so the node does
@@ -1461,7 +1573,7 @@ export type ChannelHeads = Message$1<"synod.frames.v1.ChannelHeads"> & {
  * Use `create(ChannelHeadsSchema)` to create a new message.
  */
 export const ChannelHeadsSchema: GenMessage<ChannelHeads> = /*@__PURE__*/
-  messageDesc(file_frames, 33);
+  messageDesc(file_frames, 36);
 
 /**
  * @generated from message synod.frames.v1.ChannelHead
@@ -1507,7 +1619,7 @@ export type ChannelHead = Message$1<"synod.frames.v1.ChannelHead"> & {
  * Use `create(ChannelHeadSchema)` to create a new message.
  */
 export const ChannelHeadSchema: GenMessage<ChannelHead> = /*@__PURE__*/
-  messageDesc(file_frames, 34);
+  messageDesc(file_frames, 37);
 
 /**
  * The new retention period; 0 means that messages never expire.
@@ -1526,7 +1638,7 @@ export type RetentionSet = Message$1<"synod.frames.v1.RetentionSet"> & {
  * Use `create(RetentionSetSchema)` to create a new message.
  */
 export const RetentionSetSchema: GenMessage<RetentionSet> = /*@__PURE__*/
-  messageDesc(file_frames, 35);
+  messageDesc(file_frames, 38);
 
 /**
  * Confirms that this device has all changes up to `change`. The node responds with exactly one
@@ -1556,7 +1668,7 @@ export type ConfirmChanges = Message$1<"synod.frames.v1.ConfirmChanges"> & {
  * Use `create(ConfirmChangesSchema)` to create a new message.
  */
 export const ConfirmChangesSchema: GenMessage<ConfirmChanges> = /*@__PURE__*/
-  messageDesc(file_frames, 36);
+  messageDesc(file_frames, 39);
 
 /**
  * @generated from message synod.frames.v1.ChangesConfirmed
@@ -1588,7 +1700,7 @@ export type ChangesConfirmed = Message$1<"synod.frames.v1.ChangesConfirmed"> & {
  * Use `create(ChangesConfirmedSchema)` to create a new message.
  */
 export const ChangesConfirmedSchema: GenMessage<ChangesConfirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 37);
+  messageDesc(file_frames, 40);
 
 /**
  * A typing indicator. A client leaves `user` empty. It is never stored and expires after a few
@@ -1618,7 +1730,7 @@ export type Typing = Message$1<"synod.frames.v1.Typing"> & {
  * Use `create(TypingSchema)` to create a new message.
  */
 export const TypingSchema: GenMessage<Typing> = /*@__PURE__*/
-  messageDesc(file_frames, 38);
+  messageDesc(file_frames, 41);
 
 /**
  * The whole text so far of a message that `user` is still writing. It is never stored. The message
@@ -1654,7 +1766,7 @@ export type Partial$ = Message$1<"synod.frames.v1.Partial"> & {
  * Use `create(PartialSchema)` to create a new message.
  */
 export const PartialSchema: GenMessage<Partial$> = /*@__PURE__*/
-  messageDesc(file_frames, 39);
+  messageDesc(file_frames, 42);
 
 /**
  * Confirms that this device has all messages up to `seq`.
@@ -1683,6 +1795,15 @@ export type Confirm = Message$1<"synod.frames.v1.Confirm"> & {
    * @generated from field: bool read = 4;
    */
   read: boolean;
+
+  /**
+   * With `read`: the messages of other users that this device could not decrypt. Those that the
+   * user had not read before no longer count as unread, but are never reported as read. At most 32
+   * ranges, in ascending order.
+   *
+   * @generated from field: repeated synod.frames.v1.SeqRange unreadable = 5;
+   */
+  unreadable: SeqRange[];
 };
 
 /**
@@ -1690,7 +1811,31 @@ export type Confirm = Message$1<"synod.frames.v1.Confirm"> & {
  * Use `create(ConfirmSchema)` to create a new message.
  */
 export const ConfirmSchema: GenMessage<Confirm> = /*@__PURE__*/
-  messageDesc(file_frames, 40);
+  messageDesc(file_frames, 43);
+
+/**
+ * The sequence numbers from `first` to `last`, inclusive.
+ *
+ * @generated from message synod.frames.v1.SeqRange
+ */
+export type SeqRange = Message$1<"synod.frames.v1.SeqRange"> & {
+  /**
+   * @generated from field: uint64 first = 1;
+   */
+  first: bigint;
+
+  /**
+   * @generated from field: uint64 last = 2;
+   */
+  last: bigint;
+};
+
+/**
+ * Describes the message synod.frames.v1.SeqRange.
+ * Use `create(SeqRangeSchema)` to create a new message.
+ */
+export const SeqRangeSchema: GenMessage<SeqRange> = /*@__PURE__*/
+  messageDesc(file_frames, 44);
 
 /**
  * The response to Confirm. With tag 0 it is not a response: the user has read up to `read` on
@@ -1730,7 +1875,7 @@ export type Confirmed = Message$1<"synod.frames.v1.Confirmed"> & {
  * Use `create(ConfirmedSchema)` to create a new message.
  */
 export const ConfirmedSchema: GenMessage<Confirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 41);
+  messageDesc(file_frames, 45);
 
 /**
  * The delivery status of the messages that this user sent to a conversation.
@@ -1751,11 +1896,19 @@ export type Status = Message$1<"synod.frames.v1.Status"> & {
   delivered: bigint;
 
   /**
-   * Every other member has read the messages up to this seq.
+   * Every other member has read the messages up to this seq, except those in `unreadable`.
    *
    * @generated from field: uint64 read = 3;
    */
   read: bigint;
+
+  /**
+   * Messages that a member could not decrypt. They are delivered, not read. At most 32 ranges, in
+   * ascending order; they replace those of an earlier Status.
+   *
+   * @generated from field: repeated synod.frames.v1.SeqRange unreadable = 4;
+   */
+  unreadable: SeqRange[];
 };
 
 /**
@@ -1763,7 +1916,7 @@ export type Status = Message$1<"synod.frames.v1.Status"> & {
  * Use `create(StatusSchema)` to create a new message.
  */
 export const StatusSchema: GenMessage<Status> = /*@__PURE__*/
-  messageDesc(file_frames, 42);
+  messageDesc(file_frames, 46);
 
 /**
  * Requests a page of a conversation's messages. The node responds with HistoryPage.
@@ -1840,7 +1993,7 @@ export type ReadHistory = Message$1<"synod.frames.v1.ReadHistory"> & {
  * Use `create(ReadHistorySchema)` to create a new message.
  */
 export const ReadHistorySchema: GenMessage<ReadHistory> = /*@__PURE__*/
-  messageDesc(file_frames, 43);
+  messageDesc(file_frames, 47);
 
 /**
  * @generated from message synod.frames.v1.HistoryPage
@@ -1886,7 +2039,7 @@ export type HistoryPage = Message$1<"synod.frames.v1.HistoryPage"> & {
  * Use `create(HistoryPageSchema)` to create a new message.
  */
 export const HistoryPageSchema: GenMessage<HistoryPage> = /*@__PURE__*/
-  messageDesc(file_frames, 44);
+  messageDesc(file_frames, 48);
 
 /**
  * An error. `code` is stable and documented.
@@ -1936,7 +2089,7 @@ export type Problem = Message$1<"synod.frames.v1.Problem"> & {
  * Use `create(ProblemSchema)` to create a new message.
  */
 export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
-  messageDesc(file_frames, 45);
+  messageDesc(file_frames, 49);
 
 /**
  * @generated from message synod.frames.v1.Ping
@@ -1953,7 +2106,7 @@ export type Ping = Message$1<"synod.frames.v1.Ping"> & {
  * Use `create(PingSchema)` to create a new message.
  */
 export const PingSchema: GenMessage<Ping> = /*@__PURE__*/
-  messageDesc(file_frames, 46);
+  messageDesc(file_frames, 50);
 
 /**
  * @generated from message synod.frames.v1.Pong
@@ -1970,7 +2123,7 @@ export type Pong = Message$1<"synod.frames.v1.Pong"> & {
  * Use `create(PongSchema)` to create a new message.
  */
 export const PongSchema: GenMessage<Pong> = /*@__PURE__*/
-  messageDesc(file_frames, 47);
+  messageDesc(file_frames, 51);
 
 /**
  * The node is shutting down or draining. The client should reconnect to one of these addresses.
@@ -2001,7 +2154,37 @@ export type GoAway = Message$1<"synod.frames.v1.GoAway"> & {
  * Use `create(GoAwaySchema)` to create a new message.
  */
 export const GoAwaySchema: GenMessage<GoAway> = /*@__PURE__*/
-  messageDesc(file_frames, 48);
+  messageDesc(file_frames, 52);
+
+/**
+ * @generated from enum synod.frames.v1.RelationKind
+ */
+export enum RelationKind {
+  /**
+   * Clients ignore a relation of a kind that they do not know.
+   *
+   * @generated from enum value: RELATION_KIND_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * Counts only if the same user sent the target.
+   *
+   * @generated from enum value: RELATION_KIND_EDIT = 1;
+   */
+  EDIT = 1,
+
+  /**
+   * @generated from enum value: RELATION_KIND_REACTION = 2;
+   */
+  REACTION = 2,
+}
+
+/**
+ * Describes the enum synod.frames.v1.RelationKind.
+ */
+export const RelationKindSchema: GenEnum<RelationKind> = /*@__PURE__*/
+  enumDesc(file_frames, 0);
 
 /**
  * @generated from enum synod.frames.v1.Consistency
@@ -2033,5 +2216,5 @@ export enum Consistency {
  * Describes the enum synod.frames.v1.Consistency.
  */
 export const ConsistencySchema: GenEnum<Consistency> = /*@__PURE__*/
-  enumDesc(file_frames, 0);
+  enumDesc(file_frames, 1);
 
