@@ -13,6 +13,7 @@ pub mod erasure;
 pub mod events;
 pub mod groups;
 pub mod hooks;
+pub mod key_backup;
 pub mod messages;
 pub mod moderation;
 pub mod problem;

@@ -1,0 +1,95 @@
+//! The key backup: a per-user store of entries that the user's devices encrypt.
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::query;
+use crate::scalars::{Base64, DateTime};
+
+/// Identifies the key that encrypts a backup: 32 lowercase hexadecimal digits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(pattern = "^[0-9a-f]{32}$")]
+pub struct BackupKeyId(pub String);
+
+/// A user's key backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyBackup {
+    /// The key that encrypts the entries.
+    pub key_id: BackupKeyId,
+    /// When the backup was created.
+    pub created_at: DateTime,
+    /// The number of entries.
+    pub entries: u64,
+    /// The bytes that the entries take of the storage quota.
+    pub bytes: u64,
+}
+
+/// Creates a key backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CreateKeyBackupRequest {
+    /// The key that will encrypt the entries.
+    pub key_id: BackupKeyId,
+    /// The key of the existing backup, which is then deleted with all its entries.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<BackupKeyId>,
+}
+
+/// An entry of a key backup.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct KeyBackupEntry {
+    /// The id: 1 to 160 printable ASCII characters without spaces.
+    #[schema(pattern = "^[!-~]{1,160}$")]
+    pub id: String,
+    /// The encrypted content, in standard base64.
+    pub data: Base64,
+}
+
+/// Stores and deletes entries: at most 500 together, with at most 256 KiB of decoded data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct UpdateKeyBackupRequest {
+    /// The key of the current backup.
+    pub key_id: BackupKeyId,
+    /// The entries to store. Each replaces any earlier entry with its id.
+    #[serde(default)]
+    #[schema(max_items = 500)]
+    pub put: Vec<KeyBackupEntry>,
+    /// The ids of the entries to delete, which need not exist. An id in both lists is deleted.
+    #[serde(default)]
+    #[schema(max_items = 500)]
+    pub delete: Vec<String>,
+}
+
+/// Selects a page of entries.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct KeyBackupQuery {
+    /// Only entries whose ids start with this.
+    #[serde(default, deserialize_with = "query::cursor")]
+    #[param(pattern = "^[!-~]{0,160}$")]
+    pub prefix: Option<String>,
+    /// Only entries with greater ids: the `next` of the previous page.
+    #[serde(default, deserialize_with = "query::cursor")]
+    #[param(pattern = "^[!-~]{0,160}$")]
+    pub after: Option<String>,
+    /// The maximum number of entries. A page of large entries has fewer.
+    #[serde(default, deserialize_with = "query::limit")]
+    #[param(minimum = 1, maximum = 500, default = 500)]
+    pub limit: Option<u32>,
+}
+
+/// A page of entries.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct KeyBackupPage {
+    /// The key that encrypts the entries.
+    pub key_id: BackupKeyId,
+    /// The entries, in ascending order of their ids.
+    #[schema(max_items = 500)]
+    pub entries: Vec<KeyBackupEntry>,
+    /// The `after` of the next page; `null` on the last page.
+    #[schema(required = true)]
+    pub next: Option<String>,
+}
