@@ -1,0 +1,68 @@
+// Message catalogues. Each page has a `locales/` directory with one flat JSON file of ICU messages
+// per language, and creates its `t` function once:
+//
+//     export const t = createTranslator(english, import.meta.glob('./locales/*.json', { eager: true, import: 'default' }))
+//
+// To add a language, add `locales/<BCP 47 tag>.json`. Keys that it lacks are shown in English.
+
+import { IntlMessageFormat, type Formatters } from 'intl-messageformat'
+
+export type Catalogue = Record<string, string>
+/** Formats a message. `{n, number}`, `#` and `{at, date}` follow the browser's locale. */
+export type Translate<Key extends string> = (key: Key, values?: Record<string, string | number | boolean | Date>) => string
+/** The texts of the components in `ui/`, which every page's catalogue must have. */
+type SharedKey = 'ui.cancel' | 'ui.close'
+
+const RIGHT_TO_LEFT_SCRIPTS = ['Adlm', 'Arab', 'Hebr', 'Nkoo', 'Rohg', 'Syrc', 'Thaa']
+
+/** Plural rules follow the language of the message; numbers and dates do not. */
+const formatters: Formatters = {
+  getNumberFormat: (_, options) => new Intl.NumberFormat(undefined, options as Intl.NumberFormatOptions),
+  getDateTimeFormat: (_, options) => new Intl.DateTimeFormat(undefined, options),
+  getPluralRules: (language, options) => new Intl.PluralRules(language, options),
+}
+
+/** The current page's `t`, for the components in `ui/`. */
+export let sharedText: Translate<SharedKey> = (key) => key
+
+/**
+ * Returns a page's `t` function, and sets `<html lang dir>` to the chosen language. `files` maps
+ * paths that end in `<tag>.json` to catalogues; `preferred` lists language tags, best first.
+ */
+export function createTranslator<English extends Catalogue & Record<SharedKey, string>>(
+  english: English, files: Record<string, Catalogue>, preferred: readonly string[] = globalThis.navigator?.languages ?? [],
+): Translate<keyof English & string> {
+  const catalogues = new Map(Object.entries(files).map(([path, catalogue]) => [path.replace(/^.*\/|\.json$/g, ''), catalogue]))
+  const language = chooseLanguage([...catalogues.keys()], preferred)
+  const translated = catalogues.get(language) ?? {}
+  if (globalThis.document) Object.assign(document.documentElement, { lang: language, dir: textDirection(language) })
+
+  const compiled = new Map<string, IntlMessageFormat>()
+  const t: Translate<string> = (key, values) => {
+    let message = compiled.get(key)
+    if (!message) {
+      const [source, tag] = translated[key] ? [translated[key], language] : [english[key] ?? key, 'en']
+      message = new IntlMessageFormat(source, tag, undefined, { formatters, ignoreTag: true })
+      compiled.set(key, message)
+    }
+    return [message.format(values)].flat().join('')
+  }
+  sharedText = t
+  return t
+}
+
+/** Returns the best available tag by the lookup of RFC 4647, section 3.4, or `en`. */
+function chooseLanguage(available: string[], preferred: readonly string[]): string {
+  for (const tag of preferred) {
+    for (const subtags = tag.toLowerCase().split('-'); subtags.length > 0; subtags.pop()) {
+      const found = available.find((one) => one.toLowerCase() === subtags.join('-'))
+      if (found) return found
+    }
+  }
+  return 'en'
+}
+
+/** Returns the direction in which a language is written. */
+export function textDirection(language: string): 'ltr' | 'rtl' {
+  return RIGHT_TO_LEFT_SCRIPTS.includes(new Intl.Locale(language).maximize().script ?? '') ? 'rtl' : 'ltr'
+}
