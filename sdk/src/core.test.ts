@@ -345,3 +345,9 @@ describe('connection', () => {
     expect(core.handle({ kind: 'frame', frame: { type: 'problem', problem: problem('overloaded') } }, 3)).not.toContainEqual({ type: 'invalidateToken' })
   })
 })
+
+test('watching presence does not time out the connection', () => {
+  const { core } = connected()
+  expect(framesSent(core.handle({ kind: 'watch', users: ['bob'] }, 0))).toMatchObject([{ type: 'watch', users: ['bob'] }])
+  expect(core.handle({ kind: 'frame', frame: { type: 'presence', users: [] } }, 20_000)).not.toContainEqual({ type: 'disconnect' })
+})

@@ -214,7 +214,7 @@ export class Core {
       case 'typing':
         if (this.#state === 'on' && !this.#channels.has(event.conversation)) this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on })
         break
-      case 'watch': this.#watch(event.users, now); break
+      case 'watch': this.#watch(event.users); break
       case 'retryNow':
         this.#retryAt = now
         this.#attempts = 0
@@ -309,7 +309,7 @@ export class Core {
     const pending = 'tag' in frame ? this.#inFlight.get(frame.tag) : undefined
     if ('tag' in frame) this.#inFlight.delete(frame.tag)
     switch (frame.type) {
-      case 'welcome': this.#onWelcome(frame, now); break
+      case 'welcome': this.#onWelcome(frame); break
       case 'sent': if (pending?.kind === 'message') this.#onSent(pending, frame, now); break
       case 'changed': if (pending?.kind === 'op') this.#onOpResponse(pending.id, frame.problem, now); break
       case 'page':
@@ -343,7 +343,7 @@ export class Core {
         for (const conversation of this.#readSeqs.keys()) this.#confirmRead(conversation, now)
         break
       case 'pong': if (pending && now - pending.at < PING_TIMEOUT_MS) this.#timeoutFactor = 1; break
-      case 'other': break
+      case 'changesConfirmed': case 'other': break
     }
   }
 
@@ -357,7 +357,7 @@ export class Core {
     this.#dial(isSameNode ? this.#fallbackNodes : undefined)
   }
 
-  #onWelcome({ resume, node, nodes }: Extract<ServerFrame, { type: 'welcome' }>, now: number): void {
+  #onWelcome({ resume, node, nodes }: Extract<ServerFrame, { type: 'welcome' }>): void {
     this.#state = 'on'
     this.#node = node
     if (nodes.length > 0) this.#fallbackNodes = nodes.slice(0, FALLBACK_NODES_MAX)
@@ -376,7 +376,7 @@ export class Core {
     if (resume) this.#record({ type: 'resume', token: resume })
     this.#actions.push({ type: 'syncList' })
     this.#emit({ kind: 'connection', state: 'on', retryAt: 0 })
-    if (this.#watched.length > 0) this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'watch', tag, users: this.#watched }))
+    if (this.#watched.length > 0) this.#sendWatch()
   }
 
   #onChannelHeads(heads: ChannelHead[], now: number): void {
@@ -475,12 +475,15 @@ export class Core {
     this.#sendRequest({ kind: 'page', conversation, before, changes: [], at: now }, (tag) => ({ type: 'history', tag, conversation, before }))
   }
 
-  #watch(users: string[], now: number): void {
+  #watch(users: string[]): void {
     const wanted = [...users].sort()
     if (wanted.join('\n') === this.#watched.join('\n')) return
     this.#watched = wanted
-    if (this.#state === 'on') this.#sendRequest({ kind: 'other', at: now }, (tag) => ({ type: 'watch', tag, users: wanted }))
+    if (this.#state === 'on') this.#sendWatch()
   }
+
+  /** Awaits no response: a node tags only a rejection. */
+  #sendWatch(): void { this.#sendFrame({ type: 'watch', tag: ++this.#lastTag, users: this.#watched }) }
 
   /**
    * Sends the first queued message of each conversation that has none in flight, and queued

@@ -53,6 +53,11 @@ test('hello asks for node addresses, and address and left frames decode', () => 
   expect(roundTrip({ case: 'left', value: { conversation: new Uint8Array(16).fill(10) } })).toEqual({ type: 'left', conversation: '0a'.repeat(16) })
 })
 
+test('the confirmation of changes decodes with its tag', () => {
+  const frame = create(pb.ServerFrameSchema, { frame: { case: 'changesConfirmed', value: { tag: 7n } } })
+  expect(decode(toBinary(pb.ServerFrameSchema, frame))).toEqual({ type: 'changesConfirmed', tag: 7 })
+})
+
 test('an unknown frame type is ignored', () => {
   expect(decode(Uint8Array.of(0xfa, 0x07, 0))).toEqual({ type: 'other' })
 })

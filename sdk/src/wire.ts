@@ -35,6 +35,7 @@ export type ServerFrame =
   | { type: 'page'; tag: number; messages: Message[]; expired: number; last: number; problem?: Problem }
   | { type: 'changed'; tag: number; problem?: Problem }
   | { type: 'changes'; changes: Change[] }
+  | { type: 'changesConfirmed'; tag: number }
   | { type: 'typing'; conversation: ConversationId; user: string; on: boolean }
   | { type: 'presence'; users: Presence[] }
   | { type: 'partial'; partial: PartialMessage }
@@ -164,6 +165,7 @@ export function decode(bytes: Uint8Array): ServerFrame {
     }
     case 'changed': return { type: 'changed', tag: Number(frame.value.tag), ...optionalProblem(frame.value.problem) }
     case 'changes': return { type: 'changes', changes: frame.value.changes.map(change) }
+    case 'changesConfirmed': return { type: 'changesConfirmed', tag: Number(frame.value.tag) }
     case 'typing': return { type: 'typing', conversation: toHex(frame.value.conversation), user: frame.value.user, on: frame.value.on }
     case 'presence': return { type: 'presence', users: frame.value.users.map(decodePresence) }
     case 'partial': {
