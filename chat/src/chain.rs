@@ -242,7 +242,8 @@ mod tests {
     #[test]
     fn encrypted_canonical_form_matches_golden_values() {
         let digest = |content| {
-            let encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(3), content }));
+            let encrypted =
+                Some(Arc::new(EncryptedPayload { epoch: Epoch(3), content, silent: false }));
             Body { encrypted, ..Body::default() }.digest().to_string()
         };
         let handshake = Handshake {
@@ -310,7 +311,8 @@ mod tests {
             |m| m.body.mentions = [m.sender.clone()].into(),
             |m| {
                 let content = MlsContent::Message(Vec::new());
-                m.body.encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(0), content }));
+                m.body.encrypted =
+                    Some(Arc::new(EncryptedPayload { epoch: Epoch(0), content, silent: false }));
             },
             |m| m.erased = Some(Digest([0; 32])),
         ];

@@ -44,6 +44,7 @@ mod outcome;
 mod push;
 mod report;
 mod slot;
+mod unreadable;
 mod user;
 mod webhook;
 
@@ -79,6 +80,7 @@ pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
 pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, create_report};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
+pub use unreadable::{UnreadableRanges, UnreadableRangesError};
 pub use user::{
     AccountOrigin, AccountState, AccountUpdate, AddressDigest, BlockListEntry, Cleanup,
     ConversationListEntry, Device, IssuerName, PushWriteSet, User, UserApplyResult, UserCommand,

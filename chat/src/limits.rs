@@ -25,6 +25,9 @@ pub const ENCRYPTED_MEMBERS_MAX: usize = 256;
 /// rekey. Clients retain the keys of as many epochs.
 pub const EPOCHS_ACCEPTED: u64 = 4;
 
+/// The maximum number of ranges in a set of [unreadable messages](crate::UnreadableRanges).
+pub const UNREADABLE_RANGES_MAX: usize = 32;
+
 /// Maximum size of a device's MLS key package. A few hundred bytes suffice with the longest names;
 /// the rest is for extensions.
 pub const KEY_PACKAGE_BYTES_MAX: usize = 2048;

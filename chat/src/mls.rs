@@ -14,6 +14,9 @@ pub struct EncryptedPayload {
     pub epoch: Epoch,
     /// The MLS data.
     pub content: MlsContent,
+    /// The sender says that this is an edit or a reaction, which triggers no push notification and
+    /// does not count as unread. It is a hint, and not part of the [digest](crate::Body::digest).
+    pub silent: bool,
 }
 
 /// The MLS data of an [`EncryptedPayload`].

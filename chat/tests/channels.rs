@@ -207,7 +207,7 @@ fn only_owners_and_admins_post_in_a_channel() {
 fn channel_cannot_be_encrypted() {
     let mut channel = Channel::new(&[]);
     let content = MlsContent::Handshake(Handshake::default());
-    let encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(0), content }));
+    let encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(0), content, silent: false }));
     let handshake = send("alice", "keys", Body { encrypted, ..Body::default() });
     assert_eq!(channel.refusal(handshake), Refusal::NotAllowed);
 }

@@ -271,8 +271,11 @@ async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
 
 /// Sends `handshake` to alice as the step from `epoch`.
 async fn send_handshake(from: &Client, epoch: u64, handshake: Handshake) -> Result<(), SendError> {
-    let sealed =
-        EncryptedPayload { epoch: Epoch(epoch), content: MlsContent::Handshake(handshake) };
+    let sealed = EncryptedPayload {
+        epoch: Epoch(epoch),
+        content: MlsContent::Handshake(handshake),
+        silent: false,
+    };
     let body = Body { encrypted: Some(sealed.into()), ..Body::default() };
     from.send_message(OutgoingMessage::new(Recipient::User(user("alice")), body)).await.map(drop)
 }

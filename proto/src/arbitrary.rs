@@ -114,8 +114,10 @@ fn sealed() -> impl Strategy<Value = Arc<EncryptedPayload>> {
         let change = ChangeNumber(change);
         MlsContent::Handshake(Handshake { commit, welcome, group_info, change })
     });
-    (any::<u64>(), prop_oneof![bytes().prop_map(MlsContent::Message), handshake])
-        .prop_map(|(epoch, content)| Arc::new(EncryptedPayload { epoch: Epoch(epoch), content }))
+    (any::<u64>(), prop_oneof![bytes().prop_map(MlsContent::Message), handshake], any::<bool>())
+        .prop_map(|(epoch, content, silent)| {
+            Arc::new(EncryptedPayload { epoch: Epoch(epoch), content, silent })
+        })
 }
 
 /// A body with a salt, as a node proposes and stores it.

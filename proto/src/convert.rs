@@ -186,6 +186,7 @@ impl From<Body> for frames::MessageBody {
             mentions: body.mentions.iter().map(|user| user.as_str().to_owned()).collect(),
             custom: custom_text(body.custom.as_ref()).to_owned(),
             system: body.system,
+            relation: None,
             sealed: body.encrypted.map(|sealed| Arc::unwrap_or_clone(sealed).into()),
         }
     }

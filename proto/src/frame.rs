@@ -14,6 +14,7 @@ use prost::Message as _;
 
 use crate::{DecodeError, convert, frames};
 
+pub use crate::unreadable::{unreadable_from_wire, unreadable_to_wire};
 pub use change::ChangeRequest;
 pub use deliver::{
     encode_changed_message, encode_deliver_frame, encode_message, message_from_wire,
@@ -60,13 +61,26 @@ pub fn encode_body(body: Body) -> Bytes {
     frames::MessageBody::from(body).encode_to_vec().into()
 }
 
-/// Decodes a body that was encoded with [`encode_body`].
+/// Decodes a body that was encoded with [`encode_body`]. A [`frames::Relation`] is dropped; see
+/// [`split_relation`].
 ///
 /// # Errors
 /// [`DecodeError`] if `bytes` is not a valid body.
 pub fn decode_body(bytes: Bytes) -> Result<Body, DecodeError> {
     let decoded = frames::MessageBody::decode(bytes).map_err(DecodeError::for_field("body"))?;
     convert::body("body", Some(decoded))
+}
+
+/// Validates a decrypted body, and separates it from its relation, for which [`Body`] has no field.
+/// The inverse is `frames::MessageBody { relation, ..body.into() }`.
+///
+/// # Errors
+/// [`DecodeError`] naming the invalid field.
+pub fn split_relation(
+    mut body: frames::MessageBody,
+) -> Result<(Body, Option<frames::Relation>), DecodeError> {
+    let relation = body.relation.take();
+    Ok((convert::body("body", Some(body))?, relation))
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ pub mod row;
 pub mod rows;
 mod sealed;
 pub mod spec_json;
+mod unreadable;
 mod wire;
 
 pub use command::{

@@ -19,7 +19,7 @@ pub(crate) fn from_wire(sealed: frames::Sealed) -> Result<Arc<EncryptedPayload>,
             change: ChangeNumber(handshake.change),
         }),
     };
-    Ok(Arc::new(EncryptedPayload { epoch: Epoch(sealed.epoch), content }))
+    Ok(Arc::new(EncryptedPayload { epoch: Epoch(sealed.epoch), content, silent: sealed.silent }))
 }
 
 /// Writes the fields of a [`frames::Sealed`] without an intermediate copy.
@@ -34,6 +34,7 @@ pub(crate) fn write(out: &mut Vec<u8>, sealed: &EncryptedPayload) {
             wire::uint64(out, 4, handshake.change.0);
         }),
     }
+    wire::boolean(out, 4, sealed.silent);
 }
 
 impl From<EncryptedPayload> for frames::Sealed {
@@ -48,6 +49,6 @@ impl From<EncryptedPayload> for frames::Sealed {
                 change: handshake.change.0,
             }),
         };
-        frames::Sealed { epoch: sealed.epoch.0, content: Some(content) }
+        frames::Sealed { epoch: sealed.epoch.0, content: Some(content), silent: sealed.silent }
     }
 }

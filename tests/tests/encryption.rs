@@ -98,7 +98,10 @@ impl BinaryClient {
 }
 
 fn encrypted_body(epoch: u64, content: sealed::Content) -> MessageBody {
-    MessageBody { sealed: Some(Sealed { epoch, content: Some(content) }), ..MessageBody::default() }
+    MessageBody {
+        sealed: Some(Sealed { epoch, content: Some(content), silent: false }),
+        ..MessageBody::default()
+    }
 }
 
 /// Builds an encrypted message for `epoch`, with `bytes` as its ciphertext.
@@ -118,8 +121,11 @@ pub(crate) fn key_change_body(
 }
 
 fn handshake_body(epoch: u64, handshake: Handshake) -> MessageBody {
-    let sealed =
-        chat::EncryptedPayload { epoch: Epoch(epoch), content: MlsContent::Handshake(handshake) };
+    let sealed = chat::EncryptedPayload {
+        epoch: Epoch(epoch),
+        content: MlsContent::Handshake(handshake),
+        silent: false,
+    };
     MessageBody { sealed: Some(sealed.into()), ..MessageBody::default() }
 }
 

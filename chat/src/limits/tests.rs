@@ -53,8 +53,11 @@ fn add(count: usize) -> Command {
 
 /// Alice sends the group's first handshake.
 fn encrypt() -> Command {
-    let payload =
-        EncryptedPayload { epoch: Epoch(0), content: MlsContent::Handshake(Handshake::default()) };
+    let payload = EncryptedPayload {
+        epoch: Epoch(0),
+        content: MlsContent::Handshake(Handshake::default()),
+        silent: false,
+    };
     Command::Send(SendMessage {
         sender: user("alice"),
         device: DeviceId(1),

@@ -99,7 +99,8 @@ impl Model {
 }
 
 fn encrypted_body(epoch: u64, content: MlsContent) -> Body {
-    let encrypted = Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content }));
+    let encrypted =
+        Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content, silent: false }));
     Body { encrypted, ..Body::default() }
 }
 

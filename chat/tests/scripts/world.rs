@@ -197,7 +197,7 @@ impl World {
                 ..Handshake::default()
             }),
         };
-        let encrypted = Some(Arc::new(EncryptedPayload { epoch, content }));
+        let encrypted = Some(Arc::new(EncryptedPayload { epoch, content, silent: false }));
         let (order, body) = (None, Body { text, encrypted, ..Body::default() });
         let fence = Fence::default();
         let send = SendMessage {

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     fn message(text: &str, sealed: Option<Option<Content>>) -> Message {
-        let sealed = sealed.map(|content| Sealed { epoch: 1, content });
+        let sealed = sealed.map(|content| Sealed { epoch: 1, content, silent: false });
         let body = MessageBody { text: text.to_owned(), sealed, ..MessageBody::default() };
         Message { body: Some(body), ..Message::default() }
     }

@@ -417,7 +417,11 @@ impl FakeCluster {
             ..Default::default()
         };
         let content = chat::MlsContent::Handshake(handshake);
-        let sealed = Some(Arc::new(chat::EncryptedPayload { epoch: chat::Epoch(epoch), content }));
+        let sealed = Some(Arc::new(chat::EncryptedPayload {
+            epoch: chat::Epoch(epoch),
+            content,
+            silent: false,
+        }));
         let body = chat::Body { encrypted: sealed, ..Default::default() };
         self.send_body(id, from, receiver, (&format!("keys{epoch}"), body))
     }

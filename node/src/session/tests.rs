@@ -172,7 +172,14 @@ impl TestClient {
         read: bool,
     ) -> frames::Confirmed {
         let conversation = Bytes::copy_from_slice(id.as_bytes());
-        self.request(ClientFrame::Confirm(frames::Confirm { tag, conversation, seq, read })).await;
+        self.request(ClientFrame::Confirm(frames::Confirm {
+            tag,
+            conversation,
+            seq,
+            read,
+            unreadable: Vec::new(),
+        }))
+        .await;
         loop {
             match self.next_frame().await {
                 ServerFrame::Confirmed(confirmed) => {

@@ -45,6 +45,12 @@ impl TryFrom<frames::Send> for SendRequest {
                 SendTarget::Conversation(convert::conversation("conversation", &id)?)
             }
         };
+        if send.body.as_ref().is_some_and(|body| body.relation.is_some()) {
+            return Err(DecodeError::new(
+                "body.relation",
+                "is valid only inside a ciphertext; change a plaintext message with ChangeMessage",
+            ));
+        }
         Ok(SendRequest {
             tag: send.tag,
             to,

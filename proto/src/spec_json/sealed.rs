@@ -8,7 +8,8 @@ use chat::{EncryptedPayload, MlsContent};
 use super::writer::JsonWriter;
 
 /// Writes `"sealed":{"epoch","message"}` or `"sealed":{"epoch","handshake":{…}}`, where the
-/// handshake has `commit`, `welcome`, `groupInfo` and `change`.
+/// handshake has `commit`, `welcome`, `groupInfo` and `change`. A silent message also has
+/// `"silent":true`.
 pub(super) fn write_sealed(out: &mut JsonWriter, sealed: &EncryptedPayload) {
     out.key("sealed");
     out.open(b'{');
@@ -26,6 +27,10 @@ pub(super) fn write_sealed(out: &mut JsonWriter, sealed: &EncryptedPayload) {
             out.number(handshake.change.0);
             out.close(b'}');
         }
+    }
+    if sealed.silent {
+        out.key("silent");
+        out.boolean(true);
     }
     out.close(b'}');
 }

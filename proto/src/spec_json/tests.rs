@@ -358,7 +358,7 @@ fn encrypted_content_is_rendered_as_base64_with_empty_text() {
     let response = |content| {
         let mut message = sample_message();
         message.body = Body {
-            encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(3), content })),
+            encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(3), content, silent: false })),
             ..Body::default()
         };
         let entity = message_view(&message, Destination::Receiver("bob"));

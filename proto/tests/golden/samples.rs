@@ -113,7 +113,7 @@ fn body_with_references() -> Body {
 fn encrypted_bodies() -> [(&'static str, Body); 3] {
     let sealed = |epoch, content| Body {
         client_timestamp: "9:47PM 12-1-2023".into(),
-        encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content })),
+        encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content, silent: false })),
         ..Body::default()
     };
     let initial = Handshake { welcome: vec![2; 3], group_info: vec![3; 4], ..Handshake::default() };

@@ -495,7 +495,13 @@ impl Device {
         let conversation = bytes::Bytes::copy_from_slice(id.as_bytes());
         self.send_frame(
             ctx,
-            ClientFrame::Confirm(frames::Confirm { tag, conversation, seq: request.seq, read }),
+            ClientFrame::Confirm(frames::Confirm {
+                tag,
+                conversation,
+                seq: request.seq,
+                read,
+                unreadable: Vec::new(),
+            }),
         );
         self.pending_confirm = Some(PendingRequest { tag, handle, request });
     }

@@ -136,7 +136,8 @@ impl Probe {
     /// Confirms that it has read a conversation up to `seq`. Returns the request's tag.
     pub(crate) fn confirm_read(&mut self, id: ConversationId, seq: u64) -> u64 {
         let (tag, conversation) = (self.next_number(), Bytes::copy_from_slice(id.as_bytes()));
-        let confirm = frames::Confirm { tag, conversation, seq, read: true };
+        let confirm =
+            frames::Confirm { tag, conversation, seq, read: true, unreadable: Vec::new() };
         self.send_frame(ClientFrame::Confirm(confirm));
         tag
     }

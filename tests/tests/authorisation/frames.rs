@@ -125,7 +125,13 @@ fn all_cases(world: &World, id_prefix: &str) -> Vec<FrameCase> {
         [(group, AccessRule::GroupMembers), (direct, AccessRule::DirectParties(not_found))]
     {
         for read in [false, true] {
-            let confirm = frames::Confirm { tag: 1, conversation: id_bytes(target), seq: 1, read };
+            let confirm = frames::Confirm {
+                tag: 1,
+                conversation: id_bytes(target),
+                seq: 1,
+                read,
+                unreadable: Vec::new(),
+            };
             cases.push(case("confirm", format!("{target}"), rule, Frame::Confirm(confirm)));
         }
     }

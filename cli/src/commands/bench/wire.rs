@@ -102,7 +102,13 @@ impl PendingSend {
 }
 
 pub(super) fn confirm(tag: u64, conversation: Bytes, seq: u64) -> Bytes {
-    encode(client_frame::Frame::Confirm(Confirm { tag, conversation, seq, read: false }))
+    encode(client_frame::Frame::Confirm(Confirm {
+        tag,
+        conversation,
+        seq,
+        read: false,
+        unreadable: Vec::new(),
+    }))
 }
 
 pub(super) fn read_page(

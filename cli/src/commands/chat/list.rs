@@ -226,7 +226,7 @@ mod tests {
     fn encrypted_preview_is_shown_only_if_stored_locally() {
         let user = |name| UserId::parse(name).expect("a valid ID");
         let conversation = ConversationId::direct(&user("alice"), &user("bob"));
-        let sealed = Some(Sealed { epoch: 1, content: None });
+        let sealed = Some(Sealed { epoch: 1, content: None, silent: false });
         let body = MessageBody { text: "at the old mill".to_owned(), sealed, ..Default::default() };
         let stored = StoredConversation {
             conversation,

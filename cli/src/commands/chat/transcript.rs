@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn unreadable_messages_are_shown_and_handshakes_are_hidden() {
         let sealed = |seq, content| {
-            let sealed = Some(Sealed { epoch: 1, content: Some(content) });
+            let sealed = Some(Sealed { epoch: 1, content: Some(content), silent: false });
             let body = Some(MessageBody { sealed, ..MessageBody::default() });
             Message { body, ..message(seq, "bob", "") }
         };

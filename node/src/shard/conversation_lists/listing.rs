@@ -278,6 +278,7 @@ fn strip_key_material(sealed: Arc<EncryptedPayload>) -> Arc<EncryptedPayload> {
             Arc::new(EncryptedPayload {
                 epoch: sealed.epoch,
                 content: MlsContent::Handshake(stripped),
+                silent: sealed.silent,
             })
         }
     }

@@ -46,6 +46,7 @@ pub(super) fn samples() -> Vec<Sample> {
                 conversation: conversation.clone(),
                 seq: 300,
                 read: true,
+                unreadable: Vec::new(),
             }),
         ),
         ("ping", ClientFrame::Ping(frames::Ping { tag: 7 })),
@@ -222,6 +223,7 @@ fn server_frames() -> Vec<(&'static str, frame::ServerFrame)> {
                 conversation: conversation.clone(),
                 delivered: 300,
                 read: 200,
+                unreadable: Vec::new(),
             }),
         ),
         (

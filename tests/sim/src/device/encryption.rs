@@ -99,7 +99,7 @@ fn fake_ciphertext(epoch: u64, text: &str) -> Vec<u8> {
 
 fn encrypted_body(epoch: u64, content: MlsContent) -> Body {
     Body {
-        encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content })),
+        encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(epoch), content, silent: false })),
         ..Body::default()
     }
 }
