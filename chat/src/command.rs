@@ -163,6 +163,15 @@ pub enum Command {
         /// Suppresses the read receipt: other members see the messages as delivered only.
         hidden: bool,
     },
+    /// Advances a device's delivery cursor but not its [foreground position](crate::Cursor::foreground).
+    ConfirmInBackground {
+        /// The device's user.
+        user: UserId,
+        /// The confirming device.
+        device: DeviceId,
+        /// All messages up to this one are delivered.
+        seq: Seq,
+    },
 }
 
 impl Command {

@@ -211,13 +211,17 @@ pub struct Producer {
     pub usage: Usage,
 }
 
-/// The delivery and read progress of one device: `public_read <= read <= delivered <= last_seq`.
+/// The delivery and read progress of one device:
+/// `public_read <= read <= foreground <= delivered <= last_seq`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
     /// The device's user.
     pub user: UserId,
     /// The device has received all messages up to this seq.
     pub delivered: Seq,
+    /// Like `delivered`, without what was confirmed only in the background. Later messages may
+    /// still cause a push notification.
+    pub foreground: Seq,
     /// The user has read all messages up to this seq on this device.
     pub read: Seq,
     /// The read position that other members see. Hidden reads do not advance it.
@@ -230,7 +234,7 @@ impl Cursor {
     /// Creates the cursor of a device that has confirmed nothing yet.
     pub fn new(user: UserId) -> Self {
         let (delivered, read, public_read) = (Seq(0), Seq(0), Seq(0));
-        Self { user, delivered, read, public_read, changes: ChangeNumber(0) }
+        Self { user, delivered, foreground: Seq(0), read, public_read, changes: ChangeNumber(0) }
     }
 }
 
@@ -397,6 +401,7 @@ impl Conversation {
         }
         for cursor in self.cursors.values() {
             assert!(cursor.public_read <= cursor.read && cursor.read <= cursor.delivered);
+            assert!(cursor.read <= cursor.foreground && cursor.foreground <= cursor.delivered);
             assert!(cursor.delivered <= last_seq && cursor.changes <= last_change);
         }
         let sent = self.producers.values().map(|producer| producer.last_order.0).sum::<u64>();
@@ -497,6 +502,9 @@ fn dispatch(
         Command::Confirm { user, device, seq, read, hidden } => if_exists(state, |conversation| {
             let read = confirm::ReadMode::from_flags(read, hidden);
             confirm::confirm(conversation, (&user, device), seq, read, prefetched)
+        }),
+        Command::ConfirmInBackground { user, device, seq } => if_exists(state, |conversation| {
+            confirm::confirm_in_background(conversation, (&user, device), seq, prefetched)
         }),
         Command::ConfirmChanges { user, device, change } => if_exists(state, |conversation| {
             confirm::confirm_changes(conversation, &user, device, change)

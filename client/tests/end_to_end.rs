@@ -185,6 +185,7 @@ impl ClusterState {
             ClientFrame::ChangeMessage(_)
             | ClientFrame::ConfirmChanges(_)
             | ClientFrame::WatchPresence(_)
+            | ClientFrame::SetBackground(_)
             | ClientFrame::Typing(_) => unreachable!("these tests do not send this frame"),
             ClientFrame::Ping(ping) => ServerFrame::Pong(frames::Pong { tag: ping.tag }),
             ClientFrame::Confirm(confirm) => {

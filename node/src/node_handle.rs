@@ -402,11 +402,12 @@ impl RemotePresence for NodeHandle {
         })
     }
 
-    fn any_online(&self, user: &UserId) -> BoxFuture<'static, bool> {
+    fn any_online(&self, user: &UserId, foreground_only: bool) -> BoxFuture<'static, bool> {
         let others = self.peer_ids();
         let (peers, user) = (self.peers.clone(), user.clone());
         Box::pin(async move {
-            let queries = others.into_iter().map(|node| peers.is_user_online(node, &user));
+            let queries =
+                others.into_iter().map(|node| peers.is_user_online(node, &user, foreground_only));
             queries.collect::<FuturesUnordered<_>>().any(std::future::ready).await
         })
     }

@@ -138,8 +138,11 @@ impl PeerServer {
                 })
             }
             forward_request::Request::Presence(query) => {
-                let online = chat::UserId::parse(&query.user)
-                    .is_ok_and(|user| self.sessions.is_online(&user));
+                let is_online = |user: chat::UserId| match query.foreground_only {
+                    true => self.sessions.is_in_foreground(&user),
+                    false => self.sessions.is_online(&user),
+                };
+                let online = chat::UserId::parse(&query.user).is_ok_and(is_online);
                 let response = PresenceResponse { online, last_seen_ms: 0 };
                 respond(forward_response::Response::Presence(response))
             }

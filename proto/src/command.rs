@@ -154,6 +154,7 @@ impl Command {
                 | chat::Command::MarkExpired { .. }
                 | chat::Command::Expire { .. }
                 | chat::Command::ConfirmChanges { .. }
+                | chat::Command::ConfirmInBackground { .. }
                 | chat::Command::Confirm { .. } => false,
             },
             Command::User { command, .. } => {

@@ -99,6 +99,7 @@ impl Conversation {
             Command::AcceptInvitation { user, .. }
             | Command::Confirm { user, .. }
             | Command::ConfirmChanges { user, .. }
+            | Command::ConfirmInBackground { user, .. }
             | Command::RevokeInvitation { by: user, .. }
             | Command::DeleteGroup { by: user }
             | Command::UpdateGroup { by: user, .. }

@@ -6,6 +6,9 @@
 //! A hidden read advances the read position that the user's own devices see, but not the public
 //! one. Other members see such messages as delivered only.
 //!
+//! A confirmation from a background connection counts as delivery for other members, but does not
+//! advance the foreground position, which decides about push notifications.
+//!
 //! A channel has no cursors, only a read marker for each member.
 
 use super::{Conversation, Cursor, channel, outcome_only, refused};
@@ -18,6 +21,8 @@ use crate::outcome::{CommitInfo, Outcome, Refusal};
 /// Whether a confirmation marks messages as read, and whether other members see that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadMode {
+    /// Delivered only, to a connection in the background.
+    Background,
     /// Delivered only.
     Unread,
     /// Read, with a read receipt.
@@ -33,6 +38,10 @@ impl ReadMode {
             (true, false) => Self::Public,
             (true, true) => Self::Hidden,
         }
+    }
+
+    fn is_read(self) -> bool {
+        matches!(self, Self::Public | Self::Hidden)
     }
 }
 
@@ -80,6 +89,16 @@ pub(super) fn confirm_changes(
     ApplyResult { outcome, event: None, writes, outbox: Vec::new() }
 }
 
+/// Records that the device has received all messages up to `seq` while it was in the background.
+pub(super) fn confirm_in_background(
+    conversation: &mut Conversation,
+    (user, device): (&UserId, DeviceId),
+    seq: Seq,
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    confirm(conversation, (user, device), seq, ReadMode::Background, prefetched)
+}
+
 pub(super) fn confirm(
     conversation: &mut Conversation,
     (user, device): (&UserId, DeviceId),
@@ -94,7 +113,7 @@ pub(super) fn confirm(
         return refused(Refusal::BeyondEnd { last: conversation.head.last_seq });
     }
     if conversation.head.is_channel() {
-        let is_read = read != ReadMode::Unread;
+        let is_read = read.is_read();
         return channel::confirm(&conversation.head, (user, device), (seq, is_read), prefetched);
     }
     let Some(before) = device_cursor(conversation, user, device) else {
@@ -108,7 +127,8 @@ pub(super) fn confirm(
     let after = Cursor {
         user: user.clone(),
         delivered,
-        read: advance(before.read, read != ReadMode::Unread),
+        foreground: advance(before.foreground, read != ReadMode::Background),
+        read: advance(before.read, read.is_read()),
         public_read: advance(before.public_read, read == ReadMode::Public),
         changes: before.changes,
     };

@@ -23,6 +23,8 @@ use crate::number::Seq;
 pub struct UserProgress {
     /// Some device has received all messages up to this seq.
     pub delivered: Seq,
+    /// Like `delivered`, without what was confirmed only in the background.
+    pub foreground: Seq,
     /// The user has read all messages up to this seq on some device.
     pub read: Seq,
     /// The read position that other members see.
@@ -32,6 +34,7 @@ pub struct UserProgress {
 impl UserProgress {
     pub(super) fn include(&mut self, cursor: &Cursor) {
         self.delivered = self.delivered.max(cursor.delivered);
+        self.foreground = self.foreground.max(cursor.foreground);
         self.read = self.read.max(cursor.read);
         self.public_read = self.public_read.max(cursor.public_read);
     }

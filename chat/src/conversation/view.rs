@@ -115,7 +115,8 @@ impl ConversationView {
     ) -> Self {
         let entry = |(user, ChannelMember { member, read }): (UserId, ChannelMember)| {
             let read = read.min(head.last_seq);
-            let progress = UserProgress { delivered: read, read, public_read: Seq(0) };
+            let progress =
+                UserProgress { delivered: read, foreground: read, read, public_read: Seq(0) };
             let is_member = !head.deleted && member.joined_at <= head.last_seq;
             is_member.then_some((user, (member, progress)))
         };

@@ -31,7 +31,13 @@ impl Core {
     fn write_hello(&mut self, id: ConnectionId) {
         let token = self.session.credentials().access_token.clone();
         let resume = Some(self.resume_token.clone());
-        let hello = frames::Hello { token, version: VERSION, resume, nodes: self.discover_nodes };
+        let hello = frames::Hello {
+            token,
+            version: VERSION,
+            resume,
+            nodes: self.discover_nodes,
+            background: false,
+        };
         self.write(id, ClientFrame::Hello(hello));
     }
 

@@ -130,7 +130,7 @@ pub(crate) struct FakeCluster {
 pub(crate) struct NoOtherNodes;
 
 impl RemotePresence for NoOtherNodes {
-    fn any_online(&self, _user: &UserId) -> BoxFuture<'static, bool> {
+    fn any_online(&self, _user: &UserId, _foreground_only: bool) -> BoxFuture<'static, bool> {
         Box::pin(async { false })
     }
 

@@ -160,6 +160,7 @@ fn dangling_references_are_reported() {
         let cursor = Cursor {
             user: user("ben"),
             delivered: Seq(6),
+            foreground: Seq(6),
             read: Seq(0),
             public_read: Seq(0),
             changes: ChangeNumber(0),

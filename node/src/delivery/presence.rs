@@ -57,8 +57,8 @@ const _: () = assert!(
 /// Presence queries and typing indicators, sent to all other nodes.
 pub(crate) trait RemotePresence: Send + Sync + 'static {
     /// Returns whether any other node has a live session of `user`. A node that does not respond in
-    /// time counts as having none.
-    fn any_online(&self, user: &UserId) -> BoxFuture<'static, bool>;
+    /// time counts as having none. With `foreground_only`, sessions in the background do not count.
+    fn any_online(&self, user: &UserId, foreground_only: bool) -> BoxFuture<'static, bool>;
     /// Returns, for each other node, which of `users` have a live session there, in the order of
     /// `users`. A node that does not respond in time yields `None`.
     fn online_by_node(
@@ -121,7 +121,12 @@ impl Presence {
     /// Returns whether any node has a live session of `user`. A node that has not responded for
     /// four seconds counts as having none.
     pub(crate) async fn is_online(&self, user: &UserId) -> bool {
-        self.session_registry.is_online(user) || self.remote.any_online(user).await
+        self.session_registry.is_online(user) || self.remote.any_online(user, false).await
+    }
+
+    /// Like [`Self::is_online`], but sessions in the background do not count.
+    pub(crate) async fn is_in_foreground(&self, user: &UserId) -> bool {
+        self.session_registry.is_in_foreground(user) || self.remote.any_online(user, true).await
     }
 
     /// Returns the presence of an existing user.

@@ -8,6 +8,9 @@
 //! same number, so delivery is at least once and a number always refers to the same notification.
 //! There is no write per message.
 //!
+//! A connection in the background counts neither as online nor, when it confirms a message, as a
+//! delivery: only a cursor's foreground position is read here.
+//!
 //! The leader reads conversations with queries. It learns of new messages from the events of its
 //! own replicas ([`hints`]) and by polling the other shards ([`remote_messages`]).
 //!

@@ -84,6 +84,8 @@ pub(crate) struct Session {
     resumed: bool,
     /// Messages are sent together with their delivery status (JSON clients).
     with_status: bool,
+    /// The user is away from the client, so the connection does not suppress push notifications.
+    is_background: bool,
     next_ticket: Ticket,
     /// Other members' progress in conversations whose position is not loaded yet.
     early_progress: BTreeMap<ConversationId, SeqRanges>,
@@ -110,6 +112,7 @@ impl Session {
             typing: TypingTracker::default(),
             resumed: false,
             with_status: false,
+            is_background: false,
             next_ticket: 1,
             early_progress: BTreeMap::new(),
             deferred_requests: Vec::new(),
@@ -138,6 +141,10 @@ impl Session {
 
     pub(crate) fn is_closed(&self) -> bool {
         matches!(self.phase, Phase::Closed)
+    }
+
+    pub(crate) fn is_background(&self) -> bool {
+        self.is_background
     }
 
     /// Returns the next action. The driver must execute actions in this order.
@@ -217,7 +224,11 @@ impl Session {
                 let (identity, rate_limiter) = (identity.clone(), Arc::clone(rate_limiter));
                 self.dispatch(now, &identity, &rate_limiter, request);
             }
-            Phase::Authenticating => self.deferred_requests.push((now, request)),
+            Phase::Authenticating => match request {
+                // Not deferred, because the user counts as connected during authentication.
+                ClientRequest::SetBackground(is_background) => self.set_background(is_background),
+                request => self.deferred_requests.push((now, request)),
+            },
             Phase::Closed => {}
         }
     }
@@ -253,10 +264,16 @@ impl Session {
                 self.set_typing(now, identity, conversation, on);
             }
             ClientRequest::Watch(users) => self.actions.push_back(Action::Watch(users)),
+            ClientRequest::SetBackground(is_background) => self.set_background(is_background),
             ClientRequest::ReadHistory { tag, query } => self.read_history(tag, query),
             ClientRequest::Ping { tag } => self.emit(SessionOutput::Pong { tag }),
             ClientRequest::Invalid(response) => self.emit(*response),
         }
+    }
+
+    fn set_background(&mut self, is_background: bool) {
+        self.is_background = is_background;
+        self.actions.push_back(Action::SetBackground(is_background));
     }
 
     fn authenticate(&mut self, token: String, resume: Option<String>) {

@@ -540,6 +540,11 @@ impl Driver {
                     Box::pin(self.read_changes(conversation, after)).await;
                 }
                 Action::BroadcastTyping(typing) => Box::pin(self.broadcast_typing(typing)).await,
+                Action::SetBackground(is_background) => {
+                    if let Some(mailbox) = &self.mailbox {
+                        mailbox.set_background(is_background);
+                    }
+                }
                 Action::Watch(users) => self.watch_presence(users),
                 Action::RefreshPosition(conversation) => {
                     Box::pin(self.refresh_position(conversation)).await
@@ -553,8 +558,10 @@ impl Driver {
                 Action::Authenticate { token, resume } => {
                     // Binary clients count messages by seq, so they are sent their own messages
                     // again.
+                    let (skip_own, is_background) = (!self.binary, self.session.is_background());
+                    let context = Arc::clone(&self.context);
                     let setup =
-                        setup::authenticate(Arc::clone(&self.context), token, resume, !self.binary);
+                        setup::authenticate(context, token, resume, skip_own, is_background);
                     self.background.push(setup.map(Completion::Authenticated).boxed());
                 }
                 Action::Reauthenticate { identity, token } => {

@@ -51,6 +51,8 @@ pub(crate) enum ClientRequest {
     TypingTo { receiver: UserId, on: bool },
     /// Replaces the set of users whose presence is watched.
     Watch(BTreeSet<UserId>),
+    /// Moves the connection to the background, or back to the foreground.
+    SetBackground(bool),
     /// Reads a page of history.
     ReadHistory { tag: u64, query: HistoryQuery },
     /// Checks that the connection is alive.
@@ -227,6 +229,8 @@ pub(crate) enum Action {
     BroadcastTyping(TypingEvent),
     /// Replace the set of users whose presence is watched.
     Watch(BTreeSet<UserId>),
+    /// Record in the session registry whether the connection is in the background.
+    SetBackground(bool),
     /// Reload the device's position in one conversation, then call `handle_position`.
     RefreshPosition(ConversationId),
     /// Subscribe to these channels, read the device's position in them, then call

@@ -49,12 +49,14 @@ pub(super) async fn authenticate(
     token: String,
     resume: Option<String>,
     skip_own: bool,
+    is_background: bool,
 ) -> Result<SessionSetup, Problem> {
     let claimed = context.authenticator.verify_token(&token).await?;
     let lifetime = claimed.lifetime(context.clock.now());
     let expiry = lifetime.map(|lifetime| TokenExpiry { token, at: Instant::now() + lifetime });
     let identity = claimed.identity().clone();
     let mailbox = context.session_registry.register(&identity);
+    mailbox.set_background(is_background);
     context.changefeed.subscribe().await;
     // These may wait for other nodes, so they come first: the session check must be the last step
     // before the connection opens.

@@ -402,7 +402,8 @@ async fn run_of_own_messages_is_skipped_whatever_its_length() {
         let next = async |skip_own: bool| {
             let access_token = token(&context, &alice);
             let authenticated =
-                setup::authenticate(Arc::clone(&context), access_token, None, skip_own).await;
+                setup::authenticate(Arc::clone(&context), access_token, None, skip_own, false)
+                    .await;
             let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
                 panic!("authentication failed")
             };
@@ -425,7 +426,8 @@ async fn own_message_sent_during_setup_is_not_skipped() {
     let (fake, context, alice, _bob) = setup();
     fake.send_direct(&alice, "bob", "before");
     let access_token = token(&context, &alice);
-    let authenticated = setup::authenticate(Arc::clone(&context), access_token, None, true).await;
+    let authenticated =
+        setup::authenticate(Arc::clone(&context), access_token, None, true, false).await;
     fake.send_direct(&alice, "bob", "meanwhile");
     let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
         panic!("authentication failed")
@@ -469,7 +471,8 @@ async fn lagging_node_skips_the_devices_earlier_messages() {
     let route = Arc::new(LaggingRoute { fake: Arc::clone(&fake), sender });
     let context = Arc::new(session_context(&fake, Default::default(), route));
     let access_token = token(&context, &alice);
-    let authenticated = setup::authenticate(Arc::clone(&context), access_token, None, true).await;
+    let authenticated =
+        setup::authenticate(Arc::clone(&context), access_token, None, true, false).await;
     let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
         panic!("authentication failed")
     };
@@ -773,7 +776,7 @@ async fn address_changes_go_to_clients_that_asked_for_them() {
         let signals = (&stop, watch::channel(None).1, addresses.clone());
         let mut client = open_with_signals(&context, Encoding::Binary, None, signals);
         let token = token(&context, &alice);
-        let hello = frames::Hello { token, version: 1, resume: None, nodes };
+        let hello = frames::Hello { token, version: 1, resume: None, nodes, background: false };
         client.request(ClientFrame::Hello(hello)).await;
         let ServerFrame::Welcome(welcome) = client.next_frame().await else {
             panic!("expected a welcome first")

@@ -214,15 +214,20 @@ impl PeerClient {
         let _ = self.send_request(node, partial, QUERY_TIMEOUT).await;
     }
 
-    /// Asks `node` whether `user` is connected to it.
+    /// Asks `node` whether `user` is connected to it, with `foreground_only` in the foreground.
     ///
     /// A slow or briefly disconnected peer still serves its clients, so the query is retried. The
     /// result is `false` once the peer has been silent for [`PRESENCE_GRACE`], or has not answered
     /// within that time.
-    pub(crate) async fn is_user_online(&self, node: u64, user: &chat::UserId) -> bool {
+    pub(crate) async fn is_user_online(
+        &self,
+        node: u64,
+        user: &chat::UserId,
+        foreground_only: bool,
+    ) -> bool {
         let query = async {
             loop {
-                let request = PresenceRequest { user: user.as_str().to_owned() };
+                let request = PresenceRequest { user: user.as_str().to_owned(), foreground_only };
                 let request = forward_request::Request::Presence(request);
                 match self.send_request(node, request, PRESENCE_GRACE).await {
                     Ok(Some(forward_response::Response::Presence(response))) => {

@@ -75,6 +75,13 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
             up_to: up_to.0,
             cluster_retention_seconds: change::retention_to_wire(*cluster_retention),
         }),
+        Command::ConfirmInBackground { user, device, seq } => {
+            Wire::ConfirmInBackground(log::ConfirmInBackground {
+                user: user.as_str().to_owned(),
+                device: device.0,
+                seq: seq.0,
+            })
+        }
         Command::ConfirmChanges { user, device, change } => {
             Wire::ConfirmChanges(log::ConfirmChanges {
                 user: user.as_str().to_owned(),
@@ -288,6 +295,11 @@ pub(super) fn from_wire(
         Wire::Expire(expire) => Command::Expire {
             up_to: Seq(expire.up_to),
             cluster_retention: change::retention_from_wire(expire.cluster_retention_seconds),
+        },
+        Wire::ConfirmInBackground(confirm) => Command::ConfirmInBackground {
+            user: convert::user("confirm_in_background.user", &confirm.user)?,
+            device: convert::device("confirm_in_background.device", confirm.device)?,
+            seq: Seq(confirm.seq),
         },
         Wire::ConfirmChanges(confirm) => Command::ConfirmChanges {
             user: convert::user("confirm_changes.user", &confirm.user)?,

@@ -195,6 +195,7 @@ pub fn encode_member_progress(member: &Member, progress: UserProgress) -> Bytes 
         delivered: progress.delivered.0,
         read: progress.read.0,
         public_read: progress.public_read.0,
+        background: progress.delivered.0.saturating_sub(progress.foreground.0),
     };
     row.encode_to_vec().into()
 }
@@ -221,7 +222,8 @@ pub fn decode_member_progress(bytes: &[u8]) -> Result<(Member, UserProgress), De
         passive: row.passive,
     };
     let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
-    Ok((member, UserProgress { delivered, read, public_read }))
+    let foreground = Seq(row.delivered.saturating_sub(row.background));
+    Ok((member, UserProgress { delivered, foreground, read, public_read }))
 }
 
 /// Encodes a member of a channel.
@@ -281,6 +283,7 @@ pub fn encode_cursor(cursor: &Cursor) -> Bytes {
     if cursor.public_read != cursor.read {
         wire::uint64_always(&mut out, 11, cursor.public_read.0);
     }
+    wire::uint64(&mut out, 73, cursor.delivered.0.saturating_sub(cursor.foreground.0));
     wire::shrink_to_bytes(out)
 }
 
@@ -294,6 +297,7 @@ pub fn decode_cursor(bytes: &[u8]) -> Result<Cursor, DecodeError> {
     Ok(Cursor {
         user,
         delivered: Seq(row.delivered),
+        foreground: Seq(row.delivered.saturating_sub(row.background)),
         read: Seq(row.read),
         public_read: Seq(row.public_read.unwrap_or(row.read)),
         changes: ChangeNumber(row.changes),
@@ -309,6 +313,7 @@ pub fn encode_ended_devices(ended: &EndedDevices) -> Bytes {
         sent: ended.sent,
         sent_up_to: ended.sent_up_to.0,
         user_deleted: ended.user_deleted,
+        background: ended.progress.delivered.0.saturating_sub(ended.progress.foreground.0),
     };
     row.encode_to_vec().into()
 }
@@ -320,8 +325,9 @@ pub fn encode_ended_devices(ended: &EndedDevices) -> Bytes {
 pub fn decode_ended_devices(bytes: &[u8]) -> Result<EndedDevices, DecodeError> {
     let row = rows::EndedDevices::decode(bytes).map_err(DecodeError::for_field("ended_devices"))?;
     let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
+    let foreground = Seq(row.delivered.saturating_sub(row.background));
     Ok(EndedDevices {
-        progress: UserProgress { delivered, read, public_read },
+        progress: UserProgress { delivered, foreground, read, public_read },
         sent: row.sent,
         sent_up_to: Seq(row.sent_up_to),
         user_deleted: row.user_deleted,

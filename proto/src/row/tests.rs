@@ -129,7 +129,7 @@ proptest! {
         let changes = ChangeNumber(one.0);
         for shown in [one, other] {
             let user = user.clone();
-            let cursor = Cursor { user, delivered: one, read: other, public_read: shown, changes };
+            let cursor = Cursor { user, delivered: one, foreground: one.min(shown), read: other, public_read: shown, changes };
             let bytes = encode_cursor(&cursor);
             let reencoded = rows::Cursor::decode(&bytes[..]).expect("encoded row decodes").encode_to_vec();
             prop_assert_eq!(&bytes[..], &reencoded[..]);

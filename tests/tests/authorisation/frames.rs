@@ -214,6 +214,8 @@ fn assert_all_frames_covered(world: &World) {
     kinds.insert("typing".to_owned());
     // It is answered per user. `tests/presence.rs` checks who may see whose presence.
     kinds.insert("watch_presence".to_owned());
+    // It has no response, and affects only the caller's own connection.
+    kinds.insert("set_background".to_owned());
     kinds.insert("hello".to_owned());
     assert_eq!(kinds, oneof_fields(SCHEMA, "ClientFrame", "frame"), "every frame has a case");
     let name_set = |names: [&str; 3]| names.map(str::to_owned).into_iter().collect::<BTreeSet<_>>();

@@ -198,6 +198,7 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
             "presence",
             forward_request::Request::Presence(wire::PresenceRequest {
                 user: "az-owner".to_owned(),
+                foreground_only: false,
             }),
         ),
         ("presences", forward_request::Request::Presences(wire::PresenceBatchRequest::default())),

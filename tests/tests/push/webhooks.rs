@@ -12,7 +12,11 @@ use crate::process_cluster::ProcessCluster;
 const PRIVATE_TEXT: &str = "meet me at the old mill";
 
 /// Registers a webhook and returns the response body.
-async fn register_webhook(user: &ExternalClient, server: &MockServer, path: &str) -> Value {
+pub(super) async fn register_webhook(
+    user: &ExternalClient,
+    server: &MockServer,
+    path: &str,
+) -> Value {
     let body = json!({ "kind": "webhook", "url": server.url(path) });
     let response = user.request("POST", "/v1/push", Some(&body)).await;
     assert_eq!(response.status, 201, "{}", response.json());

@@ -42,6 +42,8 @@ pub(super) struct HintQueue {
     pub(super) device: DeviceId,
     /// Whether the client is connected but has stopped responding.
     pub(super) silent: AtomicBool,
+    /// Whether the client has said that the user is away from it.
+    pub(super) background: AtomicBool,
     config: MailboxConfig,
     /// Whether the session reports how many members have a message, not only whether all do.
     wants_counts: AtomicBool,
@@ -74,6 +76,7 @@ impl HintQueue {
             user,
             device,
             silent: AtomicBool::new(false),
+            background: AtomicBool::new(false),
             config,
             wants_counts,
             state: Mutex::default(),

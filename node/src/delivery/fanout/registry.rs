@@ -136,6 +136,16 @@ impl SessionRegistry {
         partition.get(user).is_some_and(|queues| queues.iter().any(|queue| !queue.is_silent()))
     }
 
+    /// Like [`Self::is_online`], but sessions in the background do not count.
+    pub(crate) fn is_in_foreground(&self, user: &UserId) -> bool {
+        let partition = self.partition(user).read();
+        partition.get(user).is_some_and(|queues| {
+            queues
+                .iter()
+                .any(|queue| !queue.is_silent() && !queue.background.load(Ordering::Relaxed))
+        })
+    }
+
     /// Returns whether this device has a session on this node that is not silent.
     pub(crate) fn is_device_connected(&self, identity: &Identity) -> bool {
         let partition = self.partition(&identity.user).read();
@@ -281,6 +291,12 @@ impl Mailbox {
 
     pub(crate) fn is_silent(&self) -> bool {
         self.queue.is_silent()
+    }
+
+    /// Sets whether the session is in the background, where it counts for presence but does not
+    /// suppress push notifications.
+    pub(crate) fn set_background(&self, is_background: bool) {
+        self.queue.background.store(is_background, Ordering::Relaxed);
     }
 
     /// Subscribes to the messages and changes of a channel. The caller must then read whether the

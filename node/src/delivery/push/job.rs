@@ -97,7 +97,7 @@ impl PushJob {
         if scan.has_pending().await {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
-            } else if !self.context.presence.is_online(&self.user).await {
+            } else if !self.context.presence.is_in_foreground(&self.user).await {
                 batches = scan.take_batches().await;
             } else if self.channel.is_none() {
                 // No device acknowledges a post, so a member would be checked until they read it.

@@ -288,7 +288,7 @@ impl FindPending {
             for device in &self.devices {
                 *rows += 1;
                 if let Some(cursor) = replica.cursor(id, *device)? {
-                    covered_seq = covered_seq.max(cursor.delivered);
+                    covered_seq = covered_seq.max(cursor.foreground);
                 }
             }
         }
@@ -300,8 +300,8 @@ impl FindPending {
     }
 
     /// Returns the newest message from another user that is visible to this user, is after
-    /// `covered_seq`, and was not delivered to any of the user's current or former devices. In a
-    /// channel, only reading counts as delivery.
+    /// `covered_seq`, and was not delivered to any of the user's current or former devices in the
+    /// foreground. In a channel, only reading counts as delivery.
     fn newest_from_others(
         &self,
         replica: &dyn Replica,
@@ -311,7 +311,7 @@ impl FindPending {
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
         let Some(conversation) = replica.view(id, &[&self.user])? else { return Ok(None) };
         let Some(visible_from) = conversation.visible_from(&self.user) else { return Ok(None) };
-        let best = conversation.user_progress(&self.user).delivered;
+        let best = conversation.user_progress(&self.user).foreground;
         let after = covered_seq.max(best).max(Seq(visible_from.0 - 1));
         let before = Some(conversation.head.last_seq.next());
         let span = MessageRange {
@@ -337,8 +337,8 @@ impl FindPending {
 pub(super) struct CheckNotification {
     pub(super) user: UserId,
     pub(super) conversation: ConversationId,
-    /// If set, the notification is obsolete once this message has been delivered to the user or is
-    /// no longer visible to them.
+    /// If set, the notification is obsolete once this message has been delivered to the user in the
+    /// foreground, or is no longer visible to them.
     pub(super) while_pending: Option<Seq>,
 }
 
@@ -359,7 +359,7 @@ impl Query for CheckNotification {
         // The user is still a member, and the message is neither delivered nor expired.
         let is_pending = |seq: Seq| {
             view.visible_from(user).is_some_and(|from| from <= seq)
-                && view.user_progress(user).delivered < seq
+                && view.user_progress(user).foreground < seq
         };
         if !self.while_pending.is_none_or(is_pending) {
             return Ok(None);

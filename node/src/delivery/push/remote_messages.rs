@@ -148,7 +148,7 @@ impl FindRecipients {
         if !behind.is_empty()
             && let Some(view) = replica.view(first.conversation, &behind)?
         {
-            behind.retain(|user| view.user_progress(user).delivered < view.head.last_seq);
+            behind.retain(|user| view.user_progress(user).foreground < view.head.last_seq);
         }
         if !behind.is_empty() {
             let sender = only_sender(replica, first)?;

@@ -21,6 +21,9 @@ use crate::shard::config_watch::ClusterConfigWatch;
 
 /// Lifetime of a token. RFC 8292, section 2, allows at most a day.
 const TOKEN_LIFETIME_SECONDS: u64 = 12 * 3600;
+/// The `sub` claim if the operator has set no contact. It is optional in RFC 8292, but Apple's push
+/// service refuses a token without it. The domain is reserved (RFC 2606).
+const DEFAULT_CONTACT: &str = "mailto:synod@example.com";
 /// How often a node checks whether it is the leader and must generate the key.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -49,10 +52,11 @@ impl VapidSigner {
         contact: Option<&str>,
         now: Timestamp,
     ) -> Option<String> {
-        let mut claims = json!({ "aud": audience, "exp": now.0 / 1000 + TOKEN_LIFETIME_SECONDS });
-        if let Some(contact) = contact {
-            claims["sub"] = json!(contact);
-        }
+        let claims = json!({
+            "aud": audience,
+            "exp": now.0 / 1000 + TOKEN_LIFETIME_SECONDS,
+            "sub": contact.unwrap_or(DEFAULT_CONTACT),
+        });
         let header = json!({ "typ": "JWT", "alg": "ES256" });
         let token = sign_jwt(&self.pair, &header.to_string(), &claims.to_string())?;
         Some(format!("vapid t={token}, k={}", self.public_key_base64()))

@@ -73,8 +73,11 @@ impl BinaryCodec {
         requests.push(match frame {
             ClientFrame::Hello(hello) => {
                 self.wants_nodes |= hello.nodes;
-                ClientRequest::Hello { token: hello.token, resume: hello.resume }
+                requests.push(ClientRequest::Hello { token: hello.token, resume: hello.resume });
+                requests.extend(hello.background.then_some(ClientRequest::SetBackground(true)));
+                return Ok(());
             }
+            ClientFrame::SetBackground(set) => ClientRequest::SetBackground(set.background),
             ClientFrame::Send(send) => decode_send(send),
             ClientFrame::Confirm(confirm) => decode_confirm(&confirm),
             ClientFrame::Ping(ping) => ClientRequest::Ping { tag: ping.tag },

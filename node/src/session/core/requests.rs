@@ -78,13 +78,18 @@ impl Session {
     }
 
     fn propose_confirm_batch(&mut self, identity: &Identity, batch: ConfirmBatch) {
-        let command = Command::Confirm {
-            user: identity.user.clone(),
-            device: identity.device,
-            seq: batch.seq,
-            read: batch.read,
-            // Set by the send pipeline if the user hides read receipts.
-            hidden: false,
+        let command = if self.is_background && !batch.read {
+            let (user, device) = (identity.user.clone(), identity.device);
+            Command::ConfirmInBackground { user, device, seq: batch.seq }
+        } else {
+            Command::Confirm {
+                user: identity.user.clone(),
+                device: identity.device,
+                seq: batch.seq,
+                read: batch.read,
+                // Set by the send pipeline if the user hides read receipts.
+                hidden: false,
+            }
         };
         let proposal = Proposal::new(batch.conversation, command);
         let ticket = self.allocate_ticket();

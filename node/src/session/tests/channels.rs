@@ -254,7 +254,13 @@ async fn resumed_connection_finds_a_channel_that_has_not_changed() {
         let stop = CancellationToken::new();
         let mut client = open_connection(&channel.context, Encoding::Binary, None, &stop);
         let token = token(&channel.context, &channel.bob);
-        let hello = frames::Hello { token, version: 1, resume: Some(resume), nodes: false };
+        let hello = frames::Hello {
+            token,
+            version: 1,
+            resume: Some(resume),
+            nodes: false,
+            background: false,
+        };
         client.request(ClientFrame::Hello(hello)).await;
         assert!(matches!(client.next_frame().await, ServerFrame::Welcome(it) if !it.reset));
         assert!(matches!(client.next_frame().await, ServerFrame::ChannelHeads(_)));

@@ -37,7 +37,13 @@ async fn connect_with_resume(
 ) -> Connected {
     let mut client = open_connection(context, Encoding::Binary, None, &CancellationToken::new());
     let resume = resume.map(str::to_owned);
-    let hello = frames::Hello { token: token(context, identity), version: 1, resume, nodes: false };
+    let hello = frames::Hello {
+        token: token(context, identity),
+        version: 1,
+        resume,
+        nodes: false,
+        background: false,
+    };
     client.request(ClientFrame::Hello(hello)).await;
     let ServerFrame::Welcome(welcome) = client.next_frame().await else {
         panic!("expected a welcome first")

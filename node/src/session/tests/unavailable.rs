@@ -92,7 +92,13 @@ async fn unavailable_shard_delays_only_its_own_conversations_and_resume_tokens()
         open_connection(&fixture.context, Encoding::Binary, None, &CancellationToken::new());
     let (token, resume) = (token(&fixture.context, &fixture.bob), Some(String::new()));
     client
-        .request(ClientFrame::Hello(frames::Hello { token, version: 1, resume, nodes: false }))
+        .request(ClientFrame::Hello(frames::Hello {
+            token,
+            version: 1,
+            resume,
+            nodes: false,
+            background: false,
+        }))
         .await;
     assert!(matches!(client.next_frame().await, ServerFrame::Welcome(_)));
     assert_eq!(client.expect_texts(1).await, ["near"]);

@@ -24,15 +24,33 @@ pub(super) fn samples() -> Vec<Sample> {
     let client = [
         ("hello", {
             let (token, version) = ("t".into(), frame::VERSION);
-            ClientFrame::Hello(frames::Hello { token, version, resume: None, nodes: false })
+            ClientFrame::Hello(frames::Hello {
+                token,
+                version,
+                resume: None,
+                nodes: false,
+                background: false,
+            })
         }),
         ("hello_resuming", {
             let (token, version, resume) = ("t".into(), frame::VERSION, Some("r".into()));
-            ClientFrame::Hello(frames::Hello { token, version, resume, nodes: false })
+            ClientFrame::Hello(frames::Hello {
+                token,
+                version,
+                resume,
+                nodes: false,
+                background: false,
+            })
         }),
         ("hello_asking_for_nodes", {
             let (token, version) = ("t".into(), frame::VERSION);
-            ClientFrame::Hello(frames::Hello { token, version, resume: None, nodes: true })
+            ClientFrame::Hello(frames::Hello {
+                token,
+                version,
+                resume: None,
+                nodes: true,
+                background: false,
+            })
         }),
         ("watch_presence", {
             let users = vec!["bob".into(), "carol".into()];

@@ -52,7 +52,14 @@ pub(super) fn samples() -> Vec<Sample> {
     };
     let changes = ChangeNumber(0);
     let (delivered, read) = (Seq(300), Seq(200));
-    let cursor = Cursor { user: user("bob"), delivered, read, public_read: read, changes };
+    let cursor = Cursor {
+        user: user("bob"),
+        delivered,
+        foreground: delivered,
+        read,
+        public_read: read,
+        changes,
+    };
     let message_ref = SendDedupRecord {
         seq: Seq(300),
         at: message().at,
@@ -319,6 +326,7 @@ fn change_samples() -> Vec<Sample> {
     let cursor = Cursor {
         user: user("bob"),
         delivered: Seq(300),
+        foreground: Seq(300),
         read: Seq(200),
         public_read: Seq(0),
         changes: ChangeNumber(9),

@@ -34,6 +34,7 @@ pub(super) fn client_frame(data: &[u8]) {
         | ClientFrame::ConfirmChanges(_)
         | ClientFrame::Typing(_)
         | ClientFrame::WatchPresence(_)
+        | ClientFrame::SetBackground(_)
         | ClientFrame::Ping(_) => {}
     }
 }

@@ -26,7 +26,7 @@ struct FakePeer {
 struct FakeRemotePresence(Arc<FakePeer>);
 
 impl RemotePresence for FakeRemotePresence {
-    fn any_online(&self, _user: &UserId) -> BoxFuture<'static, bool> {
+    fn any_online(&self, _user: &UserId, _foreground_only: bool) -> BoxFuture<'static, bool> {
         Box::pin(async { panic!("a round must use batched queries") })
     }
 

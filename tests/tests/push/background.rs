@@ -1,0 +1,85 @@
+//! Tests of connections in the background, which do not suppress push notifications.
+
+use proto::frame::{ClientFrame, ServerFrame, VERSION, decode_server_frame, encode_client_frame};
+use proto::frames;
+use tests::{SharedCluster, with_timeout};
+use transport::{ClientTls, FramedConnection};
+
+use super::mock_server::MockServer;
+use super::webhooks::register_webhook;
+
+/// A binary connection that acts like a browser tab.
+struct Tab(FramedConnection);
+
+impl Tab {
+    async fn write(&mut self, frame: ClientFrame) {
+        let bytes = encode_client_frame(frame);
+        self.0.writer.send(&mut [bytes].into()).await.expect("the connection is open");
+    }
+
+    async fn read(&mut self) -> Option<ServerFrame> {
+        let frame = with_timeout(self.0.reader.next()).await;
+        let frame = frame.expect("the read succeeds").expect("the connection is open");
+        decode_server_frame(frame).expect("a valid frame")
+    }
+
+    /// Waits for the next message, and for the commit of its delivery confirmation.
+    async fn receive_and_confirm(&mut self) {
+        let message = loop {
+            if let Some(ServerFrame::Deliver(mut deliver)) = self.read().await {
+                break deliver.messages.pop().expect("a message");
+            }
+        };
+        let (conversation, seq) = (message.conversation, message.seq);
+        let confirm = frames::Confirm { tag: 1, conversation, seq, ..Default::default() };
+        self.write(ClientFrame::Confirm(confirm)).await;
+        loop {
+            if let Some(ServerFrame::Confirmed(confirmed)) = self.read().await {
+                assert_eq!((confirmed.delivered, confirmed.problem), (seq, None));
+                return;
+            }
+        }
+    }
+
+    /// Returns once the node has handled the frame.
+    async fn set_background(&mut self, background: bool) {
+        self.write(ClientFrame::SetBackground(frames::SetBackground { background })).await;
+        self.write(ClientFrame::Ping(frames::Ping { tag: 2 })).await;
+        while !matches!(self.read().await, Some(ServerFrame::Pong(_))) {}
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_messages_received_in_the_background_are_pushed() {
+    let cluster = SharedCluster::acquire().await;
+    let mut server = MockServer::start().await;
+    let anna = cluster.create_user(1, "hidden-anna").await;
+    let (ben, cara) =
+        (cluster.create_user(2, "hidden-ben").await, cluster.create_user(3, "hidden-cara").await);
+    register_webhook(&ben, &server, "/ben").await;
+    let tls = ClientTls::from_ca_pem(&cluster.ca_pem()).expect("a valid CA certificate");
+    let conn = transport::dial::quic(&tls, cluster.client_address(2)).await;
+    let mut tab = Tab(conn.expect("the connection opens"));
+    let token = ben.token.clone();
+    let hello = frames::Hello { token, version: VERSION, background: true, ..Default::default() };
+    tab.write(ClientFrame::Hello(hello)).await;
+
+    // A connection in the foreground holds the notification back until the tab has confirmed.
+    let foreground = ben.open_chat().await;
+    let mut chat = anna.open_chat().await;
+    chat.send_text_ok("hidden-ben", "m1", "hello").await;
+    tab.receive_and_confirm().await;
+    foreground.close().await;
+    assert_eq!(server.next_request().await.number_and_seq(), (1, 1));
+
+    tab.set_background(false).await;
+    let mut cara_chat = cara.open_chat().await;
+    cara_chat.send_text_ok("hidden-ben", "m1", "hello").await;
+    tab.receive_and_confirm().await;
+    tab.set_background(true).await;
+    // Cara's message, whose seq is 1, is unread and yet comes neither before nor between these.
+    for seq in [2, 3] {
+        chat.send_text_ok("hidden-ben", &format!("m{seq}"), "hello").await;
+        assert_eq!(server.next_request().await.number_and_seq(), (seq, seq));
+    }
+}
