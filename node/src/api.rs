@@ -14,7 +14,7 @@ mod blocks;
 pub(crate) mod caller;
 mod changes;
 mod conversations;
-mod cors;
+pub(crate) mod cors;
 mod encryption;
 mod erasure;
 mod events;

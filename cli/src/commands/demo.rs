@@ -14,6 +14,7 @@ mod clock;
 mod cluster;
 mod dashboard;
 mod directory;
+mod gateway;
 mod process;
 mod readback;
 mod report;

@@ -16,6 +16,7 @@ mod backups;
 mod certificates;
 mod dead_letters;
 mod disks;
+mod health;
 mod message_trace;
 mod openapi;
 mod outcomes;
@@ -40,11 +41,10 @@ use raft::Raft;
 use tokio::runtime::Handle;
 
 pub(crate) use openapi::openapi;
-pub(crate) use shard_status::serve_diagnoses;
 
 use crate::admin::operations::OperationsState;
 use crate::api::problems::{self, ApiError};
-use crate::api::{ApiState, throttle};
+use crate::api::{ApiState, cors, throttle};
 use crate::auth::rate_limits::RequestClass;
 use crate::backup::BackupService;
 use crate::control::identity::sha256_fingerprint;
@@ -52,6 +52,7 @@ use crate::runtime::background;
 use crate::runtime::stats::EndpointMetrics;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
+use crate::shard::rpc::RpcHandlers;
 use crate::shard::trace::MessageTracer;
 
 /// Request fields, as `endpoint.field`, that older builds silently ignore; such a node would carry
@@ -104,9 +105,11 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminState>>)> 
         ("GET", "/v1/cluster", get(overview::cluster)),
         ("GET", "/v1/cluster/status", get(overview::status)),
         ("GET", "/v1/cluster/ready", get(overview::ready)),
+        ("GET", "/v1/cluster/health", get(health::show)),
         ("GET", "/v1/cluster/metrics", get(overview::metrics)),
         ("GET", "/v1/cluster/nodes", get(overview::nodes)),
         ("GET", "/v1/cluster/nodes/{node}", get(overview::node)),
+        ("GET", "/v1/cluster/nodes/{node}/backups", get(backups::list_of_node)),
         ("POST", "/v1/cluster/nodes/{node}/state", post(placement::set_state)),
         ("POST", "/v1/cluster/nodes/{node}/reserve", post(disks::release_reserve)),
         ("GET", "/v1/cluster/shards", get(placement::shards)),
@@ -159,7 +162,15 @@ pub(crate) fn router(admin: Arc<AdminState>) -> Router {
                 .route(path, handler.route_layer(in_foreground.clone()).route_layer(throttle_layer))
         })
         .method_not_allowed_fallback(crate::api::method_not_allowed)
+        .layer(middleware::from_fn(cors::allow_any_origin))
         .with_state(admin)
+}
+
+/// Answers the requests that other nodes make on behalf of their admin API, from now on.
+pub(crate) fn serve_peers(handlers: &RpcHandlers, admin: &Arc<AdminState>) {
+    shard_status::serve_diagnoses(handlers, Arc::clone(admin));
+    health::serve_reports(handlers, Arc::clone(admin));
+    backups::serve_lists(handlers, Arc::clone(admin));
 }
 
 /// Extracts the name of the authenticated operator.

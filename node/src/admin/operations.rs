@@ -152,9 +152,14 @@ impl OperationsState {
         Self { node, metrics, started_at: Instant::now() }
     }
 
+    /// Renders the recorded metrics in the Prometheus text format.
+    pub(crate) fn recorded_metrics(&self) -> String {
+        self.metrics.render()
+    }
+
     /// Renders the recorded and the sampled metrics in the Prometheus text format.
     pub(crate) fn scrape(&self) -> Response {
-        let mut text = self.metrics.render();
+        let mut text = self.recorded_metrics();
         let uptime = self.started_at.elapsed().as_secs_f64();
         text.push_str(&sampled::render(&sampled::samples(&*self.node, uptime)));
         ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()

@@ -1,10 +1,10 @@
-//! CORS middleware: pages of any origin may call the client API and read its responses
+//! CORS middleware: pages of any origin may call the APIs and read its responses
 //! (fetch.spec.whatwg.org).
 //!
 //! This is safe because the API uses no cookies. Browsers never attach a bearer token by
 //! themselves, so a page can do no more than any other program that holds the token. WebSocket
-//! connections are accepted from any origin for the same reason. `/v1/cluster` has no CORS, because
-//! no web page should hold an operator token.
+//! connections are accepted from any origin for the same reason. `/v1/cluster` has CORS too, so that
+//! the console can fail over to another node.
 //!
 //! `tower_http::cors` does not fit: it answers every `OPTIONS` request as a preflight, and tus
 //! clients use plain `OPTIONS` to discover the server's capabilities.
@@ -24,7 +24,7 @@ const EXPOSED_HEADERS: &str = "Accept-Ranges, Content-Disposition, Content-Range
 const PREFLIGHT_MAX_AGE: &str = "86400";
 
 /// Answers preflight requests and adds the CORS headers to every response.
-pub(super) async fn allow_any_origin(mut request: Request, next: Next) -> Response {
+pub(crate) async fn allow_any_origin(mut request: Request, next: Next) -> Response {
     let has_request_method = request.headers().contains_key(header::ACCESS_CONTROL_REQUEST_METHOD);
     let mut response = if has_request_method && request.method() == Method::OPTIONS {
         let mut preflight = StatusCode::NO_CONTENT.into_response();

@@ -1,4 +1,5 @@
-//! Serves the web application, which is embedded in the binary, at `/` of every node.
+//! Serves the web application, which is embedded in the binary, at `/` of every node, and the
+//! operator's console at `/console`.
 //!
 //! Its content security policy allows no external resources and connections only to this cluster's
 //! nodes. There is no fallback to `index.html` for unknown paths, because the application routes by
@@ -19,6 +20,9 @@ use super::assets::{is_not_modified, strong_etag};
 
 /// Name and content of every embedded file.
 static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/web.rs"));
+/// The paths at which pages are served, besides their file names.
+const PAGES: [(&str, &str); 3] =
+    [("/", "index.html"), ("/console", "console.html"), ("/console/", "console.html")];
 /// Files under this prefix have a content hash in their name.
 const HASHED_PREFIX: &str = "assets/";
 const CACHE_FOREVER: &str = "public, max-age=31536000, immutable";
@@ -42,8 +46,8 @@ pub(super) fn routes() -> Vec<(String, MethodRouter<Arc<ApiState>>)> {
     for &(name, bytes) in FILES {
         let etag = strong_etag(&digest(&SHA256, bytes).as_ref()[..16]);
         let file = Arc::new(StaticFile { name, bytes, etag });
-        if name == "index.html" {
-            routes.push(("/".to_owned(), file_handler(Arc::clone(&file))));
+        for (path, _) in PAGES.iter().filter(|(_, page)| *page == name) {
+            routes.push(((*path).to_owned(), file_handler(Arc::clone(&file))));
         }
         routes.push((format!("/{name}"), file_handler(file)));
     }
@@ -177,11 +181,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn pages_are_served_at_their_paths() {
+        for (path, name) in PAGES {
+            let (_, bytes) = FILES.iter().find(|(file, _)| *file == name).expect("it is embedded");
+            let body = to_bytes(send("GET", path, "").await.into_body(), usize::MAX).await;
+            assert!(body.expect("a body") == *bytes, "{path}");
+        }
+    }
+
+    #[tokio::test]
     async fn unknown_paths_return_problems_not_the_app() {
         for (method, path, status) in [
             ("GET", "/chats/alice", 404),
             ("GET", "/assets/", 404),
             ("GET", "/assets/../index.html", 404),
+            // Only the demo's gateway redeems sign-in links.
+            ("GET", "/demo/credentials?secret=any", 404),
             ("POST", "/", 405),
         ] {
             let response = send(method, path, "").await;

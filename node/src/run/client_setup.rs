@@ -108,7 +108,7 @@ impl RunningNode {
             trace: self.node.trace.clone(),
             operations: operations_state,
         });
-        cluster_api::serve_diagnoses(&self.node.handlers, Arc::clone(&admin_state));
+        cluster_api::serve_peers(&self.node.handlers, &admin_state);
         let rest = api::router(api_state)
             .layer(axum::Extension(api::ExtraPaths(crate::admin_openapi)))
             .merge(cluster_api::router(admin_state));

@@ -174,8 +174,7 @@ impl SharedBotState {
     fn on_message(&self, bot: BotIndex, message: &proto::frames::Message) {
         let text = message.body.as_ref().map_or("", |body| body.text.as_str());
         let Some(chat) = self.roster.find_conversation(&message.conversation) else { return };
-        let (tag, line) = roster::parse_tag(text);
-        let tag = tag.filter(|tag| self.is_tag_of_sender(tag, &message.sender));
+        let (tag, line) = self.roster.parse_message(&message.sender, text);
         self.log.lock().record_delivery(bot, chat, HistoryRow { seq: message.seq, tag });
         let conversation = &self.roster.conversations[chat];
         // Only one of the recipients displays the message.
@@ -192,12 +191,6 @@ impl SharedBotState {
             dashboard
                 .push_chat_line(conversation.name.clone(), format!("{}: {line}", message.sender));
         }
-    }
-
-    /// Returns whether the tag names the actual sender. A human user may copy a bot's text, tag
-    /// included.
-    fn is_tag_of_sender(&self, tag: &MessageTag, sender: &str) -> bool {
-        self.roster.users.get(tag.bot).is_some_and(|user| user.as_str() == sender)
     }
 }
 

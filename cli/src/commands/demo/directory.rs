@@ -4,6 +4,7 @@
 //! be run again with the same users and messages.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, File, OpenOptions},
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use store::{Disk as _, FsDisk, disk::DiskSpace};
 use transport::ca::{CertificateAuthority, IssuedCertificate};
 
+use super::gateway;
 use crate::{
     context::write_private,
     exit::{Exit, Failure},
@@ -43,7 +45,7 @@ pub(crate) struct NodeLayout {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct DemoState {
     schema: String,
-    port_base: u16,
+    pub(crate) port_base: u16,
     nodes: u16,
     /// The number of shards that the cluster was bootstrapped with.
     shards: u32,
@@ -57,10 +59,20 @@ pub(crate) struct DemoState {
     /// That operator's token.
     #[serde(default = "operator_secret")]
     pub(crate) operator: String,
+    /// The secret in the sign-in links.
+    #[serde(default = "link_secret")]
+    pub(crate) link_secret: String,
+    /// The sign-in links by page, for scripts. They are derived from the other fields.
+    #[serde(default)]
+    links: BTreeMap<String, String>,
 }
 
 fn operator_secret() -> String {
     random::generate_secret(48)
+}
+
+fn link_secret() -> String {
+    random::generate_secret(20)
 }
 
 /// A demo's directory, locked exclusively by this process.
@@ -255,7 +267,8 @@ fn allocate_ports(port_base: u16, nodes: u16) -> Result<Vec<NodeLayout>, Failure
     Ok(layouts)
 }
 
-fn bind_failure(address: SocketAddr, error: &io::Error) -> Failure {
+/// Explains that one of the demo's ports cannot be used.
+pub(crate) fn bind_failure(address: SocketAddr, error: &io::Error) -> Failure {
     let hint = "is another demo running? Choose other ports with --port-base";
     Failure::new(Exit::Rejected, format!("cannot bind {address} ({error}): {hint}"))
 }
@@ -298,6 +311,8 @@ fn record_run(
             people: HUMAN_USERS.map(|name| (name.to_owned(), random::generate_secret(12))).to_vec(),
             claim: operator_secret(),
             operator: operator_secret(),
+            link_secret: link_secret(),
+            links: BTreeMap::new(),
         },
         Err(error) => return Err(rejected(&error)),
     };
@@ -314,6 +329,8 @@ fn record_run(
         }
     }
     state.runs += 1;
+    let pages = gateway::pages(&state);
+    state.links = pages.iter().map(|page| (page.name.clone(), page.link())).collect();
     let bytes = serde_json::to_vec_pretty(&state).expect("the state is serializable");
     write_private(&file, &bytes).map_err(|e| rejected(&e))?;
     Ok(state)

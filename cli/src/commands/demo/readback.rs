@@ -13,7 +13,7 @@ use transport::http::{Client, Method};
 
 use super::{
     checker::{BotIndex, ChatIndex, HistoryRow, ReplicaHistory},
-    roster::{self, Roster},
+    roster::Roster,
 };
 
 /// The largest page that the API allows.
@@ -80,6 +80,7 @@ async fn read_linearizable_and_local(
 ) -> Result<Vec<ReplicaHistory>, ReadError> {
     let read = |local| HistoryRead {
         http,
+        roster,
         node,
         reader,
         local,
@@ -107,6 +108,7 @@ async fn read_linearizable_and_local(
 /// A read of one conversation from one node.
 struct HistoryRead<'a> {
     http: &'a Client,
+    roster: &'a Roster,
     node: SocketAddr,
     reader: &'a ReaderBot,
     local: bool,
@@ -131,6 +133,8 @@ struct Payload {
 #[derive(Deserialize)]
 struct PayloadItem {
     sequence: u64,
+    #[serde(default, rename = "senderId")]
+    sender: String,
     #[serde(default, rename = "messageText")]
     text: String,
 }
@@ -159,7 +163,7 @@ impl HistoryRead<'_> {
             let items = page.messages.into_iter().flat_map(|payload| payload.payload);
             rows.extend(items.map(|item| HistoryRow {
                 seq: item.sequence,
-                tag: roster::parse_tag(&item.text).0,
+                tag: self.roster.parse_message(&item.sender, &item.text).0,
             }));
             match page.next_after_id {
                 Some(next) => after = Some(next),

@@ -119,6 +119,18 @@ impl Roster {
         }
     }
 
+    /// Splits a message into its tag, if that names its sender, and its text. A human user may copy
+    /// a bot's text, tag included.
+    pub(crate) fn parse_message<'a>(
+        &self,
+        sender: &str,
+        text: &'a str,
+    ) -> (Option<MessageTag>, &'a str) {
+        let (tag, line) = parse_tag(text);
+        let is_sender = |bot: BotIndex| self.users.get(bot).is_some_and(|it| it.as_str() == sender);
+        (tag.filter(|tag| is_sender(tag.bot)), line)
+    }
+
     /// Greedily picks a small set of bots that together can read every conversation.
     pub(crate) fn readers(&self) -> Vec<BotIndex> {
         let mut uncovered: Vec<ChatIndex> = (0..self.conversations.len()).collect();
@@ -141,7 +153,7 @@ pub(crate) fn tagged_text(rng: &mut impl Rng, tag: MessageTag) -> String {
 }
 
 /// Splits a text into its tag, if any, and the text before it.
-pub(crate) fn parse_tag(text: &str) -> (Option<MessageTag>, &str) {
+fn parse_tag(text: &str) -> (Option<MessageTag>, &str) {
     let try_parse = || {
         let (line, tag) = text.rsplit_once(" #")?;
         let mut numbers = tag.split('.');
@@ -169,6 +181,13 @@ mod tests {
         for text in ["hello", "we are #1", "see #1.2", "issue #1.2.3.4", "#", ""] {
             assert_eq!(parse_tag(text), (None, text));
         }
+    }
+
+    #[test]
+    fn tag_that_a_human_copied_is_ignored() {
+        let (roster, text) = (Roster::new(1), "hello #6.0.1");
+        assert!(roster.parse_message("ada", text).0.is_some());
+        assert_eq!(roster.parse_message("alice", text).0, None);
     }
 
     #[test]

@@ -28,6 +28,7 @@ use super::{
     cluster::DemoCluster,
     dashboard::{Dashboard, NodeState, Phase},
     directory::DemoDir,
+    gateway,
     process::is_crash,
     readback::{self, ReaderBot},
     roster::Roster,
@@ -80,8 +81,9 @@ impl DemoRun<'_> {
     /// Starts the cluster and the bots, and runs rounds until the time is up or a stop is
     /// requested.
     pub(crate) async fn run(&self) -> Result<checker::RunSummary, Failure> {
-        self.cluster.start().await?;
         let mut tasks = JoinSet::new();
+        gateway::start(&self.dir.state, &self.cluster, &mut tasks).await?;
+        self.cluster.start().await?;
         self.spawn_monitor(&mut tasks);
         let fleet = self.start_bots().await?;
         let mut summary =
@@ -168,7 +170,10 @@ impl DemoRun<'_> {
             clients.push(client);
             inboxes.push(inbox);
         }
-        let guests: Vec<UserId> = humans.iter().map(|session| session.user.clone()).collect();
+        // At the normal rate, the bots would flood the human users with messages.
+        let is_background = self.args.no_chaos && self.args.run_for.is_none();
+        let guests: Vec<UserId> =
+            humans.iter().filter(|_| is_background).map(|session| session.user.clone()).collect();
         bots::create_groups(&roster, &clients, &guests).await?;
         self.print_instructions(&humans).await;
         let reader = |bot: BotIndex| ReaderBot { bot, client: clients[bot].clone() };
@@ -178,7 +183,6 @@ impl DemoRun<'_> {
         let mut tasks = JoinSet::new();
         for (bot, inbox) in inboxes.into_iter().enumerate() {
             let rng = random::seeded_rng(self.seed, 100 + bot as u64);
-            let is_background = self.args.no_chaos && self.args.run_for.is_none();
             let rate = if is_background { BACKGROUND_RATE } else { NORMAL_RATE };
             let client = clients[bot].clone();
             BotRunner { bot, client, inbox, rng, rate }.spawn(shared.clone(), &mut tasks);
@@ -262,6 +266,9 @@ impl DemoRun<'_> {
             let (ca, users) = (self.dir.ca_file(), &self.dir.state.people);
             let user =
                 |(name, password): &(String, String)| format!("user {name} password {password}");
+            for page in gateway::pages(&self.dir.state) {
+                instructions.push(format!("open {:<7} {}", page.name, page.link()));
+            }
             instructions.push(format!("web address http://{}/", node.plain_http));
             instructions.extend(users.iter().map(user));
             instructions.extend(chat_commands);

@@ -1,4 +1,4 @@
-//! Admin endpoints for backups. Each node reports only its own backup directory.
+//! Admin endpoints for backups. Each node has its own backup directory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,14 +7,45 @@ use api_types::cluster::{BackupStarted, NodeBackups};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use cluster_config::{NodeId, Refusal};
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 
-use super::{AdminState, ApiError, Operator};
+use super::{AdminState, ApiError, Operator, outcomes};
 use crate::api::caller::Backend;
+use crate::api::extract::{PathParam, invalid_field};
 use crate::backup::Error;
+use crate::shard::rpc::{PeerRequest, RpcHandlers};
 
 /// Retry delay suggested while another backup is running.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How long another node may take to list its backups.
+const LIST_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Asks a node for its backups.
+#[derive(Serialize, Deserialize)]
+struct ListRequest;
+
+impl PeerRequest for ListRequest {
+    const NAME: &'static str = "backup_list";
+    /// [`NodeBackups`] as JSON, since postcard cannot encode it; `None` if the listing failed.
+    type Response = Option<String>;
+}
+
+/// Lists this node's backups for other nodes from now on.
+pub(super) fn serve_lists(handlers: &RpcHandlers, admin: Arc<AdminState>) {
+    handlers.register(move |_from, _request: ListRequest| {
+        let admin = Arc::clone(&admin);
+        async move {
+            let backups = own_backups(&admin).await.ok();
+            backups.and_then(|backups| serde_json::to_string(&backups).ok())
+        }
+    });
+}
+
+async fn own_backups(admin: &AdminState) -> Result<NodeBackups, Problem> {
+    admin.backups.list().await.map_err(|error| backup_problem(&error))
+}
 
 /// List backups
 ///
@@ -28,7 +59,34 @@ pub(super) async fn list(
     State(admin): State<Arc<AdminState>>,
     Operator(_): Operator,
 ) -> Result<Json<NodeBackups>, ApiError> {
-    Ok(Json(admin.backups.list().await.map_err(|error| backup_problem(&error))?))
+    Ok(Json(own_backups(&admin).await?))
+}
+
+/// List a node's backups
+///
+/// Lists the backups in the given node's directory, and the one in progress there.
+#[utoipa::path(
+    get, path = "/v1/cluster/nodes/{node}/backups",
+    operation_id = "listNodeBackups",
+    params(("node" = u64, Path, description = "The node's id")),
+    responses((status = 200, description = "OK", body = NodeBackups)),
+)]
+pub(super) async fn list_of_node(
+    State(admin): State<Arc<AdminState>>,
+    Operator(_): Operator,
+    PathParam(node): PathParam,
+) -> Result<Json<NodeBackups>, ApiError> {
+    let id: NodeId = node.parse().map_err(|_| invalid_field("node", "must be a number"))?;
+    if !admin.meta.config().nodes.contains_key(&id) {
+        return Err(outcomes::refusal_problem(&Refusal::NoSuchNode(id)).into());
+    }
+    if id.0 == admin.api.node {
+        return Ok(Json(own_backups(&admin).await?));
+    }
+    let answer = admin.peers.request(id, &ListRequest, LIST_TIMEOUT).await.ok().flatten();
+    let backups = answer.and_then(|json| serde_json::from_str::<NodeBackups>(&json).ok());
+    let detail = format!("node {} did not list its backups; check that it runs, and its log", id.0);
+    backups.map(Json).ok_or_else(|| Problem::new(ProblemCode::Unavailable, detail).into())
 }
 
 /// Start a backup

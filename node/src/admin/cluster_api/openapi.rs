@@ -6,7 +6,7 @@ use utoipa::openapi::security::SecurityRequirement;
 use utoipa::openapi::{ContentBuilder, OpenApi, Ref, ResponseBuilder};
 
 use super::{
-    admission, api_keys, audit, backups, certificates, dead_letters, disks, message_trace,
+    admission, api_keys, audit, backups, certificates, dead_letters, disks, health, message_trace,
     overview, placement, split, token_keys, upgrade,
 };
 
@@ -22,6 +22,7 @@ use super::{
         api_keys::create,
         api_keys::revoke,
         backups::list,
+        backups::list_of_node,
         backups::start,
         certificates::list,
         certificates::renew,
@@ -30,6 +31,7 @@ use super::{
         dead_letters::retry,
         dead_letters::discard,
         disks::release_reserve,
+        health::show,
         message_trace::show,
         overview::cluster,
         overview::status,

@@ -92,7 +92,7 @@ impl PeerRequest for DiagnosisRequest {
 }
 
 /// Diagnoses this node's groups for other nodes from now on.
-pub(crate) fn serve_diagnoses(handlers: &RpcHandlers, admin: Arc<AdminState>) {
+pub(super) fn serve_diagnoses(handlers: &RpcHandlers, admin: Arc<AdminState>) {
     handlers.register(move |_from, DiagnosisRequest { group }: DiagnosisRequest| {
         let admin = Arc::clone(&admin);
         async move {
