@@ -5,15 +5,17 @@
 <script lang="ts">
   import type { Chat } from './chat.svelte'
   import { formatProblem } from './format'
-  import Sidebar from './Sidebar.svelte'
-  import SignIn from './SignIn.svelte'
-  import Thread from './Thread.svelte'
+  import Sidebar from './sidebar/Sidebar.svelte'
+  import SignIn from './account/SignIn.svelte'
+  import ConversationView from './conversation/ConversationView.svelte'
+  import { t } from './i18n'
 
   const { chat }: { chat: Chat } = $props()
   const unread = $derived(chat.conversations.reduce((sum, row) => sum + row.unread, 0))
+  const title = $derived(chat.open ? t('app.titleOpen', { conversation: chat.open.title }) : t('app.title'))
 </script>
 
-<svelte:head><title>{unread > 0 ? `(${unread}) ` : ''}{chat.open ? `${chat.open.title} · ` : ''}Synod</title></svelte:head>
+<svelte:head><title>{unread > 0 ? t('app.titleUnread', { unread, title }) : title}</title></svelte:head>
 
 {#if chat.me}
   <main class="page" class:reading={chat.open}>
@@ -21,12 +23,12 @@
     <Sidebar {chat} />
     <div class="content">
       {#if chat.open}
-        {#key chat.open.id}<Thread {chat} conversation={chat.open} />{/key}
+        {#key chat.open.id}<ConversationView {chat} conversation={chat.open} />{/key}
       {:else}
         <div class="empty">
           <img src="/icon.svg" alt="" width="56" height="56" />
-          <h1>Hello, {chat.me}</h1>
-          <p class="soft">Choose a conversation, or start one.</p>
+          <h1>{t('app.greeting', { name: chat.me })}</h1>
+          <p class="soft">{t('app.chooseConversation')}</p>
         </div>
       {/if}
     </div>

@@ -5,8 +5,9 @@ import {
   isValidId, SynodError, type Client, type ConnectionState, type Conversation, type Message, type MessageRef, type Peer, type PendingMessage, type Presence,
   type Timeline, type TimelineSnapshot,
 } from '@synod/sdk'
-import { timeline, type TimelineItem } from './timeline'
+import { timeline, type TimelineItem } from './conversation/timeline'
 import { formatProblem, messageSummary } from './format'
+import { t } from './i18n'
 
 /** The most messages rendered at a time. Distant ones are dropped and reloaded on demand. */
 const SHOWN_MAX = 300
@@ -108,7 +109,10 @@ export class Chat {
 
   #announce(message: Message): void {
     if (message.conversation !== this.open?.id || !this.atEnd || this.#incoming.push(message) > 1) return
-    queueMicrotask(() => { this.announcement = this.#incoming.splice(0).map((one) => `${one.sender}: ${messageSummary(one)}`).join('. ') })
+    queueMicrotask(() => {
+      const lines = this.#incoming.splice(0).map((one) => t('log.announcement', { sender: one.sender, text: messageSummary(one) }))
+      this.announcement = lines.join('. ')
+    })
   }
 
   /** Opens a conversation through the URL fragment, so that the back button works. */
@@ -128,7 +132,7 @@ export class Chat {
     const found = await opened?.timeline.jumpTo(seq)
     if (opened !== this.#opened || this.targetSeq !== seq || found?.messages.some((message) => message.seq === seq)) return
     this.targetSeq = 0
-    this.#showNotice('That message no longer exists.')
+    this.#showNotice(t('log.messageGone'))
     this.showLatest()
   }
 

@@ -1,6 +1,7 @@
 // Formatting of times, sizes, problems and messages for display.
 
 import { assetId, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
+import { isTextKey, t } from './i18n'
 
 const clock = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit' })
 const weekday = new Intl.DateTimeFormat(undefined, { weekday: 'short' })
@@ -8,6 +9,8 @@ const date = new Intl.DateTimeFormat(undefined, { day: 'numeric', month: 'short'
 const dateTime = new Intl.DateTimeFormat(undefined, { dateStyle: 'full', timeStyle: 'short' })
 const long = new Intl.DateTimeFormat(undefined, { weekday: 'long', day: 'numeric', month: 'long' })
 const relative = new Intl.RelativeTimeFormat(undefined, { numeric: 'auto' })
+const numbers = new Intl.NumberFormat()
+const list = new Intl.ListFormat(undefined, { style: 'narrow' })
 const graphemes = new Intl.Segmenter()
 
 const DAY_MS = 86_400_000
@@ -16,6 +19,8 @@ export const NAME_LENGTH_MAX = 85
 
 export const formatTime = (at: number): string => clock.format(at)
 export const formatDateTime = (at: number): string => dateTime.format(at)
+export const formatNumber = (number: number): string => numbers.format(number)
+export const formatList = (items: string[]): string => list.format(items)
 
 /** Formats a time compactly, for lists. */
 export function formatShortDate(at: number, now = Date.now()): string {
@@ -31,12 +36,13 @@ export function formatDay(at: number, now = Date.now()): string {
 
 export function formatPresence(presence: Presence | undefined, now = Date.now()): string {
   if (!presence?.allowed) return ''
-  if (presence.online) return 'Online'
-  if (presence.lastSeen === 0) return 'Offline'
+  if (presence.online) return t('presence.online')
+  if (presence.lastSeen === 0) return t('presence.offline')
   const minutes = Math.round((presence.lastSeen - now) / 60_000)
-  if (minutes > -1) return 'Last seen just now'
-  if (minutes > -60) return `Last seen ${relative.format(minutes, 'minute')}`
-  return minutes > -24 * 60 ? `Last seen ${relative.format(Math.round(minutes / 60), 'hour')}` : `Last seen ${formatShortDate(presence.lastSeen, now)}`
+  if (minutes > -1) return t('presence.justNow')
+  if (minutes > -60) return t('presence.ago', { ago: relative.format(minutes, 'minute') })
+  if (minutes > -24 * 60) return t('presence.ago', { ago: relative.format(Math.round(minutes / 60), 'hour') })
+  return t('presence.date', { date: formatShortDate(presence.lastSeen, now) })
 }
 
 export function formatSize(bytes: number): string {
@@ -44,32 +50,22 @@ export function formatSize(bytes: number): string {
   return new Intl.NumberFormat(undefined, { style: 'unit', unit: unit as string, maximumFractionDigits: 1 }).format(size as number)
 }
 
-const PROBLEMS: Record<string, string> = {
-  wrong_credentials: 'Wrong name or password.',
-  registration_closed: 'Registration is closed. Ask the administrators of this service for an account.',
-  name_taken: 'This name is taken. Choose another one, or sign in if it is yours.',
-  not_allowed: 'You may not do this here.',
-  suspended: 'This account is suspended. Contact the administrators of this service.',
-  blocked: 'You cannot write to this person.',
-  not_a_member: 'You are not a member of this conversation any more.',
-  posting_not_allowed: 'Only owners and admins can post in this channel.',
-  too_large: 'This is too large to be sent.',
-  quota_exceeded: 'Your storage is full.',
-  rate_limited: 'That was a little too fast. Try again in a moment.',
-  unsupported_media_type: 'The type of this file is not valid.',
-  unavailable: 'The server cannot be reached right now.',
-  encrypted_only: 'This is not possible in an encrypted conversation.',
-  no_reader: 'No other member can receive encrypted messages yet. They need to sign in once with a client that supports encryption.',
-  no_such_message: 'The message you replied to no longer exists.',
+export function formatDuration(seconds: number): string {
+  const [size, unit] = seconds >= 86_400 ? [86_400, 'day'] : seconds >= 3_600 ? [3_600, 'hour'] : seconds >= 60 ? [60, 'minute'] : [1, 'second']
+  return new Intl.NumberFormat(undefined, { style: 'unit', unit: unit as string, unitDisplay: 'long', maximumFractionDigits: 1 }).format(seconds / (size as number))
 }
 
-export function formatProblem({ code, detail }: Problem): string { return PROBLEMS[code] ?? `${capitalize(detail)}${/[.!?]$/.test(detail) ? '' : '.'}` }
+/** Returns the catalogue's text for a problem's code, or else the server's own description. */
+export function formatProblem({ code, detail }: Problem): string {
+  const key = `problem.${code}`
+  return isTextKey(key) ? t(key) : `${capitalize(detail)}${/[.!?]$/.test(detail) ? '' : '.'}`
+}
 
 /** Returns a one-line summary, for previews and quotes. */
 export function messageSummary({ deleted, encryption, text, uris, attachments }: Message): string {
-  if (deleted) return 'Message deleted'
-  if (encryption === 'invalid') return 'Invalid key change'
-  if (encryption && encryption !== 'opened') return 'Encrypted message'
+  if (deleted) return t('preview.deleted')
+  if (encryption === 'invalid') return t('preview.invalidHandshake')
+  if (encryption && encryption !== 'opened') return t('preview.encrypted')
   return text || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
 }
 
@@ -112,7 +108,7 @@ export function splitLinks(text: string): { text: string; href?: string }[] {
 export function fileMetadata(uri: string, attachments: Attachment[] = []): { name: string; type: string; size: number } {
   const { name = '', type = '', size } = attachments.find(({ asset }) => asset === assetId(uri))
     ?? Object.fromEntries(new URLSearchParams(uri.split('#')[1] ?? ''))
-  return { name: name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '') || 'File', type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
+  return { name: name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '') || t('attachment.unnamed'), type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
 }
 
 function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }

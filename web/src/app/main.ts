@@ -4,7 +4,8 @@ import { mount } from 'svelte'
 import { createClient } from '@synod/sdk'
 import App from './App.svelte'
 import { Chat } from './chat.svelte'
-import './page.css'
+import { t } from './i18n'
+import '../ui/page.css'
 
 const target = document.getElementById('app')!
 try {
@@ -13,7 +14,7 @@ try {
   mount(App, { target, props: { chat } })
 } catch (error) {
   console.error('synod: cannot start the app', error)
-  target.textContent = 'Synod cannot store your messages in this browser. This can happen in a private window or when the disk is full.'
+  target.textContent = t('app.noStorage')
 }
 
 // If registration fails, the next page load retries it.

@@ -202,7 +202,7 @@ describe('encrypted conversations', { timeout: 8 * TEST_MS }, () => {
     await bix.openGroup('Quiet')
     await bix.sees('for three')
     const members = async (act) => {
-      await zed.page.getByRole('button', { name: 'Members' }).click()
+      await zed.page.getByRole('button', { name: 'Conversation details' }).click()
       await act()
       await zed.page.getByRole('button', { name: 'Close' }).click()
     }

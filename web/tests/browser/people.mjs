@@ -207,7 +207,7 @@ export class Person {
 
   /** Returns the transport that the app reports. */
   async transport() {
-    await this.page.getByRole('button', { name: 'Devices and sign out' }).click()
+    await this.page.getByRole('button', { name: 'Settings' }).click()
     const label = await this.page.getByText(/^Connected by/).textContent()
     await this.page.keyboard.press('Escape')
     return /by (\w+)/.exec(label)[1]

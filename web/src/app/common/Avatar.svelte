@@ -1,6 +1,6 @@
 <!-- An initial on a colour derived from the name, with an online indicator. -->
 <script lang="ts">
-  import { initial } from './format'
+  import { initial } from '../format'
 
   const { name, group = false, online = false }: { name: string; group?: boolean; online?: boolean } = $props()
   const hue = $derived([...name].reduce((sum, char) => (sum * 31 + char.codePointAt(0)!) % 6, 7))

@@ -4,9 +4,10 @@
 -->
 <script lang="ts">
   import { assetId, type Message } from '@synod/sdk'
-  import type { Chat } from './chat.svelte'
-  import Icon from './Icon.svelte'
-  import { fileMetadata, formatSize } from './format'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import { fileMetadata, formatSize } from '../format'
+  import { t } from '../i18n'
 
   const { chat, uri, attachments }: { chat: Chat; uri: string; attachments: Message['attachments'] } = $props()
   /** Larger files are fetched only on request. */
@@ -49,7 +50,7 @@
 {#if shown && !problem}
   <div class="seen">
     {#if !url}<span class="small soft">{file.name}</span>
-    {:else if file.type.startsWith('image/')}<button class="picture" onclick={save} aria-label="Save {file.name}"><img src={url} {onerror} alt={file.name} /></button>
+    {:else if file.type.startsWith('image/')}<button class="picture" onclick={save} aria-label={t('attachment.save', { name: file.name })}><img src={url} {onerror} alt={file.name} /></button>
     {:else if file.type.startsWith('video/')}<!-- svelte-ignore a11y_media_has_caption (people send what they have) --><video src={url} {onerror} controls aria-label={file.name}></video>
     {:else}<audio src={url} {onerror} controls aria-label={file.name}></audio>{/if}
   </div>

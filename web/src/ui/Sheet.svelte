@@ -1,17 +1,22 @@
-<!-- A modal dialog. The browser traps and restores the focus. -->
+<!-- A modal dialog. The browser traps and restores the focus. Dialogs can be nested. -->
 <script lang="ts">
   import type { Snippet } from 'svelte'
+  import { sharedText } from '../i18n'
   import Icon from './Icon.svelte'
 
   const { title, close, children }: { title: string; close: () => void; children: Snippet } = $props()
+  const titleId = $props.id()
   let dialog: HTMLDialogElement
   $effect(() => dialog.showModal())
+
+  /** Closes the dialog and, unlike removing the component, restores the focus. */
+  export function dismiss() { dialog?.close() }
 </script>
 
-<dialog bind:this={dialog} onclose={close} aria-labelledby="sheet-title">
+<dialog bind:this={dialog} onclose={close} aria-labelledby={titleId}>
   <header>
-    <h2 id="sheet-title">{title}</h2>
-    <button class="icon" onclick={() => dialog.close()} aria-label="Close"><Icon name="close" /></button>
+    <h2 id={titleId}>{title}</h2>
+    <button class="icon" onclick={dismiss} aria-label={sharedText('ui.close')}><Icon name="close" /></button>
   </header>
   {@render children()}
 </dialog>

@@ -1,18 +1,19 @@
-<!-- The conversation list, search results, and buttons for devices and new conversations. -->
+<!-- The conversation list, search results, and buttons for settings and new conversations. -->
 <script lang="ts">
   import type { Conversation, Message } from '@synod/sdk'
-  import Avatar from './Avatar.svelte'
+  import Avatar from '../common/Avatar.svelte'
   import NewConversation from './NewConversation.svelte'
-  import Boundary from './Boundary.svelte'
-  import type { Chat } from './chat.svelte'
-  import Devices from './Devices.svelte'
-  import Icon from './Icon.svelte'
-  import MessagePreview from './MessagePreview.svelte'
-  import { formatShortDate, formatDateTime, messageSummary } from './format'
+  import Boundary from '../common/Boundary.svelte'
+  import type { Chat } from '../chat.svelte'
+  import Settings from '../settings/Settings.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import MessagePreview from '../common/MessagePreview.svelte'
+  import { formatShortDate, formatDateTime, formatNumber, messageSummary } from '../format'
   import { containsText } from './search'
+  import { t } from '../i18n'
 
   const { chat }: { chat: Chat } = $props()
-  let sheet = $state<'new' | 'devices' | undefined>()
+  let sheet = $state<'new' | 'settings' | undefined>()
   let query = $state('')
   let found = $state.raw<Message[] | undefined>()
   let problem = $state('')
@@ -37,9 +38,9 @@
 
   function preview({ id, lastMessage, peer }: Conversation): { who?: string; what: string } {
     const next = chat.waiting.findLast((message) => message.conversation === id)
-    if (next) return { who: 'You', what: next.text || next.files[0]?.name || '' }
-    if (!lastMessage) return { what: 'No messages yet' }
-    const who = lastMessage.system ? '' : lastMessage.sender === chat.me ? 'You' : peer.kind === 'group' ? lastMessage.sender : ''
+    if (next) return { who: t('sidebar.you'), what: next.text || next.files[0]?.name || '' }
+    if (!lastMessage) return { what: t('sidebar.noMessages') }
+    const who = lastMessage.system ? '' : lastMessage.sender === chat.me ? t('sidebar.you') : peer.kind === 'group' ? lastMessage.sender : ''
     return { who, what: messageSummary(lastMessage) }
   }
 
@@ -48,19 +49,19 @@
   }
 </script>
 
-<nav class="sidebar" aria-label="Conversations">
+<nav class="sidebar" aria-label={t('sidebar.label')}>
   <header>
     <h1 class="cut">{chat.me}</h1>
-    <button class="icon" onclick={() => { sheet = 'devices' }} aria-label="Devices and sign out"><Icon name="gear" /></button>
-    <button class="icon" onclick={() => { sheet = 'new' }} aria-label="New conversation"><Icon name="plus" /></button>
+    <button class="icon" onclick={() => { sheet = 'settings' }} aria-label={t('settings.title')}><Icon name="gear" /></button>
+    <button class="icon" onclick={() => { sheet = 'new' }} aria-label={t('sidebar.newConversation')}><Icon name="plus" /></button>
   </header>
   {#if chat.showOffline && !chat.suspended}
     <p class="away" role="status">
-      Offline{waiting > 0 ? `, ${waiting} waiting` : ''}
-      <button onclick={() => chat.client.reconnect()}>Try now</button>
+      {t('sidebar.offline', { waiting })}
+      <button onclick={() => chat.client.reconnect()}>{t('sidebar.reconnect')}</button>
     </p>
   {/if}
-  <input type="search" bind:value={query} placeholder="Search" aria-label="Search names and messages" />
+  <input type="search" bind:value={query} placeholder={t('search.placeholder')} aria-label={t('search.label')} />
   <div class="scroll">
     <ul>
       {#each names as row (row.id)}
@@ -71,36 +72,36 @@
               <span class="cut title" class:unread={row.unread > 0}><bdi>{row.title}</bdi></span>
               <time class="small soft" datetime={new Date(row.at).toISOString()}>{formatShortDate(row.at)}</time>
               <span class="small soft preview">
-                {#if chat.typing.get(row.id)}<em>typing…</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><MessagePreview who="Draft" what={row.draft} /></span>{:else}<MessagePreview {...preview(row)} />{/if}
+                {#if chat.typing.get(row.id)}<em>{t('sidebar.typing')}</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><MessagePreview who={t('sidebar.draft')} what={row.draft} /></span>{:else}<MessagePreview {...preview(row)} />{/if}
               </span>
-              {#if row.unread > 0}<span class="count"><span aria-hidden="true">{row.unread > 99 ? '99+' : row.unread}</span><span class="sr-only">{row.unread} unread</span></span>{/if}
+              {#if row.unread > 0}<span class="count"><span aria-hidden="true">{row.unread > 99 ? t('sidebar.moreThan', { count: 99 }) : formatNumber(row.unread)}</span><span class="sr-only">{t('sidebar.unread', { count: row.unread })}</span></span>{/if}
             </a>
           </Boundary>
         </li>
       {:else}
-        {#if !query}<li class="none soft">No conversations yet. <button class="main" onclick={() => { sheet = 'new' }}>Start one</button></li>{/if}
+        {#if !query}<li class="none soft">{t('sidebar.empty')} <button class="main" onclick={() => { sheet = 'new' }}>{t('sidebar.startOne')}</button></li>{/if}
       {/each}
     </ul>
     {#if found}
-      <h2 class="small soft">Messages</h2>
+      <h2 class="small soft">{t('search.messages')}</h2>
       <ul>
         {#each found as message (`${message.conversation} ${message.seq}`)}
           <li>
             <Boundary what="message">
               <button class="found" onclick={() => chat.seek(message)} title={formatDateTime(message.at)}>
                 <span class="cut"><bdi>{titleOf(message)}</bdi> <span class="small soft">{formatShortDate(message.at)}</span></span>
-                <span class="small soft"><MessagePreview who={message.sender === chat.me ? 'You' : message.sender} what={message.text} /></span>
+                <span class="small soft"><MessagePreview who={message.sender === chat.me ? t('sidebar.you') : message.sender} what={message.text} /></span>
               </button>
             </Boundary>
           </li>
-        {:else}<li class="none soft small">{problem || 'No messages found.'}</li>{/each}
-        {#if chat.conversations.some((row) => row.encrypted)}<li class="none soft small">Encrypted messages are not searched.</li>{/if}
+        {:else}<li class="none soft small">{problem || t('search.none')}</li>{/each}
+        {#if chat.conversations.some((row) => row.encrypted)}<li class="none soft small">{t('search.notEncrypted')}</li>{/if}
       </ul>
     {/if}
   </div>
 </nav>
 {#if sheet === 'new'}<NewConversation {chat} close={() => { sheet = undefined }} />{/if}
-{#if sheet === 'devices'}<Devices {chat} close={() => { sheet = undefined }} />{/if}
+{#if sheet === 'settings'}<Settings {chat} close={() => { sheet = undefined }} />{/if}
 
 <style>
   .sidebar { display: flex; flex-direction: column; min-height: 0; border-inline-end: 1px solid var(--line); background: var(--panel); }

@@ -4,11 +4,12 @@
 <script lang="ts">
   import { onMount, tick, untrack } from 'svelte'
   import { SynodError, type Conversation, type Message } from '@synod/sdk'
-  import type { Chat } from './chat.svelte'
-  import Icon from './Icon.svelte'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
   import { stripPhotoMetadata } from './pictures'
-  import MessagePreview from './MessagePreview.svelte'
-  import { formatSize, messageSummary } from './format'
+  import MessagePreview from '../common/MessagePreview.svelte'
+  import { formatSize, messageSummary } from '../format'
+  import { t } from '../i18n'
 
   interface Props { chat: Chat; conversation: Conversation; replying: Message | undefined; editing: Message | undefined; sent: () => void }
   let { chat, conversation, replying = $bindable(), editing = $bindable(), sent }: Props = $props()
@@ -76,7 +77,7 @@
     } catch (error) {
       if (error instanceof SynodError) return chat.showError(error)
       console.error('synod: the store write failed', error)
-      problem = 'Not sent: this browser has no storage space left.'
+      problem = t('composer.noStorage')
       replying = repliedTo
       editing = edited
       if (!edited) files = [...attached, ...files]
@@ -111,24 +112,25 @@
 <form onsubmit={send}>
   {#if replying || editing}
     <p class="about small">
-      <MessagePreview who={editing ? 'Editing' : `Replying to ${replying?.sender}`} what={messageSummary((editing ?? replying)!)} />
-      <button type="button" class="icon" onclick={cancel} aria-label="Cancel"><Icon name="close" size={16} /></button>
+      <MessagePreview who={editing ? t('composer.editing') : t('composer.replyingTo', { name: replying?.sender ?? '' })} what={messageSummary((editing ?? replying)!)} />
+      <button type="button" class="icon" onclick={cancel} aria-label={t('ui.cancel')}><Icon name="close" size={16} /></button>
     </p>
   {/if}
   {#if files.length > 0}
     <ul class="small">
       {#each files as file, at (file)}
         <li><Icon name="file" size={16} /> <span class="cut">{file.name}</span> <span class="soft size">{formatSize(file.size)}</span>
-          <button type="button" class="icon" onclick={() => { files = files.filter((_, other) => other !== at) }} aria-label="Remove {file.name}"><Icon name="close" size={16} /></button></li>
+          <button type="button" class="icon" onclick={() => { files = files.filter((_, other) => other !== at) }} aria-label={t('composer.removeFile', { name: file.name })}><Icon name="close" size={16} /></button></li>
       {/each}
     </ul>
   {/if}
-  {#if tooLong || problem}<p class="problem small" role="alert">{tooLong ? 'This message is too long.' : problem}</p>{/if}
+  {#if tooLong || problem}<p class="problem small" role="alert">{tooLong ? t('composer.tooLong') : problem}</p>{/if}
   <div class="row">
     <input type="file" multiple hidden bind:this={picker} onchange={async () => { await add(picker.files); picker.value = '' }} />
-    <button type="button" class="icon" onclick={() => picker.click()} aria-label="Add pictures or files" disabled={editing !== undefined}><Icon name="clip" /></button>
-    <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onpaste={onPaste} onblur={stopTyping} rows="1" dir="auto" placeholder="Write a message" aria-label="Message to {conversation.title}"></textarea>
-    <button class="icon main" disabled={empty || tooLong} aria-label={editing ? 'Save' : 'Send'}><Icon name="send" /></button>
+    <button type="button" class="icon" onclick={() => picker.click()} aria-label={t('composer.addFiles')} disabled={editing !== undefined}><Icon name="clip" /></button>
+    <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onpaste={onPaste} onblur={stopTyping}
+      rows="1" dir="auto" placeholder={t('composer.placeholder')} aria-label={t('composer.label', { conversation: conversation.title })}></textarea>
+    <button class="icon main" disabled={empty || tooLong} aria-label={editing ? t('composer.save') : t('composer.send')}><Icon name="send" /></button>
   </div>
 </form>
 

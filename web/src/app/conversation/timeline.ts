@@ -1,6 +1,8 @@
 // Builds the list of items shown in a conversation, as a pure function of the stored data.
 
 import type { Change, Conversation, Message, PartialMessage, PendingMessage, TimelineSnapshot } from '@synod/sdk'
+import { formatDuration, formatList } from '../format'
+import { t } from '../i18n'
 
 /** Delivery state of an own message. */
 export type DeliveryState = 'queued' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
@@ -34,11 +36,12 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   let marked = false
   for (const message of messages) {
     if (message.encryption === 'beginning') {
-      items.push({ kind: 'note', key: `at ${message.seq}`, text: `${message.sender === me ? 'You' : message.sender} made this conversation end-to-end encrypted` })
+      const text = t('timeline.encrypted', { own: message.sender === me, actor: message.sender })
+      items.push({ kind: 'note', key: `at ${message.seq}`, text })
       continue
     }
     if (message.encryption === 'invalid') {
-      items.push({ kind: 'note', key: `at ${message.seq}`, text: `${message.sender} broke the encryption with an invalid key change. The keys are replaced automatically.` })
+      items.push({ kind: 'note', key: `at ${message.seq}`, text: t('timeline.invalidHandshake', { actor: message.sender }) })
       continue
     }
     const since = before?.seq ?? message.seq - 1
@@ -82,22 +85,19 @@ export function deliveryState(seq: number, { readByAll, deliveredToAll }: Conver
 
 function dayOf(at: number): string { return new Date(at).toDateString() }
 
-const ROLES = ['', 'a member', 'an admin', 'an owner']
+const ROLE_KEYS = [undefined, 'timeline.madeMember', 'timeline.madeAdmin', 'timeline.madeOwner'] as const
 
 function describeChange({ by, what }: Change, me: string): string {
-  const name = (user: string) => (user === me ? 'you' : user)
-  const actor = by === me ? 'You' : by
+  const name = (user: string) => (user === me ? t('timeline.you') : user)
+  const actor = { own: by === me, actor: by }
   switch (what.kind) {
-    case 'renamed': return `${actor} named the group “${what.name}”`
-    case 'added': return `${actor} added ${what.members.map(name).join(', ')}`
-    case 'removed': return what.member === by ? `${actor} left` : `${actor} removed ${name(what.member)}`
-    case 'role': return `${actor} made ${name(what.member)} ${ROLES[what.role] ?? 'something else'}`
-    case 'retention': return what.seconds === 0 ? `${actor} keeps messages forever` : `${actor} keeps messages for ${formatDuration(what.seconds)}`
+    case 'renamed': return t('timeline.renamed', { ...actor, name: what.name })
+    case 'added': return t('timeline.added', { ...actor, members: formatList(what.members.map(name)) })
+    case 'removed': return what.member === by ? t('timeline.left', actor) : t('timeline.removed', { ...actor, member: name(what.member) })
+    case 'role': return t(ROLE_KEYS[what.role] ?? 'timeline.madeOther', { ...actor, member: name(what.member) })
+    case 'retention':
+      if (what.seconds === 0) return t('timeline.keepsForever', actor)
+      return t('timeline.keepsFor', { ...actor, duration: formatDuration(what.seconds) })
     default: return ''
   }
-}
-
-function formatDuration(seconds: number): string {
-  const [size, unit] = seconds >= 86_400 ? [86_400, 'day'] : seconds >= 3_600 ? [3_600, 'hour'] : seconds >= 60 ? [60, 'minute'] : [1, 'second']
-  return new Intl.NumberFormat('en', { style: 'unit', unit: unit as string, unitDisplay: 'long', maximumFractionDigits: 1 }).format(seconds / (size as number))
 }

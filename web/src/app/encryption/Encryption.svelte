@@ -3,15 +3,15 @@
 -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
-  import type { Chat } from './chat.svelte'
-  import Sheet from './Sheet.svelte'
+  import type { Chat } from '../chat.svelte'
+  import Sheet from '../../ui/Sheet.svelte'
+  import { t } from '../i18n'
 
   const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
   let problem = $state('')
   let busy = $state(false)
   let number = $state<string | undefined>()
   const { peer, encrypted, encryptionRequested } = $derived(conversation)
-  const others = $derived(peer.kind === 'group' ? 'the members' : peer.name)
 
   $effect(() => {
     void conversation.last // Rerun on new messages, which include handshakes.
@@ -25,23 +25,23 @@
   }
 </script>
 
-<Sheet title={encrypted ? 'Encrypted' : 'Encrypt this conversation'} {close}>
+<Sheet title={encrypted ? t('encryption.titleOn') : t('encryption.titleOff')} {close}>
   <div class="about">
     {#if encrypted}
-      <p>Only you and {others} can read these messages. The servers store them but cannot read them.</p>
+      <p>{peer.kind === 'group' ? t('encryption.onGroup') : t('encryption.onDirect', { name: peer.name })}</p>
       {#if number}
-        <p>To verify that this conversation is private, compare this number with {peer.name}, in person or on the phone. It changes when either of you adds a device.</p>
-        <p class="number" aria-label="Safety number">{number}</p>
+        <p>{t('encryption.compare', { name: peer.name })}</p>
+        <p class="number" aria-label={t('encryption.safetyNumber')}>{number}</p>
       {:else if peer.kind === 'direct'}
-        <p class="soft">This browser is waiting for the keys.</p>
+        <p class="soft">{t('encryption.waitingForKeys')}</p>
       {/if}
     {:else if encryptionRequested}
-      <p role="status">{conversation.encryptionStalled ? `No other member can receive encrypted messages yet. Your messages are queued until one can.` : 'Setting up encryption. Your messages are queued until it is ready.'}</p>
+      <p role="status">{conversation.encryptionStalled ? t('encryption.stalled') : t('encryption.settingUp')}</p>
     {:else}
-      <p>Only you and {others} will be able to read new messages, on your signed-in devices. This cannot be undone.</p>
-      <p class="soft">A new device can read only messages sent after it was added. Messages can no longer be edited, reacted to or found by search.</p>
+      <p>{peer.kind === 'group' ? t('encryption.offerGroup') : t('encryption.offerDirect', { name: peer.name })}</p>
+      <p class="soft">{t('encryption.limits')}</p>
       {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-      <button class="main" onclick={enable} disabled={busy}>Encrypt it</button>
+      <button class="main" onclick={enable} disabled={busy}>{t('encryption.enable')}</button>
     {/if}
   </div>
 </Sheet>

@@ -2,7 +2,8 @@
 <script lang="ts">
   import { untrack } from 'svelte'
   import { SynodError } from '@synod/sdk'
-  import type { Chat } from './chat.svelte'
+  import type { Chat } from '../chat.svelte'
+  import { t } from '../i18n'
 
   const { chat }: { chat: Chat } = $props()
   let registering = $state(false)
@@ -29,28 +30,29 @@
 
   /** Returns this browser's name for the session list. */
   function device(): string {
-    const browser = /(Firefox|Edg|OPR|Chrome|Safari)\//.exec(navigator.userAgent)?.[1] ?? 'Browser'
+    const browser = /(Firefox|Edg|OPR|Chrome|Safari)\//.exec(navigator.userAgent)?.[1]
     const system = /(Android|iPhone|iPad|Windows|Mac OS X|Linux)/.exec(navigator.userAgent)?.[1] ?? ''
-    return `${browser.replace('Edg', 'Edge').replace('OPR', 'Opera')}${system && ` on ${system.replace(' OS X', '')}`}`
+    const name = browser?.replace('Edg', 'Edge').replace('OPR', 'Opera') ?? t('signIn.unknownBrowser')
+    return system ? t('signIn.deviceName', { browser: name, system: system.replace(' OS X', '') }) : name
   }
 </script>
 
 <main>
   <form onsubmit={submit}>
     <img src="/icon.svg" alt="" width="56" height="56" />
-    <h1>{registering ? 'Create an account' : 'Sign in to Synod'}</h1>
+    <h1>{registering ? t('signIn.register') : t('signIn.title')}</h1>
     {#if chat.owner && !registering}
-      <p class="soft" role="status">You were signed out. The messages of {chat.owner} stay in this browser until another user signs in.</p>
+      <p class="soft" role="status">{t('signIn.signedOut', { name: chat.owner })}</p>
     {/if}
-    <label>Name
-      <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength={registering ? 64 : 255} pattern={registering ? '\\s*[A-Za-z0-9._=+\\/\\-]+\\s*' : undefined} title={registering ? 'Letters, digits and . _ - = + /' : undefined} />
+    <label>{t('signIn.name')}
+      <input bind:value={user} name="username" autocomplete="username" autocapitalize="none" spellcheck="false" required maxlength={registering ? 64 : 255} pattern={registering ? '\\s*[A-Za-z0-9._=+\\/\\-]+\\s*' : undefined} title={registering ? t('signIn.nameRule') : undefined} />
     </label>
-    <label>Password
+    <label>{t('signIn.password')}
       <input bind:value={password} name="password" type="password" autocomplete={registering ? 'new-password' : 'current-password'} required minlength={registering ? 8 : 1} />
     </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-    <button class="main" disabled={busy}>{registering ? 'Create account' : 'Sign in'}</button>
-    <button type="button" onclick={() => { registering = !registering; problem = '' }}>{registering ? 'I have an account' : 'Create an account'}</button>
+    <button class="main" disabled={busy}>{registering ? t('signIn.submitRegistration') : t('signIn.submit')}</button>
+    <button type="button" onclick={() => { registering = !registering; problem = '' }}>{registering ? t('signIn.haveAccount') : t('signIn.register')}</button>
   </form>
 </main>
 

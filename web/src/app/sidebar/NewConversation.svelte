@@ -1,8 +1,9 @@
 <!-- Dialog that starts a direct conversation or creates a group. -->
 <script lang="ts">
-  import type { Chat } from './chat.svelte'
-  import { NAME_LENGTH_MAX } from './format'
-  import Sheet from './Sheet.svelte'
+  import type { Chat } from '../chat.svelte'
+  import { NAME_LENGTH_MAX } from '../format'
+  import Sheet from '../../ui/Sheet.svelte'
+  import { t } from '../i18n'
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
   let names = $state('')
@@ -27,16 +28,16 @@
   }
 </script>
 
-<Sheet title="New conversation" {close}>
+<Sheet title={t('newConversation.title')} {close}>
   <form onsubmit={submit}>
-    <label>Participants
-      <input bind:value={names} required autocapitalize="none" spellcheck="false" placeholder="bob, or several names for a group" />
+    <label>{t('newConversation.participants')}
+      <input bind:value={names} required autocapitalize="none" spellcheck="false" placeholder={t('newConversation.participantsPlaceholder')} />
     </label>
-    <label>Group name (optional)
+    <label>{t('newConversation.groupName')}
       <input bind:value={title} maxlength={NAME_LENGTH_MAX} />
     </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-    <button class="main" disabled={people.length === 0}>{isGroup ? 'Create group' : 'Start conversation'}</button>
+    <button class="main" disabled={people.length === 0}>{isGroup ? t('newConversation.createGroup') : t('newConversation.start')}</button>
   </form>
 </Sheet>
 

@@ -1,0 +1,36 @@
+<!-- One conversation: header, message log and composer. -->
+<script lang="ts">
+  import type { Conversation, Message } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Composer from '../composer/Composer.svelte'
+  import ConversationHeader from './ConversationHeader.svelte'
+  import MessageLog from './MessageLog.svelte'
+  import { t } from '../i18n'
+
+  const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
+  let log: MessageLog
+  let composer = $state<Composer>()!
+  let replying = $state.raw<Message | undefined>()
+  let editing = $state.raw<Message | undefined>()
+
+  function reply(message: Message) { editing = undefined; replying = message; composer?.focus() }
+  function edit(message: Message) { replying = undefined; editing = message; composer?.focus() }
+</script>
+
+<section aria-label={t('conversation.label', { title: conversation.title })}>
+  <ConversationHeader {chat} {conversation} />
+  <MessageLog bind:this={log} {chat} {conversation} {reply} {edit} />
+  {#if chat.notice}<p class="note problem" role="alert">{chat.notice}</p>{/if}
+  {#if conversation.left}
+    <p class="note">{t('conversation.left')}</p>
+  {:else if conversation.kind === 'channel' && !conversation.canPost}
+    <p class="note">{t('conversation.readOnly')}</p>
+  {:else}
+    <Composer bind:this={composer} {chat} {conversation} bind:replying bind:editing sent={() => log?.showNewest()} />
+  {/if}
+</section>
+
+<style>
+  section { position: relative; display: flex; flex-direction: column; min-height: 0; min-width: 0; }
+  .note { margin: 1rem auto 0.6rem; font-size: 0.82rem; font-weight: 500; color: var(--soft); text-align: center; overflow-wrap: anywhere; }
+</style>

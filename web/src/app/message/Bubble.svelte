@@ -1,0 +1,78 @@
+<!-- One message with its delivery state, content and actions. -->
+<script lang="ts">
+  import type { Conversation, Message } from '@synod/sdk'
+  import Attachment from './Attachment.svelte'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import MessageActions from './MessageActions.svelte'
+  import MessagePreview from '../common/MessagePreview.svelte'
+  import MessageText from './MessageText.svelte'
+  import type { TimelineItem } from '../conversation/timeline'
+  import { formatDateTime, formatSize, formatTime, messageSummary } from '../format'
+  import { t } from '../i18n'
+
+  interface Props {
+    chat: Chat; conversation: Conversation; item: Extract<TimelineItem, { kind: 'message' | 'waiting' }>
+    reply: (message: Message) => void; edit: (message: Message) => void
+  }
+  const { chat, conversation, item, reply, edit }: Props = $props()
+
+  const stored = $derived(item.kind === 'message' ? item.message : undefined)
+  const outgoing = $derived(item.kind === 'waiting' ? item.message : undefined)
+  const own = $derived(item.kind === 'waiting' || item.own)
+  const deleted = $derived(stored?.deleted ?? false)
+  const unreadable = $derived((['before', 'gone', 'forged', 'clear'] as const).find((reason) => reason === stored?.encryption))
+  const follows = $derived(item.kind === 'message' && item.follows)
+</script>
+
+<article class:own class:follows data-state={item.state} id={stored && `message-${stored.seq}`} tabindex="-1">
+  <div class="bubble">
+    {#if !own && !follows && conversation.peer.kind === 'group'}<p class="sender small"><bdi>{stored?.sender}</bdi></p>{/if}
+    {#if item.message.replyTo > 0 && !deleted}
+      <button class="quote small" onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}>
+        {#if item.repliedTo}<MessagePreview who={item.repliedTo.sender} what={messageSummary(item.repliedTo)} />{:else}{t('bubble.earlierMessage')}{/if}
+      </button>
+    {/if}
+    {#if deleted}
+      <p class="soft">{t('bubble.deleted')}</p>
+    {:else if unreadable}
+      <p class="soft sealed"><Icon name="lock" size={16} /> {t(`bubble.unreadable.${unreadable}`)}</p>
+    {:else}
+      {#each stored?.uris ?? [] as uri, at (`${at} ${uri}`)}<Attachment {chat} {uri} attachments={stored?.attachments} />{/each}
+      {#each outgoing?.files ?? [] as file, at (at)}
+        <p class="file"><Icon name="file" /> <span class="cut">{file.name}</span> <span class="small soft">{formatSize(file.size)}</span></p>
+      {/each}
+      {#if outgoing?.files.some((file) => !file.uri) && !outgoing.problem}
+        <progress value={chat.progress.get(outgoing.messageId) ?? 0} aria-label={t('bubble.upload')}></progress>
+      {/if}
+      {#if item.message.text}
+        <MessageText text={item.message.text} />
+      {/if}
+    {/if}
+    <p class="foot small soft">
+      {#if stored && stored.edits > 0 && !deleted}<span>{t('bubble.edited')}</span>{/if}
+      <time datetime={new Date(item.message.at).toISOString()} title={formatDateTime(item.message.at)}>{formatTime(item.message.at)}</time>
+      {#if item.state}<span class="state {item.state}" title={t(`bubble.state.${item.state}`)}><Icon name={item.state} size={16} /><span class="sr-only">{t(`bubble.state.${item.state}`)}</span></span>{/if}
+    </p>
+  </div>
+
+  <MessageActions {chat} {conversation} {stored} {outgoing} {own} {reply} {edit} />
+</article>
+
+<style>
+  article { display: grid; grid-template-columns: minmax(0, auto) auto 1fr; align-items: center; margin-top: 0.7rem; }
+  .follows { margin-top: 0.2rem; }
+  .own { grid-template-columns: 1fr auto minmax(0, auto); }
+  .bubble { grid-row: 1; max-width: min(38rem, 74vw); padding: 0.5rem 0.85rem 0.35rem; border-radius: var(--round); background: var(--panel); border: 1px solid var(--line); overflow-wrap: anywhere; }
+  .own .bubble { grid-column: 3; background: var(--own); border-color: transparent; }
+  .sender { font-weight: 600; color: var(--accent); }
+  .sealed, .file { display: flex; align-items: center; gap: 0.4rem; }
+  article:focus-visible { outline: none; }
+  article:focus-visible .bubble { outline: 2px solid var(--accent); }
+  .quote { display: block; max-width: 100%; min-height: 0; margin: 0.1rem 0 0.3rem; padding: 0 0.6rem; border-radius: 0; text-align: start; border-inline-start: 3px solid var(--accent); color: var(--soft); }
+  .foot { display: flex; justify-content: flex-end; gap: 0.4rem; font-size: 0.75rem; }
+  .own .bubble :global(.soft) { color: light-dark(#4a5653, #b9c6c1); }
+  .state.read { color: var(--accent); }
+  .state.failed { color: var(--bad); }
+  progress { width: 100%; height: 0.4rem; }
+</style>

@@ -1,0 +1,94 @@
+<!--
+  A message's reactions and action menu, or the actions of a message that is not sent yet. The
+  elements are cells of the grid of `Bubble`.
+-->
+<script lang="ts">
+  import { tick } from 'svelte'
+  import type { Conversation, Message, PendingMessage } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import { formatList, formatNumber, formatProblem } from '../format'
+  import { t } from '../i18n'
+
+  interface Props {
+    chat: Chat; conversation: Conversation; stored: Message | undefined; outgoing: PendingMessage | undefined; own: boolean
+    reply: (message: Message) => void; edit: (message: Message) => void
+  }
+  const { chat, conversation, stored, outgoing, own, reply, edit }: Props = $props()
+  const REACTIONS = ['👍', '❤️', '😂', '😮', '😢', '🙏']
+
+  let open = $state(false)
+  let more: HTMLButtonElement | undefined = $state()
+  let tools: HTMLElement | undefined = $state()
+  const hasComposer = $derived(conversation.kind !== 'channel' || conversation.canPost)
+  const reactions = $derived.by(() => {
+    const usersByReaction = new Map<string, string[]>()
+    for (const { user, text } of stored?.reactions ?? []) usersByReaction.set(text, [...(usersByReaction.get(text) ?? []), user])
+    return [...usersByReaction]
+  })
+
+  async function toggle() {
+    open = !open
+    await tick()
+    if (open) tools?.querySelector('button')?.focus()
+    else more?.focus()
+  }
+  function finish(change: Promise<void>) {
+    change.catch((error: unknown) => chat.showError(error))
+    open = false
+    more?.focus()
+  }
+  function react(text: string) {
+    const mine = stored?.reactions.find((reaction) => reaction.user === chat.me)?.text
+    if (stored) finish(chat.client.react(stored, mine === text ? null : text))
+  }
+</script>
+
+{#if stored && !stored.deleted && !conversation.left}
+  <button class="icon more" bind:this={more} onclick={toggle} aria-expanded={open} aria-label={t('actions.open')}><Icon name="more" size={18} /></button>
+{/if}
+{#if reactions.length > 0}
+  <div class="reactions">
+    {#each reactions as [text, users] (text)}
+      <button class="small" onclick={() => react(text)} aria-pressed={users.includes(chat.me)} aria-label={t('actions.reactedBy', { reaction: text, users: formatList(users) })}
+        title={formatList(users)}>{text} {formatNumber(users.length)}</button>
+    {/each}
+  </div>
+{/if}
+{#if open && stored}
+  <div class="tools" bind:this={tools} role="toolbar" tabindex="-1" aria-label={t('actions.label')} onkeydown={(event) => { if (event.key === 'Escape') void toggle() }}>
+    {#if !conversation.encrypted}
+      {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label={t('actions.react', { reaction: text })}>{text}</button>{/each}
+    {/if}
+    {#if hasComposer}<button onclick={() => { open = false; reply(stored) }}>{t('actions.reply')}</button>{/if}
+    {#if hasComposer && own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>{t('actions.edit')}</button>{/if}
+    {#if own}<button class="bad" onclick={() => finish(chat.client.delete(stored))}>{t('actions.delete')}</button>{/if}
+  </div>
+{/if}
+{#if outgoing?.problem}
+  <div class="tools" role="alert">
+    <span class="problem small">{formatProblem(outgoing.problem)}</span>
+    <button onclick={() => chat.client.retry(outgoing.messageId)}>{t('actions.retry')}</button>
+    <button class="bad" onclick={() => chat.client.discard(outgoing.messageId)}>{t('actions.discard')}</button>
+  </div>
+{:else if outgoing?.status === 'queued'}
+  <div class="tools late"><button class="small" onclick={() => chat.client.discard(outgoing.messageId)}>{t('actions.doNotSend')}</button></div>
+{/if}
+
+<style>
+  :global(.own) > .more { grid-column: 2; grid-row: 1; }
+  :global(.own) > .reactions, :global(.own) > .tools { justify-self: end; }
+  /* Stacked combining marks must not paint over other messages. */
+  .reactions button { overflow: clip; overflow-clip-margin: 0.25rem; }
+  .more { width: 2rem; height: 2rem; color: var(--soft); opacity: 0; }
+  :global(article:hover) .more, .more:focus-visible, .more[aria-expanded='true'] { opacity: 1; }
+  @media (hover: none) { .more { opacity: 0.7; } }
+  .reactions, .tools { grid-column: 1 / -1; display: flex; flex-wrap: wrap; align-items: center; gap: 0.25rem; margin-top: 0.25rem; }
+  .reactions button { padding: 0.1rem 0.55rem; border: 1px solid var(--line); background: var(--panel); border-radius: 1rem; }
+  .reactions button[aria-pressed='true'] { border-color: var(--accent); background: var(--own); }
+  .tools:has(button + button) { padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); }
+  .tools .problem { padding: 0 0.5rem; }
+  /* Delay the button, so that the layout does not shift for messages that are sent immediately. */
+  .late { animation: late 0s 1.5s backwards; }
+  @keyframes late { from { height: 0; margin: 0; overflow: hidden; visibility: hidden; } }
+</style>
