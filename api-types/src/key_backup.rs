@@ -25,6 +25,17 @@ pub struct KeyBackup {
     pub bytes: u64,
 }
 
+impl From<chat::KeyBackup> for KeyBackup {
+    fn from(backup: chat::KeyBackup) -> Self {
+        Self {
+            key_id: BackupKeyId(backup.key_id.to_string()),
+            created_at: backup.created_at.into(),
+            entries: backup.size.entries,
+            bytes: backup.size.bytes,
+        }
+    }
+}
+
 /// Creates a key backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -39,8 +50,8 @@ pub struct CreateKeyBackupRequest {
 /// An entry of a key backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct KeyBackupEntry {
-    /// The id: 1 to 160 printable ASCII characters without spaces.
-    #[schema(pattern = "^[!-~]{1,160}$")]
+    /// The id: 1 to 160 bytes.
+    #[schema(min_length = 1)]
     pub id: String,
     /// The encrypted content, in standard base64.
     pub data: Base64,
@@ -66,13 +77,11 @@ pub struct UpdateKeyBackupRequest {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct KeyBackupQuery {
-    /// Only entries whose ids start with this.
+    /// Only entries whose ids start with this. At most 160 bytes.
     #[serde(default, deserialize_with = "query::cursor")]
-    #[param(pattern = "^[!-~]{0,160}$")]
     pub prefix: Option<String>,
     /// Only entries with greater ids: the `next` of the previous page.
     #[serde(default, deserialize_with = "query::cursor")]
-    #[param(pattern = "^[!-~]{0,160}$")]
     pub after: Option<String>,
     /// The maximum number of entries. A page of large entries has fewer.
     #[serde(default, deserialize_with = "query::limit")]

@@ -43,5 +43,7 @@ const _: () = {
     assert!(limits::HANDSHAKE_BYTES_MAX.div_ceil(3) * 4 == 524_288);
     assert!(limits::REPORT_REASON_BYTES_MAX == 4096);
     assert!(limits::KEY_PACKAGE_BYTES_MAX == 2048);
+    assert!(limits::BACKUP_ID_BYTES_MAX == 160 && limits::BACKUP_BATCH_ENTRIES_MAX == 500);
+    assert!(limits::BACKUP_BATCH_BYTES_MAX == 256 * 1024);
     assert!(limits::REGISTRATIONS_MAX == 10 && limits::PUSH_TOKEN_BYTES_MAX == 1024);
 };

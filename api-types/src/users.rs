@@ -56,13 +56,15 @@ pub struct UserSettings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StorageUsage {
-    /// The sum of `fileBytes` and `messageBytes`.
+    /// The sum of `fileBytes`, `messageBytes` and `keyBackupBytes`.
     pub used_bytes: u64,
     /// The bytes of uploaded files, including unfinished uploads.
     pub file_bytes: u64,
     /// The bytes of messages, changes and groups. Each conversation updates its share in steps of at
     /// least 4 KiB.
     pub message_bytes: u64,
+    /// The bytes of the key backup.
+    pub key_backup_bytes: u64,
     /// The quota.
     pub quota_bytes: u64,
 }

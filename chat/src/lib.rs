@@ -35,6 +35,7 @@ mod feed;
 mod fingerprint;
 mod hex;
 mod id;
+mod key_backup;
 pub mod limits;
 mod message;
 mod mls;
@@ -72,6 +73,10 @@ pub use event::{
 pub use feed::{EventSubject, EventType, FeedEvent, UserSummary, conversation_events, user_event};
 pub use fingerprint::Fingerprint;
 pub use id::{DeviceId, GroupId, IdError, MessageId, UserId};
+pub use key_backup::{
+    BackupEntryId, BackupEntryWrite, BackupKeyId, BackupSize, KeyBackup, KeyBackupCommand,
+    KeyBackupState, apply_key_backup,
+};
 pub use message::{Attachment, Body, Message};
 pub use mls::{EncryptedPayload, Handshake, MlsContent, mls_base_epoch, mls_group_id};
 pub use name::{NAME_CLAIM_LEASE_MS, NameClaim, claim_name};

@@ -32,6 +32,15 @@ pub const UNREADABLE_RANGES_MAX: usize = 32;
 /// the rest is for extensions.
 pub const KEY_PACKAGE_BYTES_MAX: usize = 2048;
 
+/// Maximum length of the id of a key backup's entry. It is part of a storage key.
+pub const BACKUP_ID_BYTES_MAX: usize = 160;
+
+/// Maximum number of a key backup's entries that one command writes or one page holds.
+pub const BACKUP_BATCH_ENTRIES_MAX: usize = 500;
+
+/// Maximum size of the data that one command stores in a key backup: more than the largest message.
+pub const BACKUP_BATCH_BYTES_MAX: usize = 256 * 1024;
+
 /// Maximum number of members of a group. Bounds the cost of a confirmation, which may scan all
 /// members.
 pub const MEMBERS_MAX: usize = 1024;
@@ -203,6 +212,12 @@ const _: () = assert!(
 const _: () = assert!(
     CHANNEL_BATCH_MAX < MEMBERS_MAX,
     "the creation of a channel must be no larger than that of the largest group"
+);
+const _: () = assert!(
+    MESSAGE_BYTES_MAX < BACKUP_BATCH_BYTES_MAX
+        && BACKUP_BATCH_BYTES_MAX + BACKUP_BATCH_ENTRIES_MAX * (BACKUP_ID_BYTES_MAX + 16)
+            <= HANDSHAKE_BYTES_MAX,
+    "an update of a key backup must hold any message, and be no larger than the largest handshake"
 );
 const _: () = assert!(MEMBERS_MAX >= 2, "a direct conversation has two members");
 const _: () = assert!(DEVICES_MAX >= 1, "a user needs a device to send messages");

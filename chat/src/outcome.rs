@@ -51,6 +51,8 @@ pub enum Conflict {
     ChangeIdUsed,
     /// This device id or push registration id is already in use with different data.
     DeviceUsed,
+    /// The user's key backup has another key than the command names.
+    OtherBackupKey,
 }
 
 macro_rules! refusals {
@@ -200,6 +202,8 @@ refusals! {
     NotTheReceiver = "not_the_receiver",
     /// The conversation id does not match the names in the command.
     WrongConversation = "wrong_conversation",
+    /// The user has no key backup.
+    NoKeyBackup = "no_key_backup",
 }
 
 impl fmt::Display for Refusal {
@@ -219,14 +223,21 @@ impl Conflict {
             Self::MessageIdUsed => "message_id_used",
             Self::ChangeIdUsed => "change_id_used",
             Self::DeviceUsed => "device_used",
+            Self::OtherBackupKey => "other_backup_key",
         }
     }
 
     /// Parses a code. Returns `None` for a code that this version does not know.
     pub fn from_code(code: &str) -> Option<Self> {
-        [Self::OrderUsed, Self::MessageIdUsed, Self::ChangeIdUsed, Self::DeviceUsed]
-            .into_iter()
-            .find(|conflict| conflict.code() == code)
+        [
+            Self::OrderUsed,
+            Self::MessageIdUsed,
+            Self::ChangeIdUsed,
+            Self::DeviceUsed,
+            Self::OtherBackupKey,
+        ]
+        .into_iter()
+        .find(|conflict| conflict.code() == code)
     }
 }
 
@@ -284,6 +295,7 @@ mod tests {
             Conflict::MessageIdUsed,
             Conflict::ChangeIdUsed,
             Conflict::DeviceUsed,
+            Conflict::OtherBackupKey,
         ] {
             assert_eq!(Conflict::from_code(conflict.code()), Some(conflict));
         }

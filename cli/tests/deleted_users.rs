@@ -142,13 +142,23 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     assert_eq!(backend.ok(&moderate, json!({})), backend.ok(&moderate, json!({})));
     assert_eq!(ann.history("bob")[1]["deleted"], true);
 
+    // Ann's key backup has more entries than one command purges.
+    let key_id = "1".repeat(32);
+    ann.ok("PUT /v1/users/me/key-backup", json!({ "keyId": key_id }));
+    for prefix in ["a", "b"] {
+        let entry = |number: u32| json!({ "id": format!("{prefix}{number}"), "data": "AA==" });
+        let put: Vec<Value> = (0..300).map(entry).collect();
+        ann.ok("PATCH /v1/users/me/key-backup/entries", json!({ "keyId": key_id, "put": put }));
+    }
+
     let export = stdout(&home.run(&["user", "export", "ann"]));
     let mut counts = BTreeMap::new();
     for line in export.lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON")) {
         *counts.entry(line["type"].as_str().expect("a type").to_owned()).or_insert(0) += 1;
     }
-    let expected =
-        json!({ "profile": 1, "membership": 3, "message": MESSAGES + 2, "file": 2, "end": 1 });
+    let expected = json!({
+        "profile": 1, "membership": 3, "message": MESSAGES + 2, "file": 2, "keyBackup": 1, "end": 1,
+    });
     assert_eq!(json!(counts), expected);
     assert!(export.contains("secret of the past") && !export.contains("stays"));
 
@@ -247,4 +257,5 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
         serde_json::from_str(&stdout(&home.run(&["inspect", data, "--json"]))).expect("JSON");
     let rows = &report["tables"]["rows"];
     assert!(rows["producer"] == 2 || rows["producer"] == 3, "{rows}");
+    assert!(rows["key-backup"].is_null() && rows["key-backup-entry"].is_null(), "{rows}");
 }

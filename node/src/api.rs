@@ -25,6 +25,7 @@ pub(crate) mod fake;
 mod groups;
 mod hooks;
 mod invitations;
+mod key_backup;
 mod members;
 mod messages;
 mod mute;
@@ -230,6 +231,11 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(events::create_webhook)).with_scope(ApiScope::Events),
         Route::new(routes!(events::list_webhooks)).with_scope(ApiScope::Events),
         Route::new(routes!(events::delete_webhook)).with_scope(ApiScope::Events),
+        Route::new(routes!(key_backup::show)).with_session(),
+        Route::new(routes!(key_backup::create)).with_session(),
+        Route::new(routes!(key_backup::delete)).with_session(),
+        Route::new(routes!(key_backup::update_entries)).with_session(),
+        Route::new(routes!(key_backup::list_entries)).with_session(),
         Route::new(routes!(web_transport::show)),
         Route::new(routes!(api_docs::handlers::openapi)),
         Route::new(routes!(api_docs::handlers::asyncapi)),
@@ -249,6 +255,8 @@ pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<Batch<groups::ReadDepartures>>();
     server.register::<invitations::AuthorizeInvitation>();
     server.register::<invitations::PreviewInvitation>();
+    server.register::<key_backup::ReadBackupEntries>();
+    server.register::<key_backup::ReadKeyBackup>();
     server.register::<members::ReadMemberPage>();
     server.register::<messages::ReadMessage>();
     server.register::<proposals::ReadRoster>();

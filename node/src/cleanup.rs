@@ -1,5 +1,5 @@
 //! Cleans up after deleted users and ended devices, in shards other than the user's own (decision
-//! 0064).
+//! 0064). Also purges the entries of key backups that were replaced or deleted.
 //!
 //! The user's shard records that work is pending ([`chat::Cleanup`]) and indexes such users. The
 //! shard's leader finds them from events and from a scan of the index, and runs a pass for each.

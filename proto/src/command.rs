@@ -7,6 +7,7 @@
 mod asset;
 mod conversation;
 mod feed;
+mod key_backup;
 mod push;
 mod user;
 
@@ -14,8 +15,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{
-    AssetCommand, AssetId, ConversationId, Fence, MessageOp, ReportCommand, StorageCommand,
-    UsageReport, UserCommand, UserId,
+    AssetCommand, AssetId, ConversationId, Fence, KeyBackupCommand, MessageOp, ReportCommand,
+    StorageCommand, UsageReport, UserCommand, UserId,
 };
 use cluster_config::GroupId;
 use prost::Message as _;
@@ -105,6 +106,13 @@ pub enum Command {
         /// The slots to transfer. Never empty.
         slots: Range<u16>,
     },
+    /// A command for a user's key backup.
+    KeyBackup {
+        /// The user.
+        user: UserId,
+        /// The command to apply.
+        command: KeyBackupCommand,
+    },
 }
 
 impl Command {
@@ -127,6 +135,7 @@ impl Command {
             Command::TrimFeed { before } => feed::encode_trim(*before),
             Command::Webhook { id, command } => feed::encode_webhook(*id, command),
             Command::Split { to, slots } => encode_split(*to, slots),
+            Command::KeyBackup { user, command } => key_backup::encode(user, command),
         }
     }
 
@@ -166,6 +175,10 @@ impl Command {
             Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
             Command::Report(command) => matches!(command, ReportCommand::Create(_)),
             Command::ReportUsage { .. } => false,
+            Command::KeyBackup { command: KeyBackupCommand::Update { entries, .. }, .. } => {
+                entries.values().any(Option::is_some)
+            }
+            Command::KeyBackup { .. } => false,
             Command::ClaimName { .. } => true,
             Command::TrimFeed { .. } | Command::Webhook { .. } => false,
             Command::RaiseFence { .. } | Command::OutboxDone(_) | Command::Split { .. } => false,
@@ -249,6 +262,7 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
         }
         log::command::Command::Webhook(command) => feed::webhook_command_from_wire(command),
         log::command::Command::Split(split) => split_from_wire(split),
+        log::command::Command::KeyBackup(command) => key_backup::from_wire(command),
     }
 }
 

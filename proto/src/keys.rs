@@ -49,6 +49,8 @@
 //! [slot u16] 0xd0 [user] 0x00 [conversation 16]                    former conversation
 //! [slot u16] 0xd1 [user] 0x00                                      pending cleanup index
 //! [slot u16] 0xd8 [user] 0x00 [conversation 16]                    usage report
+//! [slot u16] 0xe8 [user] 0x00 0x00                                 key backup
+//! [slot u16] 0xe8 [user] 0x00 0x01 [generation u64] [entry id]     entry of a key backup
 //! 0xFFFF     0x01 [group u32]                                      applied state of a Raft group
 //! 0xFFFF     0x02 [group u32] [number u64]                         outbox item of a Raft group
 //! 0xFFFF     0x03 [group u32] [key]                                staged snapshot row
@@ -82,6 +84,7 @@ mod group_custom;
 mod group_info;
 mod head;
 mod installing;
+mod key_backup;
 mod link;
 mod member;
 mod message;
@@ -126,6 +129,9 @@ pub use group_custom::{decode_group_custom, group_custom};
 pub use group_info::{decode_group_info, group_info};
 pub use head::{conversation_states_range, decode_head, head};
 pub use installing::{decode_installing, installing};
+pub use key_backup::{
+    key_backup, key_backup_entry, key_backup_entry_range, key_backup_generation_range,
+};
 pub use link::{decode_link, link, link_range};
 pub use member::{decode_member, member, member_range};
 pub use message::{all_messages_range, decode_message, message, message_range};

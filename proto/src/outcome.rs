@@ -126,6 +126,7 @@ mod tests {
             Conflict::MessageIdUsed,
             Conflict::ChangeIdUsed,
             Conflict::DeviceUsed,
+            Conflict::OtherBackupKey,
         ];
         let all = [Outcome::Accepted(commit_info), Outcome::Duplicate(commit_info)]
             .into_iter()

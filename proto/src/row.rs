@@ -9,6 +9,7 @@ mod conversation;
 pub(crate) mod feed;
 mod group;
 mod group_custom;
+mod key_backup;
 mod message;
 mod moderation;
 mod push;
@@ -37,6 +38,8 @@ pub use group::{
     decode_applied, decode_outbox_item, encode_applied, encode_outbox_item, owned_slots,
 };
 pub use group_custom::{decode_group_custom, encode_group_custom};
+pub(crate) use key_backup::{backup_key_from_wire, backup_key_to_wire};
+pub use key_backup::{decode_key_backup, encode_key_backup};
 pub use message::{decode_message, decode_message_ref, encode_message, encode_message_ref};
 pub use moderation::{
     decode_block_list_entry, decode_blocks, decode_departure, decode_last_report,

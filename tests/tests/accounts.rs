@@ -296,7 +296,7 @@ async fn wrong_field_types_are_refused_and_unknown_fields_ignored() {
 async fn bad_requests_paths_and_methods_return_problem_details() {
     let cluster = SharedCluster::acquire().await;
     let client = cluster.create_user(3, "clumsy").await;
-    let huge = format!("{{\"userId\":\"{}\"}}", "x".repeat(300 << 10));
+    let huge = format!("{{\"userId\":\"{}\"}}", "x".repeat(460 << 10));
     let cases = [
         ("POST", "/v1/users", "{\"userId\":", 400, "invalid_request"),
         ("POST", "/v1/users", "[1]", 400, "invalid_request"),

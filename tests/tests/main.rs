@@ -23,6 +23,7 @@ mod failover;
 mod groups;
 mod history;
 mod issuers;
+mod key_backup;
 mod limits;
 mod messages;
 mod offline;

@@ -18,12 +18,14 @@ pub struct StorageUsage {
     pub assets: u64,
     /// Bytes charged for messages, changes and groups, as last reported by their conversations.
     pub message_bytes: u64,
+    /// Bytes charged for the entries of the key backup.
+    pub key_backup_bytes: u64,
 }
 
 impl StorageUsage {
     /// Returns all bytes that count against the quota.
     pub fn total(&self) -> u64 {
-        self.bytes.saturating_add(self.message_bytes)
+        self.bytes.saturating_add(self.message_bytes).saturating_add(self.key_backup_bytes)
     }
 }
 

@@ -137,7 +137,7 @@ fn quota_charges_each_asset_once_and_release_refunds_it() {
     let (outcome, after) = apply(&mut one, reserve(6_000));
     assert_eq!(
         (outcome, after),
-        (accepted.clone(), StorageUsage { bytes: 6_000, assets: 1, message_bytes: 0 })
+        (accepted.clone(), StorageUsage { bytes: 6_000, assets: 1, ..StorageUsage::default() })
     );
     let (outcome, after) = apply(&mut one, reserve(6_000));
     assert!(matches!(outcome, Outcome::Duplicate(_)) && after.assets == 1);

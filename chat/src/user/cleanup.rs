@@ -19,7 +19,7 @@ use crate::outcome::Refusal;
 pub struct Cleanup {
     /// The devices whose sessions have ended and whose rows may remain, with the time of the end.
     pub ended: BTreeMap<DeviceId, Timestamp>,
-    /// How many times a pass over the conversations of the deleted user was requested.
+    /// How many times a pass was requested, for the deleted user or for a discarded key backup.
     pub requested: u64,
     /// The value of `requested` at the start of the last complete pass.
     pub finished: u64,
@@ -56,7 +56,10 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     let ended: BTreeSet<DeviceId> = std::mem::take(&mut user.devices).into_keys().collect();
     let push = push::remove_all(user);
     user.state = AccountState::Deleted;
-    user.cleanup = Cleanup { requested: 1, erase, ..Cleanup::default() };
+    // The count continues, so that a pass that started earlier does not finish this request.
+    user.cleanup.requested += 1;
+    user.cleanup.erase = erase;
+    user.cleanup.ended.clear();
     user.password_hash.clear();
     user.display_name.clear();
     (user.custom, user.issuer_name) = (None, None);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use api_types::admin_users::User;
 use api_types::groups::{GroupKind, Role};
+use api_types::key_backup::KeyBackup;
 use api_types::scalars;
 use axum::body::Body;
 use axum::extract::State;
@@ -24,6 +25,7 @@ use store::StoreError;
 use super::ApiState;
 use super::caller::Backend;
 use super::extract::{PathParam, parse_user_id};
+use super::key_backup::read_backup;
 use super::problems::ApiError;
 use crate::shard::history::batch::{KeyRead, read_keys};
 use crate::shard::history::{self, DeliveryStatuses, Participation, Replica, SentMessages};
@@ -36,7 +38,8 @@ const FILES_PER_PAGE: usize = 128;
 ///
 /// Each line is a JSON object with a `type`: first `profile`; then a `membership` for each
 /// conversation that the user is or was in, followed by a `message` for each of their own messages
-/// there; then a `file` for each upload; and last `end`. An export without that line has failed.
+/// there; then a `file` for each upload; then a `keyBackup`, without its encrypted entries, if the
+/// user has one; and last `end`. An export without that line has failed.
 #[utoipa::path(
     get,
     path = "/v1/admin/users/{user}/export",
@@ -87,6 +90,10 @@ impl Export {
         let uploads = state.assets.uploads_of(&user).await?;
         for ids in uploads.chunks(FILES_PER_PAGE) {
             self.write_files(ids).await?;
+        }
+        if let Some(backup) = read_backup(&state, &user).await? {
+            let backup = json!(KeyBackup::from(backup)).to_string();
+            self.write(line("keyBackup", &backup)).await?;
         }
         self.write("{\"type\":\"end\"}\n".to_owned()).await
     }

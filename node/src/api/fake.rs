@@ -563,6 +563,15 @@ impl FakeCluster {
             proto::Command::Storage { user, asset, command } => {
                 self.apply_storage((user, asset), &command)
             }
+            // The fake stores no key backups, so each command finds none.
+            proto::Command::KeyBackup { user, command } => chat::apply_key_backup(
+                self.state.lock().users.get_mut(&user),
+                &mut chat::KeyBackupState::default(),
+                &mut StorageUsage::default(),
+                self.clock.now(),
+                &command,
+                chat::BackupSize::default(),
+            ),
             proto::Command::Report(command) => {
                 self.state.lock().moderation.apply_report(self.clock.now(), command)
             }

@@ -76,6 +76,7 @@ pub(super) async fn storage(
         used_bytes: usage.total(),
         file_bytes: usage.bytes,
         message_bytes: usage.message_bytes,
+        key_backup_bytes: usage.key_backup_bytes,
         quota_bytes: (state.settings)().storage_quota_bytes,
     }))
 }

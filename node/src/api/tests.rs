@@ -366,7 +366,7 @@ async fn invalid_request_names_the_field() {
     let members = json!({ "name": "x", "members": "bob" });
     let rejected = send_json(&state, "POST", "/v1/groups", Some(&token), members).await;
     assert_eq!(text(&rejected.body, "field"), "members");
-    let large = Request::post("/v1/users").body(Body::from(vec![b' '; 300 << 10])).expect("valid");
+    let large = Request::post("/v1/users").body(Body::from(vec![b' '; 460 << 10])).expect("valid");
     assert_problem(&send(&state, large).await, 413, "too_large");
 }
 

@@ -414,6 +414,8 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Asset(_)
         | Key::StorageUsage(_)
         | Key::StorageCharge(..)
+        | Key::KeyBackup(_)
+        | Key::KeyBackupEntry(..)
         | Key::UsageReport(..)
         | Key::PushUser(_)
         | Key::PushRegistration(..)

@@ -319,6 +319,9 @@ impl StateChecker<'_> {
             Key::UsageReport(..) => drop(row::decode_usage_report(value)?),
             Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
             Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
+            Key::KeyBackup(_) => drop(row::decode_key_backup(value)?),
+            // Only the user's devices can check the data.
+            Key::KeyBackupEntry(..) => {}
             // These rows have no value.
             Key::FormerLink(..) | Key::PendingCleanup(_) => {}
             Key::PushUser(_) => drop(row::decode_push_user(value)?),

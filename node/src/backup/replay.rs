@@ -290,6 +290,7 @@ impl ReplayBounds {
             | Command::ClaimName { .. }
             | Command::Asset { .. }
             | Command::ReportUsage { .. }
+            | Command::KeyBackup { .. }
             | Command::Storage { .. } => {
                 let in_range = self.base.users < index && index <= self.last.users;
                 let in_time = !past_target && !matches!(command, Command::Asset { .. });

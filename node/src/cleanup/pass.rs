@@ -1,11 +1,13 @@
-//! One pass over everything that a user's deletion or ended devices have left to do.
+//! One pass over everything that a user's deletion, ended devices or former key backups have
+//! left to do.
 
 use std::pin::pin;
 
-use chat::limits::ENDED_DEVICES_MAX;
+use chat::limits::{BACKUP_BATCH_ENTRIES_MAX, ENDED_DEVICES_MAX};
 use chat::{
     AccountState, ChangeKind, ChangeNumber, Cleanup, CleanupCommand, Command, ConversationId,
-    ConversationKind, DeviceId, Outcome, Refusal, Seq, Timestamp, UserCommand, UserId,
+    ConversationKind, DeviceId, KeyBackupCommand, Outcome, Refusal, Seq, Timestamp, UserCommand,
+    UserId,
 };
 use futures::future::try_join_all;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
@@ -18,7 +20,7 @@ use tokio::task::yield_now;
 use super::CleanupWorker;
 use crate::shard::history::{self, Participation, SentMessages};
 use crate::shard::problems;
-use crate::shard::proposals::{propose, propose_to_user, require_accepted};
+use crate::shard::proposals::{propose, propose_to_key_backup, propose_to_user, require_accepted};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
 
 /// How long the rows of an ended device stay, so that its commands in flight are applied first. Nodes
@@ -101,6 +103,7 @@ impl CleanupWorker {
         } else {
             self.for_each_conversation(user, Step::RemoveDevices { ended_up_to }).await?;
         }
+        self.purge_key_backups(user, state).await?;
         let finish = UserCommand::FinishCleanup { requested: cleanup.requested, ended_up_to };
         require_accepted(&propose_to_user(self.shards.router(), user, &finish).await?.outcome)
     }
@@ -125,6 +128,32 @@ impl CleanupWorker {
         self.linearize(user).await?;
         let account = self.read_user_rows(user, |shard| shard.user(user))?;
         account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))
+    }
+
+    /// Deletes the entries of the former key backups of `user`, one page per command.
+    async fn purge_key_backups(&self, user: &UserId, state: AccountState) -> Result<(), Problem> {
+        let backup = self.read_user_rows(user, |shard| shard.reader().key_backup(user))?;
+        let mut former = 0..backup.kept_from(state);
+        while let Some(generation) = self.read_user_rows(user, |shard| {
+            shard.reader().first_key_backup_generation(user, former.clone())
+        })? {
+            let mut after = None;
+            loop {
+                let page = self.read_user_rows(user, |shard| {
+                    let limit = BACKUP_BATCH_ENTRIES_MAX;
+                    shard.reader().key_backup_entries(user, generation, "", after.as_ref(), limit)
+                })?;
+                let ids = page.entries.into_iter().map(|(id, _)| id).collect();
+                let purge = KeyBackupCommand::Purge { generation, ids };
+                propose_to_key_backup(self.shards.router(), user, purge).await?;
+                after = page.next;
+                if after.is_none() {
+                    break;
+                }
+            }
+            former.start = generation + 1;
+        }
+        Ok(())
     }
 
     /// Clears the mute flags that remain on a deleted user's list.

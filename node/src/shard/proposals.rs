@@ -1,7 +1,7 @@
 //! Proposes commands on behalf of requests, and retries when the outcome is unknown. Retrying is
 //! safe because the commands are idempotent.
 
-use chat::{CommitInfo, Outcome, UserCommand, UserId};
+use chat::{CommitInfo, KeyBackupCommand, Outcome, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
 
 use super::problems;
@@ -66,4 +66,14 @@ pub(crate) async fn propose_to_user(
     command: &UserCommand,
 ) -> Result<ProposalResult, Problem> {
     propose(router, user.slot(), proto::encode_user_command(user, command)).await
+}
+
+/// Proposes a command for a user's key backup, and converts a refusal or conflict into a problem.
+pub(crate) async fn propose_to_key_backup(
+    router: &Router,
+    user: &UserId,
+    command: KeyBackupCommand,
+) -> Result<(), Problem> {
+    let command = proto::Command::KeyBackup { user: user.clone(), command }.encode();
+    require_accepted(&propose(router, user.slot(), command).await?.outcome)
 }

@@ -28,6 +28,7 @@ mod event;
 mod executor;
 mod feed;
 mod install;
+mod key_backup;
 mod load;
 pub(crate) mod offline;
 mod outbox;
@@ -45,7 +46,7 @@ pub(crate) use event::{Audience, EventBatch, ShardEvent, ShardListener};
 pub(crate) use feed::ShardFeed;
 pub(crate) use install::is_installing;
 pub(crate) use outbox::Outbox;
-pub(crate) use reader::ShardReader;
+pub(crate) use reader::{BackupEntryPage, ShardReader};
 pub(crate) use size_scan::SizeScan;
 pub(crate) use state_machine::ShardStateMachine;
 

@@ -292,6 +292,23 @@ fn moderation_command() -> impl Strategy<Value = Command> {
     })
 }
 
+fn key_backup_command() -> impl Strategy<Value = KeyBackupCommand> {
+    let key = || any::<[u8; 16]>().prop_map(chat::BackupKeyId);
+    let id =
+        || any::<u8>().prop_map(|n| chat::BackupEntryId::parse(&format!("m/{n}")).expect("valid"));
+    let data = proptest::option::of(proptest::collection::vec(any::<u8>(), 0..4));
+    prop_oneof![
+        (key(), proptest::option::of(key()))
+            .prop_map(|(key_id, replaces)| KeyBackupCommand::Create { key_id, replaces }),
+        key().prop_map(|key_id| KeyBackupCommand::Delete { key_id }),
+        (key(), proptest::collection::btree_map(id(), data, 0..4), any::<u64>()).prop_map(
+            |(key_id, entries, quota)| KeyBackupCommand::Update { key_id, entries, quota }
+        ),
+        (any::<u64>(), proptest::collection::btree_set(id(), 0..4))
+            .prop_map(|(generation, ids)| KeyBackupCommand::Purge { generation, ids }),
+    ]
+}
+
 fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         (conversation(), chat_command())
@@ -305,6 +322,8 @@ fn command() -> impl Strategy<Value = Command> {
         (user(), proptest::option::of(user()))
             .prop_map(|(name, unused)| Command::ClaimName { name, unused }),
         moderation_command(),
+        (user(), key_backup_command())
+            .prop_map(|(user, command)| Command::KeyBackup { user, command }),
         any::<u64>().prop_map(Command::OutboxDone),
         (1..u32::MAX, 0..chat::SLOTS, 1..=chat::SLOTS).prop_map(|(to, from, count)| {
             let end = from.saturating_add(count).min(chat::SLOTS);

@@ -63,6 +63,9 @@ pub(super) const REPORT: u8 = 0xcb;
 pub(super) const OPEN_REPORTS: u8 = 0xcc;
 pub(super) const LAST_REPORT: u8 = 0xcd;
 
+/// The state and the entries of key backups.
+pub(super) const KEY_BACKUP: u8 = 0xe8;
+
 /// Kinds under [`RESERVED`].
 pub(super) const APPLIED: u8 = 0x01;
 pub(super) const OUTBOX: u8 = 0x02;

@@ -123,6 +123,10 @@ pub enum Key {
     Scrub,
     /// An audit record.
     Audit(super::AuditId),
+    /// The state of a user's key backup.
+    KeyBackup(UserId),
+    /// An entry of a user's key backup, with its generation.
+    KeyBackupEntry(UserId, u64, chat::BackupEntryId),
 }
 
 /// Parses a key of any kind.
@@ -157,6 +161,7 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         }
         (_, DEPARTURE..=LAST_REPORT) => moderation::parse(key, kind),
         (_, USER) => parse_user(key),
+        (_, super::encoding::KEY_BACKUP) => super::key_backup::parse(key),
         (_, CHANGES) => parse_changes(key),
         (_, ASSETS) => parse_assets(key),
         (_, USAGE_REPORT) => decode_usage_report(key).map(|(user, id)| Key::UsageReport(user, id)),

@@ -19,6 +19,7 @@ fn sample_keys(
 ) -> Vec<(Key, Bytes)> {
     let message_id = chat::MessageId::parse("m 1/ä").expect("valid");
     let group = ::cluster_config::GroupId(7);
+    let entry_id = chat::BackupEntryId::parse("m/ä").expect("valid");
     let seq = chat::Seq(300);
     let asset_id = chat::AssetId::new(*id.as_bytes());
     vec![
@@ -63,6 +64,11 @@ fn sample_keys(
         (Key::PushNotification(user_id.clone(), PUSH, 9), push_notification(&user_id, PUSH, 9)),
         (Key::PushMark(user_id.clone(), PUSH, id), push_mark(&user_id, PUSH, id)),
         (Key::DeadLetter(user_id.clone(), PUSH, 9), dead_letter(&user_id, PUSH, 9)),
+        (Key::KeyBackup(user_id.clone()), key_backup(&user_id)),
+        (
+            Key::KeyBackupEntry(user_id.clone(), 9, entry_id.clone()),
+            key_backup_entry(&user_id, 9, &entry_id),
+        ),
         (Key::Retention(id), retention(id)),
         (Key::GroupInfo(id), group_info(id)),
         (Key::GroupCustom(id), group_custom(id)),

@@ -49,7 +49,7 @@ impl From<&Refusal> for ProblemCode {
             Refusal::Suspended => ProblemCode::Suspended,
             Refusal::NoSuchDevice => ProblemCode::NoSuchDevice,
             Refusal::StaleRefresh => ProblemCode::StaleRefresh,
-            Refusal::NoSuchAsset => ProblemCode::NotFound,
+            Refusal::NoSuchAsset | Refusal::NoKeyBackup => ProblemCode::NotFound,
             // Sessions turn a stale grant into a retryable error before it gets here. Callers that
             // cannot retry see the asset as inaccessible.
             Refusal::AssetNotAccessible | Refusal::StaleGrant => ProblemCode::AssetNotAccessible,
@@ -105,6 +105,7 @@ impl From<&Refusal> for Problem {
                 "you are the channel's last owner; make another member an owner or admin first, or delete the channel".to_owned()
             }
             Refusal::NoSuchAsset => "there is no such asset".to_owned(),
+            Refusal::NoKeyBackup => "you have no key backup".to_owned(),
             Refusal::AssetNotAccessible
             | Refusal::StaleGrant
             | Refusal::NotAMember
@@ -170,6 +171,7 @@ impl From<&Conflict> for Problem {
             Conflict::MessageIdUsed => "this message id was used for another message",
             Conflict::ChangeIdUsed => "this change id was used for another change",
             Conflict::DeviceUsed => "this device id is in use",
+            Conflict::OtherBackupKey => "your key backup has another key; get its current keyId",
         };
         Problem::new(ProblemCode::Conflict, detail)
     }

@@ -118,6 +118,7 @@ pub fn encode_storage_usage(usage: &StorageUsage) -> Bytes {
         bytes: usage.bytes,
         assets: usage.assets,
         message_bytes: usage.message_bytes,
+        key_backup_bytes: usage.key_backup_bytes,
     }
     .encode_to_vec()
     .into()
@@ -129,7 +130,12 @@ pub fn encode_storage_usage(usage: &StorageUsage) -> Bytes {
 /// [`DecodeError`] if the row is malformed.
 pub fn decode_storage_usage(bytes: &[u8]) -> Result<StorageUsage, DecodeError> {
     let row = rows::StorageUsage::decode(bytes).map_err(DecodeError::for_field("storage"))?;
-    Ok(StorageUsage { bytes: row.bytes, assets: row.assets, message_bytes: row.message_bytes })
+    Ok(StorageUsage {
+        bytes: row.bytes,
+        assets: row.assets,
+        message_bytes: row.message_bytes,
+        key_backup_bytes: row.key_backup_bytes,
+    })
 }
 
 /// Encodes one asset's charge against a user's quota.

@@ -189,7 +189,7 @@ cleanup: chat::Cleanup::default(),
             created_at: at,
         };
         prop_assert_eq!(decode_upload(&encode_upload(&upload)), Ok(upload));
-        let storage = StorageUsage { bytes, assets, message_bytes: !bytes };
+        let storage = StorageUsage { bytes, assets, message_bytes: !bytes, key_backup_bytes: !assets };
         prop_assert_eq!(decode_storage_usage(&encode_storage_usage(&storage)), Ok(storage));
         let charge = AssetCharge { bytes, at };
         prop_assert_eq!(decode_storage_charge(&encode_storage_charge(&charge)), Ok(charge));

@@ -88,6 +88,7 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(change_cases());
     cases.extend(settings_cases());
     cases.extend(encryption_cases());
+    cases.extend(key_backup_cases());
     // The order matters: a removed member is missing from all later cases.
     cases.extend(asset_cases());
     cases.extend(push_cases());
@@ -605,6 +606,24 @@ fn encryption_cases() -> Vec<RestCase> {
                 ))
             },
         ),
+    ]
+}
+
+/// Every signed-in user has a backup of their own. The first case creates it.
+fn key_backup_cases() -> Vec<RestCase> {
+    const BACKUP: &str = "/v1/users/me/key-backup";
+    const ENTRIES: &str = "/v1/users/me/key-backup/entries";
+    const KEY_ID: &str = "0123456789abcdef0123456789abcdef";
+    vec![
+        case("PUT", BACKUP, "mine", AccessRule::Authenticated, |_, _| {
+            with_body(BACKUP, json!({ "keyId": KEY_ID }))
+        }),
+        case("PATCH", ENTRIES, "mine", AccessRule::Authenticated, |_, _| {
+            with_body(ENTRIES, json!({ "keyId": KEY_ID, "put": [{ "id": "a", "data": "AA==" }] }))
+        }),
+        case("GET", BACKUP, "mine", AccessRule::Authenticated, |_, _| without_body(BACKUP)),
+        case("GET", ENTRIES, "mine", AccessRule::Authenticated, |_, _| without_body(ENTRIES)),
+        case("DELETE", BACKUP, "mine", AccessRule::Authenticated, |_, _| without_body(BACKUP)),
     ]
 }
 

@@ -18,7 +18,7 @@ use super::websocket_upgrade::overloaded_response;
 use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
 
 /// The most of a request body that is in memory at once, and so the largest JSON body.
-pub const REQUEST_BODY_BYTES_MAX: usize = 288 << 10;
+pub const REQUEST_BODY_BYTES_MAX: usize = 448 << 10;
 /// Bodies up to this size are not charged.
 const UNCOUNTED_BODY_BYTES_MAX: usize = 16 << 10;
 /// How long the body of a rejected request is read and discarded.

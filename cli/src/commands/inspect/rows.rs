@@ -72,6 +72,8 @@ fn key_kind(key: &Key) -> &'static str {
         Key::PushNotification(..) => "notice",
         Key::PushMark(..) => "push-mark",
         Key::DeadLetter(..) => "dead-letter",
+        Key::KeyBackup(_) => "key-backup",
+        Key::KeyBackupEntry(..) => "key-backup-entry",
         Key::Retention(_) => "retained",
         Key::GroupInfo(_) => "group-info",
         Key::GroupCustom(_) => "group-custom",

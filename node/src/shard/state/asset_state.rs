@@ -22,7 +22,7 @@ use super::prefetch::read_row;
 #[derive(Default)]
 pub(super) struct PendingAssetWrites {
     assets: BTreeMap<AssetId, Option<Asset>>,
-    usage: BTreeMap<UserId, StorageUsage>,
+    pub(super) usage: BTreeMap<UserId, StorageUsage>,
     charges: BTreeMap<(UserId, AssetId), Option<AssetCharge>>,
     reports: BTreeMap<(UserId, ConversationId), UsageReport>,
     fences: BTreeMap<ConversationId, Fence>,
@@ -130,7 +130,7 @@ impl CommandExecutor {
         Ok(outcome)
     }
 
-    fn storage_usage(
+    pub(super) fn storage_usage(
         &self,
         user: &UserId,
         writes: &PendingAssetWrites,

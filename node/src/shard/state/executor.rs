@@ -167,6 +167,9 @@ impl CommandExecutor {
                 proto::Command::Storage { user, asset, command } => {
                     self.apply_storage_command((user, asset), at, &command, pending)?
                 }
+                proto::Command::KeyBackup { user, command } => {
+                    self.apply_key_backup_command(&user, at, &command, pending)?
+                }
                 proto::Command::Report(command) => {
                     reports::apply(&*self.tables, at, &command, pending)?
                 }
@@ -295,6 +298,9 @@ impl CommandExecutor {
                 pending.events.push(ShardEvent::PushStateChanged(id.clone()));
             }
         }
+        if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
+            self.remove_key_backup(&id, pending)?;
+        }
         pending.events.extend(applied.event.map(|event| ShardEvent::User { user: id, event }));
         Ok(applied.outcome)
     }
@@ -358,14 +364,19 @@ fn record_cleanup(
         pending.put_former_link(id, *conversation);
     }
     if applied.writes.cleanup {
-        pending.set_cleanup_pending(id, user.cleanup.is_pending());
-        let event = ShardEvent::User { user: id.clone(), event: chat::UserEvent::CleanupPending };
-        pending.events.extend(user.cleanup.is_pending().then_some(event));
+        record_pending_cleanup(id, user, pending);
     }
     if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
         // The profile must leave the disk like the text of a deleted message.
         pending.erased_bytes += 1;
     }
+}
+
+/// Tells the cleanup worker that [`User::cleanup`] has changed.
+pub(super) fn record_pending_cleanup(id: &UserId, user: &User, pending: &mut PendingBatch) {
+    pending.set_cleanup_pending(id, user.cleanup.is_pending());
+    let event = ShardEvent::User { user: id.clone(), event: chat::UserEvent::CleanupPending };
+    pending.events.extend(user.cleanup.is_pending().then_some(event));
 }
 
 /// Has presence watches of a sender checked again if their message ended a passive membership.
@@ -418,6 +429,7 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
         | proto::Command::RaiseFence { conversation: id, .. } => Some(id.slot()),
         proto::Command::User { user, .. }
         | proto::Command::Storage { user, .. }
+        | proto::Command::KeyBackup { user, .. }
         | proto::Command::ReportUsage { user, .. } => Some(user.slot()),
         proto::Command::Report(_) => Some(chat::REPORTS_SLOT),
         proto::Command::Asset { id, .. } => Some(id.slot()),
@@ -444,7 +456,7 @@ fn load_conversation<'a>(
     })
 }
 
-fn load_user<'a>(
+pub(super) fn load_user<'a>(
     users: &'a mut RowCache<UserId, CachedUser>,
     tables: &dyn Tables,
     id: &UserId,

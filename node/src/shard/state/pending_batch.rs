@@ -44,7 +44,7 @@ pub(super) struct PendingBatch {
     overlays: BTreeMap<(ConversationId, Seq), Overlay>,
     /// Messages to be rewritten without their content.
     erased: BTreeMap<(ConversationId, Seq), Arc<Message>>,
-    /// Bytes of the rows of new messages and their deduplication records.
+    /// Bytes of the rows of new messages, their deduplication records and key backup entries.
     pub(super) message_bytes: u64,
     /// Bytes of message content that this batch erases; at least 1 for each erased message.
     pub(super) erased_bytes: u64,

@@ -3,6 +3,7 @@
 //! Results reflect what the local replica has applied and may be stale. A caller that needs fresh
 //! data first performs a linearizable read on the shard's Raft group.
 
+mod key_backup;
 mod moderation;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use proto::row::{self, Account, GroupInfo};
 use store::StoreError;
 use store::tables::{Direction, KeyRange, Tables};
 
+pub(crate) use self::key_backup::BackupEntryPage;
 use super::load::{self, corrupt_row};
 
 /// A cheaply cloned handle that reads the tables as `chat` types. It never waits for a state

@@ -9,6 +9,7 @@ mod crashes;
 mod erasure;
 mod feed;
 mod fences;
+mod key_backup;
 mod moderation;
 mod outbox_delivery;
 mod reads;

@@ -139,7 +139,7 @@ pub(super) fn samples() -> Vec<Sample> {
         media_type: "image/png".into(),
         created_at: Timestamp(1_600_000_000_000),
     };
-    let storage = StorageUsage { bytes: 4_396, assets: 2, message_bytes: 0 };
+    let storage = StorageUsage { bytes: 4_396, assets: 2, ..StorageUsage::default() };
     let charge = AssetCharge { bytes: 4_096, at: Timestamp(1_600_000_000_000) };
     let registration = |device, target| {
         let new = PushRegistration::new(device, target, message().at);

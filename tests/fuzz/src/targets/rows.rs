@@ -64,6 +64,8 @@ pub(super) fn key(data: &[u8]) {
         Key::PushNotification(user, push, number) => keys::push_notification(user, *push, *number),
         Key::PushMark(user, push, id) => keys::push_mark(user, *push, *id),
         Key::DeadLetter(user, push, number) => keys::dead_letter(user, *push, *number),
+        Key::KeyBackup(user) => keys::key_backup(user),
+        Key::KeyBackupEntry(user, generation, id) => keys::key_backup_entry(user, *generation, id),
         Key::Retention(id) => keys::retention(*id),
         Key::GroupInfo(id) => keys::group_info(*id),
         Key::GroupCustom(id) => keys::group_custom(*id),
