@@ -63,6 +63,10 @@ pub struct User {
     /// Empty if there is none.
     #[schema(max_length = 256)]
     pub display_name: String,
+    /// The version of the avatar, which changes with the image; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub avatar: Option<String>,
     /// The application's data about the user; null if there is none.
     #[schema(required)]
     pub custom: Option<Custom>,
@@ -82,6 +86,7 @@ impl User {
         Self {
             user_id: id.into(),
             display_name: account.display_name,
+            avatar: account.avatar.as_ref().map(crate::users::avatar_version),
             custom: account.custom.as_ref().map(Into::into),
             state: account.state.into(),
             deletion: (account.state == chat::AccountState::Deleted)

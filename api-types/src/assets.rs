@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::scalars::AssetId;
+use crate::scalars::{AssetId, DateTime};
 
 /// The bytes of a file, or of a part of it.
 #[derive(Debug, ToSchema)]
@@ -33,6 +33,16 @@ pub struct StoredAsset {
     /// The digest of the content.
     #[schema(pattern = "^[0-9a-f]{64}$")]
     pub sha256: String,
+}
+
+/// A link that downloads one file without an `Authorization` header.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AssetLink {
+    /// The path, which is valid on every node. Whoever has it can read the file.
+    pub url: String,
+    /// When the link stops working.
+    pub expires_at: DateTime,
 }
 
 /// An uploaded file that a message refers to.

@@ -1,7 +1,7 @@
 //! Profiles, presence and user settings.
 
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use crate::scalars::{Custom, DateTime, Name};
 
@@ -14,11 +14,70 @@ pub struct Profile {
     /// Empty if the user has not set one.
     #[schema(max_length = 256)]
     pub display_name: String,
+    /// The version of the avatar, which changes with the image; absent if there is none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub avatar: Option<String>,
     /// The application's data about the user; absent if there is none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub custom: Option<Custom>,
     /// When the account was created.
     pub created_at: DateTime,
+}
+
+impl Profile {
+    /// Describes a stored account.
+    pub fn new(id: &chat::UserId, account: proto::row::Account) -> Self {
+        Self {
+            user_id: id.into(),
+            display_name: account.display_name,
+            avatar: account.avatar.as_ref().map(avatar_version),
+            custom: account.custom.as_ref().map(Into::into),
+            created_at: account.created_at.into(),
+        }
+    }
+}
+
+/// Returns the version of the avatar with this digest: its first 16 bytes in hexadecimal.
+pub fn avatar_version(digest: &chat::Digest) -> String {
+    let number =
+        digest.0[..16].iter().fold(0_u128, |number, byte| (number << 8) | u128::from(*byte));
+    format!("{number:032x}")
+}
+
+/// A stored avatar.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoredAvatar {
+    /// The version that the profile now has.
+    pub avatar: String,
+}
+
+/// Selects the users to find.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct FindUsersQuery {
+    /// The start of a user id, or of words of a display name. 1 to 256 bytes; case is ignored.
+    pub query: String,
+    /// The most users to return; defaults to 20.
+    #[serde(default, deserialize_with = "crate::query::limit")]
+    #[param(minimum = 1, maximum = 50)]
+    pub limit: Option<u32>,
+}
+
+/// The users that match a query.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FoundUsers {
+    /// The user whose id is the query, and then the others in ascending byte order of their ids.
+    #[schema(max_items = 50)]
+    pub users: Vec<Profile>,
+    /// The cluster setting `user_search`. If false, only a whole id is found.
+    pub search_enabled: bool,
+    /// Whether some accounts were not searched, because there are too many or a shard is unavailable.
+    pub incomplete: bool,
+    /// Present, and true, if a shard was unavailable. A later request may find more.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unavailable: bool,
 }
 
 /// Changes the caller's profile.

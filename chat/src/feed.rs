@@ -178,6 +178,7 @@ pub fn conversation_events(
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserSummary {
     display_name: String,
+    avatar: Option<crate::Digest>,
     custom: Option<crate::CustomData>,
     state: AccountState,
 }
@@ -186,6 +187,7 @@ impl From<&User> for UserSummary {
     fn from(user: &User) -> Self {
         Self {
             display_name: user.display_name.clone(),
+            avatar: user.avatar,
             custom: user.custom.clone(),
             state: user.state,
         }

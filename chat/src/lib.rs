@@ -89,7 +89,7 @@ pub use unreadable::{UnreadableRanges, UnreadableRangesError};
 pub use user::{
     AccountOrigin, AccountState, AccountUpdate, AddressDigest, BlockListEntry, Cleanup,
     ConversationListEntry, Device, IssuerName, PushWriteSet, User, UserApplyResult, UserCommand,
-    UserEvent, UserWriteSet, apply_user,
+    UserEvent, UserWriteSet, apply_user, avatar_digest,
 };
 pub use webhook::{
     WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress, Webhooks, apply_webhook,

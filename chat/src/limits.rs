@@ -110,6 +110,9 @@ pub const REACTIONS_MAX: usize = 256;
 /// must fit in an HTTP request line.
 pub const URI_BYTES_MAX: usize = 1024;
 
+/// Maximum size of a user's avatar image.
+pub const AVATAR_BYTES_MAX: usize = 64 << 10;
+
 /// Maximum length of the display name of a group, user or device, which is shown on one line.
 pub const NAME_BYTES_MAX: usize = 256;
 

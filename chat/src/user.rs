@@ -24,7 +24,7 @@ use crate::slot::ConversationId;
 
 pub use cleanup::Cleanup;
 pub use lists::BlockListEntry;
-pub use profile::{AccountUpdate, IssuerName};
+pub use profile::{AccountUpdate, IssuerName, avatar_digest};
 pub use push::PushWriteSet;
 use session::{
     admit_device, end_all_sessions, end_session, open_session, record_address, refresh_session,
@@ -99,6 +99,8 @@ pub struct User {
     pub hide_presence: bool,
     /// The display name; empty if none is set.
     pub display_name: String,
+    /// The digest of the avatar, whose bytes have a row of their own.
+    pub avatar: Option<Digest>,
     /// The application's own data about the user.
     pub custom: Option<CustomData>,
     /// The newest `name` claim of an issuer's token that was applied.
@@ -373,6 +375,12 @@ pub enum UserCommand {
         /// The command to apply.
         command: PushCommand,
     },
+    /// Sets or removes the user's avatar.
+    SetAvatar {
+        /// The image, at most [`AVATAR_BYTES_MAX`](crate::limits::AVATAR_BYTES_MAX) bytes; empty to
+        /// remove the avatar.
+        image: Vec<u8>,
+    },
 }
 
 /// The result of applying a [`UserCommand`].
@@ -394,6 +402,8 @@ pub struct UserWriteSet {
     pub account: bool,
     /// Whether the settings row changed.
     pub settings: bool,
+    /// Whether the avatar changed. The command has the new image, unless the avatar was removed.
+    pub avatar: bool,
     /// The devices whose rows changed.
     pub devices: BTreeSet<DeviceId>,
     /// The conversation whose list entry changed.
@@ -415,7 +425,7 @@ pub enum UserEvent {
     VisibilityChanged,
     /// The user started or stopped hiding their read receipts.
     SettingsChanged,
-    /// The display name or the custom data changed.
+    /// The display name, the avatar or the custom data changed.
     ProfileChanged,
     /// The account was suspended, or its suspension was lifted.
     StateChanged {
@@ -537,6 +547,7 @@ fn create(
         hide_read: false,
         hide_presence: false,
         display_name: String::new(),
+        avatar: None,
         custom: None,
         issuer_name: None,
         evicted_devices: BTreeMap::new(),
@@ -636,6 +647,7 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::SetKeyPackage { device, key_package } => {
             set_key_package(user, at, *device, key_package)
         }
+        UserCommand::SetAvatar { image } => profile::set_avatar(user, at, image),
         UserCommand::Delete { erase } => cleanup::delete(user, at, *erase),
         UserCommand::FinishCleanup { requested, ended_up_to } => {
             cleanup::finish(user, at, *requested, *ended_up_to)

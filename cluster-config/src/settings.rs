@@ -64,6 +64,9 @@ pub struct Settings {
     /// one.
     #[serde(skip_serializing_if = "is_true")]
     pub upgrade_automatic: bool,
+    /// Whether users may find each other by a prefix of an id or a name, and not only by a whole id.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub user_search: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -101,6 +104,7 @@ impl Default for Settings {
             rebalance: true,
             shard_split_bytes: 4 << 30,
             upgrade_automatic: true,
+            user_search: false,
         }
     }
 }
@@ -138,6 +142,8 @@ pub enum Setting {
     /// See [`Settings::upgrade_automatic`]. Requires
     /// [`FeatureLevel::SPLITS`](crate::FeatureLevel::SPLITS).
     UpgradeAutomatic(bool),
+    /// See [`Settings::user_search`].
+    UserSearch(bool),
 }
 
 impl Setting {
@@ -158,6 +164,7 @@ impl Setting {
             Setting::Rebalance(_) => "rebalance",
             Setting::ShardSplitBytes(_) => "shard_split_bytes",
             Setting::UpgradeAutomatic(_) => "upgrade_automatic",
+            Setting::UserSearch(_) => "user_search",
         }
     }
 
@@ -195,6 +202,7 @@ impl Setting {
             Setting::StartDirect(_)
             | Setting::OpenRegistration(_)
             | Setting::Rebalance(_)
+            | Setting::UserSearch(_)
             | Setting::UpgradeAutomatic(_) => true,
         }
     }
@@ -223,6 +231,7 @@ impl fmt::Display for Setting {
             }
             Setting::OpenRegistration(on)
             | Setting::Rebalance(on)
+            | Setting::UserSearch(on)
             | Setting::UpgradeAutomatic(on) => write!(out, "{on}"),
         }
     }
@@ -256,6 +265,7 @@ impl Settings {
             Setting::Rebalance(on) => self.rebalance = on,
             Setting::ShardSplitBytes(bytes) => self.shard_split_bytes = bytes,
             Setting::UpgradeAutomatic(on) => self.upgrade_automatic = on,
+            Setting::UserSearch(on) => self.user_search = on,
         }
     }
 }

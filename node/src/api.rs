@@ -8,7 +8,9 @@
 mod accounts;
 mod admin_users;
 mod api_docs;
+mod asset_links;
 mod assets;
+mod avatars;
 mod bans;
 mod blocks;
 pub(crate) mod caller;
@@ -41,6 +43,7 @@ mod sessions;
 mod settings;
 pub(crate) mod throttle;
 mod uploads;
+pub(crate) mod user_search;
 mod users;
 mod web_app;
 pub(crate) mod web_transport;
@@ -74,6 +77,7 @@ use crate::delivery::push::VapidKeySource;
 use crate::runtime::background::{self, BackgroundRuntime};
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::SupportedTargets;
+use crate::runtime::pool::FairPool;
 use crate::runtime::stats::EndpointMetrics;
 use crate::search::SearchCoordinator;
 use crate::send::SendPipeline;
@@ -127,6 +131,8 @@ pub(crate) struct ApiState {
     pub(crate) push_key: VapidKeySource,
     /// Full-text search; `None` if disabled in the node's config.
     pub(crate) search: Option<SearchCoordinator>,
+    /// Limits the searches for users that are in progress.
+    pub(crate) user_searches: FairPool,
     /// The cluster's feature level, which limits the commands that may be proposed.
     pub(crate) feature_level: FeatureLevelSource,
     /// The replicated cluster settings.
@@ -165,6 +171,10 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(erasure::delete_message)).with_scope(ApiScope::Moderation),
         Route::new(routes!(export::export_user)).with_scope(ApiScope::Users),
         Route::new(routes!(users::profile)),
+        Route::new(routes!(user_search::find)).with_class(RequestClass::Write),
+        Route::new(routes!(avatars::set)).with_class(RequestClass::Upload),
+        Route::new(routes!(avatars::remove)),
+        Route::new(routes!(avatars::show)),
         Route::new(routes!(encryption::list_key_packages)),
         Route::new(routes!(groups::create)),
         Route::new(routes!(settings::show)),
@@ -218,6 +228,8 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(assets::download_by_uri)),
         Route::new(routes!(assets::delete)),
         Route::new(routes!(assets::delete_by_uri)),
+        Route::new(routes!(asset_links::create)).with_session().with_class(RequestClass::Read),
+        Route::new(routes!(asset_links::download)),
         Route::new(routes!(settings::storage)),
         Route::new(routes!(conversations::list)),
         Route::new(routes!(search::search_all)).with_class(RequestClass::Write),
@@ -247,6 +259,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
 pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<accounts::ReadLastSeen>();
     server.register::<admin_users::UserSearch>();
+    server.register::<avatars::ReadAvatar>();
     server.register::<bans::ReadBans>();
     server.register::<Batch<blocks::ReadHasBlocked>>();
     server.register::<encryption::ReadEncryptionState>();
@@ -264,6 +277,7 @@ pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<reports::ReadReportedMessage>();
     server.register::<reports::ReadReports>();
     server.register::<sessions::ReadSessions>();
+    server.register::<user_search::ScanAccounts>();
     server.register::<Batch<users::ReadAccounts>>();
 }
 

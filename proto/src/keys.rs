@@ -38,6 +38,7 @@
 //! [slot u16] 0x90 [conversation 14]                                MLS group info
 //! [slot u16] 0xa0 [conversation 14]                                asset grant fence
 //! [slot u16] 0xa8 [lowercase name] 0x00                            name claim
+//! [slot u16] 0xb4 [user] 0x00                                      avatar
 //! [slot u16] 0xb8 [conversation 14]                                custom data of a group
 //! 0x0000     0xc0                                                  all webhooks of the event feed
 //! [slot u16] 0xc8 [conversation 14] [user]                         departure
@@ -70,6 +71,7 @@ mod applied;
 mod asset;
 mod attachment;
 mod audit;
+mod avatar;
 mod change;
 mod change_ref;
 mod channel;
@@ -113,6 +115,7 @@ pub use applied::{applied, applied_range, decode_applied};
 pub use asset::{asset, asset_range, decode_asset};
 pub use attachment::{attachment, attachment_range, decode_attachment};
 pub use audit::{AuditId, audit, audit_range, decode_audit};
+pub use avatar::avatar;
 pub use change::{change, change_range, decode_change};
 pub use change_ref::{change_ref, decode_change_ref};
 pub use channel::{channel_member, channel_member_range, channel_usage, decode_channel_member};

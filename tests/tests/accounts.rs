@@ -309,7 +309,7 @@ async fn bad_requests_paths_and_methods_return_problem_details() {
         ("GET", "/v2/users", "", 404, "not_found"),
         ("GET", "/v1/users/clumsy/secrets", "", 404, "not_found"),
         ("POST", "/v1/nothing", "{}", 404, "not_found"),
-        ("GET", "/v1/users", "", 405, "method_not_allowed"),
+        ("PUT", "/v1/users", "", 405, "method_not_allowed"),
         ("PUT", "/v1/sessions", "{}", 405, "method_not_allowed"),
         ("DELETE", "/messages/clumsy", "", 405, "method_not_allowed"),
         ("PATCH", "/v1/groups", "{}", 405, "method_not_allowed"),

@@ -777,3 +777,42 @@ async fn upload_reports_its_expiry_until_it_is_complete() {
     let head = anna.request_raw("HEAD", &upload, &[TUS], b"").await;
     assert_eq!((head.status, head.header("upload-expires")), (200, None));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn link_serves_ranges_without_a_header_until_its_session_ends() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "link-anna").await;
+    let create_link = async |media_type: &str, content: &[u8]| {
+        let uri = anna.upload(media_type, content).await;
+        let path = format!("{}/link", uri.replace("/v1.0/asset/", "/v1/assets/"));
+        let link = anna.request_ok("POST", &path, None).await;
+        link["url"].as_str().expect("a path").to_owned()
+    };
+    let fetch = async |node: u64, method: &str, url: &str, headers: &[(&str, &str)]| {
+        let address = cluster.plain_address(node);
+        let response = tests::http::request_raw(address, (method, url), headers, b"").await;
+        response.expect("the node responds")
+    };
+    let mut video = b"\0\0\0\x18ftypmp42".to_vec();
+    video.extend((0..=250_u8).cycle().take(200_000));
+    let url = create_link("video/mp4", &video).await;
+    for node in cluster.node_ids() {
+        let part = fetch(node, "GET", &url, &[("Range", "bytes=150000-")]).await;
+        assert_eq!(part.status, 206, "node {node}");
+        assert!(part.body == video[150_000..], "node {node}");
+        assert_eq!(part.header("content-type"), Some("video/mp4"));
+        assert_eq!(part.header("access-control-allow-origin"), Some("*"));
+    }
+    assert_eq!(fetch(1, "DELETE", &url, &[]).await.status, 405);
+    let bearer = url.replace("/v1/asset-links/", "Bearer ");
+    let as_token = fetch(1, "GET", "/v1/sessions", &[("Authorization", bearer.as_str())]).await;
+    assert_eq!(status_and_code(&as_token), refusal(401, "unauthenticated"));
+
+    let page = create_link("text/html", b"<script>alert(1)</script>").await;
+    let page = fetch(2, "GET", &page, &[]).await;
+    assert_eq!(page.header("content-disposition"), Some("attachment"));
+    assert_eq!(page.header("content-security-policy"), Some("default-src 'none'; sandbox"));
+
+    anna.request_ok("DELETE", "/v1/sessions/current", None).await;
+    assert_eq!(fetch(1, "GET", &url, &[]).await.json()["code"], "session_ended");
+}

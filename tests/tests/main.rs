@@ -29,6 +29,7 @@ mod messages;
 mod offline;
 mod presence;
 mod process_cluster;
+mod profiles;
 #[path = "push/main.rs"]
 mod push;
 mod resume;

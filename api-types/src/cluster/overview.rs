@@ -91,6 +91,8 @@ pub struct ClusterSettings {
     pub create_group: Policy,
     /// Who may set a conversation's retention period: `anyone` or `backend`.
     pub set_retention: Policy,
+    /// Whether users may find each other by a prefix of an id or a name.
+    pub user_search: bool,
     /// The age at which every message is erased; 0 for never.
     pub message_retention: u64,
     /// The bytes of files and messages that one account may store.
@@ -152,6 +154,11 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub set_retention: Option<Policy>,
+    /// Whether users may find each other by a prefix of an id or a name.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub user_search: Option<bool>,
     /// The age at which every message is erased; 0 for never.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]

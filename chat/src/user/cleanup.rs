@@ -62,14 +62,21 @@ pub(super) fn delete(user: &mut User, at: Timestamp, erase: bool) -> UserApplyRe
     user.cleanup.ended.clear();
     user.password_hash.clear();
     user.display_name.clear();
+    let avatar = user.avatar.take().is_some();
     (user.custom, user.issuer_name) = (None, None);
     user.evicted_devices.clear();
     user.known_addresses.clear();
     user.device_last_seen.clear();
     (user.last_seen, user.hide_read, user.hide_presence) = (Timestamp(0), false, false);
     let blocks = std::mem::take(&mut user.blocks).into_keys().collect();
-    let writes =
-        UserWriteSet { settings: true, devices: ended.clone(), push, blocks, ..cleanup_changed() };
+    let writes = UserWriteSet {
+        settings: true,
+        avatar,
+        devices: ended.clone(),
+        push,
+        blocks,
+        ..cleanup_changed()
+    };
     accepted(at, Some(UserEvent::Deleted { ended }), writes)
 }
 

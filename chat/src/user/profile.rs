@@ -2,11 +2,13 @@
 //! `name` claim of an issuer's token.
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use super::{AccountOrigin, User, UserApplyResult, UserEvent, UserWriteSet};
 use super::{accepted, no_op, refused};
+use crate::chain::Digest;
 use crate::custom::CustomData;
-use crate::limits::{NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX};
+use crate::limits::{AVATAR_BYTES_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX};
 use crate::number::{Order, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 
@@ -117,6 +119,24 @@ pub(super) fn update(user: &mut User, at: Timestamp, fields: &AccountUpdate) -> 
         is_profile_changed | assign(&mut user.password_hash, fields.password_hash.as_ref());
     let event = is_profile_changed.then_some(UserEvent::ProfileChanged);
     accepted(at, event, UserWriteSet { account, ..UserWriteSet::default() })
+}
+
+/// Returns the SHA-256 digest that identifies an avatar.
+pub fn avatar_digest(image: &[u8]) -> Digest {
+    Digest(Sha256::digest(image).into())
+}
+
+pub(super) fn set_avatar(user: &mut User, at: Timestamp, image: &[u8]) -> UserApplyResult {
+    if image.len() > AVATAR_BYTES_MAX {
+        return refused(Refusal::TooLarge { limit: AVATAR_BYTES_MAX as u64 });
+    }
+    let avatar = (!image.is_empty()).then(|| avatar_digest(image));
+    if user.avatar == avatar {
+        return no_op(at);
+    }
+    user.avatar = avatar;
+    let writes = UserWriteSet { account: true, avatar: true, ..UserWriteSet::default() };
+    accepted(at, Some(UserEvent::ProfileChanged), writes)
 }
 
 /// Sets `field` to `value`, if there is one. Returns whether that changed it.

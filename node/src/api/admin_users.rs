@@ -252,7 +252,7 @@ impl UserSearch {
 
 /// Returns a text that sorts after `id` and before every greater id: a space precedes all of their
 /// characters.
-fn just_after(id: &UserId) -> String {
+pub(super) fn just_after(id: &UserId) -> String {
     format!("{id} ")
 }
 

@@ -17,7 +17,7 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use chat::{Asset, AssetId};
+use chat::{Asset, AssetId, UserId};
 use headers::{ETag, HeaderMapExt as _};
 use proto::{Problem, ProblemCode};
 use transport::client_listener::BODY_CHUNK_BYTES_MAX;
@@ -35,6 +35,7 @@ use crate::assets::{
     CHUNK_BYTES, DEFAULT_MEDIA_TYPE, UploadRequest, UploadedAsset, is_safe_inline,
 };
 use crate::auth::tokens::Identity;
+use crate::shard::history::Consistency;
 
 /// Retry delay suggested when no holder of an asset is reachable.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -159,8 +160,18 @@ pub(super) async fn download(
 ) -> Result<Response, ApiError> {
     let not_found = |_| Problem::new(ProblemCode::NotFound, "no such asset");
     let id: AssetId = id.parse().map_err(not_found)?;
-    let consistency = parse_consistency(&consistency);
-    let asset = state.assets.authorize_read(&caller.user, id, consistency).await?;
+    serve(&state, &caller.user, id, parse_consistency(&consistency), request).await
+}
+
+/// Answers a `GET` or `HEAD` request for an asset, if `user` may read it.
+pub(super) async fn serve(
+    state: &ApiState,
+    user: &UserId,
+    id: AssetId,
+    consistency: Consistency,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let asset = state.assets.authorize_read(user, id, consistency).await?;
     let etag = strong_etag(&asset.sha256.0);
     let headers = request.headers();
     if is_not_modified(headers, &etag) {
@@ -183,7 +194,7 @@ pub(super) async fn download(
     let body = if is_head {
         Body::empty()
     } else {
-        let permit = state.assets.reserve_download(&caller.user)?;
+        let permit = state.assets.reserve_download(user)?;
         let chunks = state.assets.read_range(id, &asset, range.clone()).await.map_err(|error| {
             Problem::new(ProblemCode::Unavailable, error.to_string()).with_retry_after(RETRY_AFTER)
         })?;
@@ -304,15 +315,20 @@ fn set_asset_headers(headers: &mut HeaderMap, asset: &Asset, etag: ETag) {
     headers.insert(header::CONTENT_TYPE, header_value(&asset.media_type));
     headers.typed_insert(etag);
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
+    set_user_content_headers(headers);
+    let disposition = if is_safe_inline(&asset.media_type) { "inline" } else { "attachment" };
+    let disposition = file_name::content_disposition(disposition, &asset.name);
+    headers.insert(header::CONTENT_DISPOSITION, header_value(&disposition));
+}
+
+/// Sets the caching and security headers of content that a user uploaded.
+pub(super) fn set_user_content_headers(headers: &mut HeaderMap) {
     // Access is checked on every request, so clients must revalidate a cached copy.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-cache"));
     // This is user content served from our origin: forbid type sniffing and script execution.
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     let policy = HeaderValue::from_static("default-src 'none'; sandbox");
     headers.insert(header::CONTENT_SECURITY_POLICY, policy);
-    let disposition = if is_safe_inline(&asset.media_type) { "inline" } else { "attachment" };
-    let disposition = file_name::content_disposition(disposition, &asset.name);
-    headers.insert(header::CONTENT_DISPOSITION, header_value(&disposition));
 }
 
 fn range_not_satisfiable(size: u64) -> Response {

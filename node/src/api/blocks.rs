@@ -138,7 +138,7 @@ impl ApiState {
 
 /// Reads whether a user has blocked this one.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ReadHasBlocked(UserId);
+pub(super) struct ReadHasBlocked(pub(super) UserId);
 
 impl KeyRead for ReadHasBlocked {
     const NAME: &'static str = "have_blocked";

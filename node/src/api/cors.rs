@@ -104,7 +104,7 @@ mod tests {
         let not_found = send("GET", "/nothing", &[]).await;
         assert_eq!(not_found.status(), 404);
         assert_eq!(header_text(&not_found, "access-control-allow-origin"), "*");
-        let plain = send("OPTIONS", "/v1/users", &[]).await;
+        let plain = send("OPTIONS", "/v1/groups", &[]).await;
         assert_eq!((plain.status().as_u16(), header_text(&plain, "allow")), (405, "POST"));
         let versions = send("OPTIONS", "/v1/uploads", &[]).await;
         assert_eq!(header_text(&versions, "tus-version"), "1.0.0");

@@ -85,10 +85,14 @@ impl Route {
         Self { is_inline: true, ..self }
     }
 
-    /// Returns the pattern under which the router serves the route. A literal `/v1/users/me` would
-    /// hide the profile of the user with that id, so its handler checks the id instead.
+    /// Returns the pattern under which the router serves the route. A literal `me` would hide the
+    /// profile or avatar of the user with that id, so these handlers check the id instead.
     pub(super) fn mount_path(&self) -> &str {
-        if self.path == "/v1/users/me" { "/v1/users/{user}" } else { &self.path }
+        match self.path.as_str() {
+            "/v1/users/me" => "/v1/users/{user}",
+            "/v1/users/me/avatar" => "/v1/users/{user}/avatar",
+            path => path,
+        }
     }
 
     /// Sets the rate limit class, regardless of the HTTP method.

@@ -24,6 +24,7 @@ mod overload;
 mod policies;
 mod removed_member;
 mod unavailable_shard;
+mod user_search;
 
 struct TestResponse {
     status: StatusCode,

@@ -79,12 +79,7 @@ pub(super) async fn profile(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<Profile>, ApiError> {
     let (user, account) = state.find_account(&user, &consistency).await?;
-    Ok(Json(Profile {
-        user_id: (&user).into(),
-        display_name: account.display_name,
-        custom: account.custom.as_ref().map(Into::into),
-        created_at: account.created_at.into(),
-    }))
+    Ok(Json(Profile::new(&user, account)))
 }
 
 /// Set your display name.

@@ -5,8 +5,10 @@
 //! carries a 32-byte secret, of which only the SHA-256 digest is stored. A token proves who signed
 //! in; whether the session still exists is checked against the user's shard, not here.
 
+mod asset_link;
 mod invitation;
 mod rotation;
+mod url_token;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,6 +27,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+pub(crate) use self::asset_link::LinkClaims;
 pub(crate) use self::invitation::{INVITATION_TTL_SECONDS_MAX, Invitation};
 pub(crate) use self::rotation::{key_expiries, retire_expired_keys};
 use crate::runtime::clock::Entropy;

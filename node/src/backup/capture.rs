@@ -410,6 +410,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::PendingCleanup(_)
         | Key::BlockListEntry(..)
         | Key::Settings(_)
+        | Key::Avatar(_)
         | Key::NameClaim(_)
         | Key::Asset(_)
         | Key::StorageUsage(_)

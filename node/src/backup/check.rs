@@ -322,6 +322,8 @@ impl StateChecker<'_> {
             Key::KeyBackup(_) => drop(row::decode_key_backup(value)?),
             // Only the user's devices can check the data.
             Key::KeyBackupEntry(..) => {}
+            // The value is the image itself.
+            Key::Avatar(_) => {}
             // These rows have no value.
             Key::FormerLink(..) | Key::PendingCleanup(_) => {}
             Key::PushUser(_) => drop(row::decode_push_user(value)?),

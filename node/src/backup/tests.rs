@@ -67,6 +67,7 @@ fn valid_tables() -> Arc<MemoryTables> {
             created_at: Timestamp(1),
             last_seen: Timestamp(0),
             display_name: String::new(),
+            avatar: None,
             custom: None,
             issuer_name: None,
             evicted_devices: [].into(),

@@ -342,6 +342,7 @@ impl RunningNode {
         let config_rx = meta.watch_config();
         ApiState {
             api_keys: ApiKeys::new(Arc::new(meta.clone())),
+            user_searches: crate::api::user_search::pool(),
             meta: Arc::new(meta.clone()),
             node: context.node,
             background: context.background.clone(),

@@ -193,6 +193,7 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
             keep
         }),
         text(20).prop_map(|display_name| UserCommand::SetProfile { display_name }),
+        text(20).prop_map(|image| UserCommand::SetAvatar { image: image.into_bytes() }),
         (device(), text(20), timestamp(), starts(), text(20)).prop_map(
             |(device, name, issued_at, starts, issuer)| {
                 let is_application = issued_at.0 % 2 == 0;

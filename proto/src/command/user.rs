@@ -135,6 +135,9 @@ fn to_wire(command: &UserCommand) -> Wire {
             let key_package = Bytes::copy_from_slice(key_package);
             Wire::SetKeyPackage(log::SetKeyPackage { device: device.0, key_package })
         }
+        UserCommand::SetAvatar { image } => {
+            Wire::SetAvatar(log::SetAvatar { image: Bytes::copy_from_slice(image) })
+        }
         UserCommand::Delete { erase } => Wire::DeleteUser(log::DeleteUser { erase: *erase }),
         UserCommand::FinishCleanup { requested, ended_up_to } => {
             let (requested, ended_up_to_ms) = (*requested, ended_up_to.0);
@@ -208,6 +211,7 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             device: convert::device("set_key_package.device", set.device)?,
             key_package: set.key_package.into(),
         },
+        Wire::SetAvatar(set) => UserCommand::SetAvatar { image: set.image.into() },
         Wire::DeleteUser(delete) => UserCommand::Delete { erase: delete.erase },
         Wire::FinishCleanup(finish) => UserCommand::FinishCleanup {
             requested: finish.requested,

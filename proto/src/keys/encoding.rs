@@ -41,6 +41,9 @@ pub(super) const RETENTION: u8 = 0x80;
 /// The MLS group info of encrypted conversations.
 pub(super) const GROUP_INFO: u8 = 0x90;
 
+/// The avatars of users.
+pub(super) const AVATAR: u8 = 0xb4;
+
 /// The custom data of groups.
 pub(super) const GROUP_CUSTOM: u8 = 0xb8;
 

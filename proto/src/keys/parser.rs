@@ -69,6 +69,8 @@ pub enum Key {
     Link(UserId, ConversationId),
     /// A user's settings.
     Settings(UserId),
+    /// A user's avatar.
+    Avatar(UserId),
     /// A change.
     Change(ConversationId, ChangeNumber),
     /// A message's overlay.
@@ -173,6 +175,7 @@ pub fn parse(key: &[u8]) -> Result<Key, DecodeError> {
         (_, RETENTION) => super::decode_retention(key).map(Key::Retention),
         (_, GROUP_INFO) => super::decode_group_info(key).map(Key::GroupInfo),
         (_, super::encoding::GROUP_CUSTOM) => super::decode_group_custom(key).map(Key::GroupCustom),
+        (_, super::encoding::AVATAR) => super::avatar::decode_avatar(key).map(Key::Avatar),
         (_, FENCE) => super::decode_fence(key).map(Key::Fence),
         (_, NAME_CLAIM) => super::decode_name_claim(key).map(Key::NameClaim),
         _ => Err(reader.error("unknown kind")),

@@ -71,6 +71,7 @@ fn sample_keys(
         ),
         (Key::Retention(id), retention(id)),
         (Key::GroupInfo(id), group_info(id)),
+        (Key::Avatar(user_id.clone()), avatar(&user_id)),
         (Key::GroupCustom(id), group_custom(id)),
         (Key::Fence(id), fence(id)),
         (Key::NameClaim(user_id.clone()), name_claim(&user_id)),

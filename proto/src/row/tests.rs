@@ -166,7 +166,7 @@ proptest! {
         let evicted_devices = seen.clone();
         let known_addresses = addresses.into_iter().map(chat::AddressDigest).collect();
         let account = Account {
-cleanup: chat::Cleanup::default(),
+            cleanup: chat::Cleanup::default(), avatar: (joined.0 % 2 == 0).then(|| chat::avatar_digest(b"image")),
             origin, known_addresses, password_hash, created_at, last_seen, display_name,
             signed_out_at, devices_last_seen: seen, custom, issuer_name, evicted_devices, state: chat::AccountState::Suspended,
         };

@@ -31,6 +31,8 @@ pub struct Account {
     pub last_seen: Timestamp,
     /// The display name. Empty if the user has not set one.
     pub display_name: String,
+    /// The digest of the avatar, if the user has one.
+    pub avatar: Option<chat::Digest>,
     /// The application's own data about the user.
     pub custom: Option<chat::CustomData>,
     /// The newest `name` claim of an issuer's token that was applied.
@@ -55,6 +57,7 @@ impl From<&User> for Account {
             created_at: user.created_at,
             last_seen: user.last_seen,
             display_name: user.display_name.clone(),
+            avatar: user.avatar,
             custom: user.custom.clone(),
             issuer_name: user.issuer_name.clone(),
             evicted_devices: user.evicted_devices.clone(),
@@ -80,6 +83,10 @@ pub fn encode_account(account: &Account) -> Bytes {
         created_at_ms: account.created_at.0,
         last_seen_ms: account.last_seen.0,
         display_name: account.display_name.clone(),
+        avatar_digest: account
+            .avatar
+            .map(|digest| Bytes::copy_from_slice(&digest.0))
+            .unwrap_or_default(),
         provisioned: account.origin == AccountOrigin::Backend,
         custom: convert::custom_text(account.custom.as_ref()).to_owned(),
         issuer_name: account.issuer_name.as_ref().map(Into::into),
@@ -116,6 +123,7 @@ pub fn decode_account(bytes: &[u8]) -> Result<Account, DecodeError> {
         created_at: Timestamp(row.created_at_ms),
         last_seen: Timestamp(row.last_seen_ms),
         display_name: row.display_name,
+        avatar: convert::optional_digest("user.avatar_digest", &row.avatar_digest)?,
         custom: convert::custom_field("user.custom", &row.custom)?,
         issuer_name: row.issuer_name.map(Into::into),
         evicted_devices: device_times_from_wire("user.evicted", &row.evicted_devices)?,

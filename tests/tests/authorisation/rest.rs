@@ -91,6 +91,8 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(key_backup_cases());
     // The order matters: a removed member is missing from all later cases.
     cases.extend(asset_cases());
+    cases.extend(asset_link_cases());
+    cases.extend(profile_cases());
     cases.extend(push_cases());
     cases.extend(invitation_cases());
     cases.extend(send_cases());
@@ -792,6 +794,50 @@ fn message_cases() -> Vec<RestCase> {
         |_, _| without_body(format!("/v1/messages/{}-1", "0123456789abcdef".repeat(2))),
     ));
     cases
+}
+
+fn profile_cases() -> Vec<RestCase> {
+    use AccessRule::{Authenticated, RefusedAfterAuth};
+    const AVATAR: &str = "/v1/users/me/avatar";
+    vec![
+        case("GET", "/v1/users", "a whole id", Authenticated, |_, _| {
+            without_body("/v1/users?query=az-owner")
+        }),
+        case("PUT", AVATAR, "no image", RefusedAfterAuth("unsupported_media_type"), |_, _| {
+            with_body(AVATAR, json!({}))
+        }),
+        case("DELETE", AVATAR, "mine", Authenticated, |_, _| without_body(AVATAR)),
+        case("DELETE", AVATAR, "another's", RefusedAfterAuth("not_allowed"), |_, _| {
+            without_body("/v1/users/az-owner/avatar")
+        }),
+        case("GET", "/v1/users/{user}/avatar", "none", RefusedAfterAuth("not_found"), |_, _| {
+            without_body("/v1/users/az-owner/avatar")
+        }),
+    ]
+}
+
+/// Only a user who may read an asset gets a link to it, and an access token is not a link.
+fn asset_link_cases() -> Vec<RestCase> {
+    const CREATE: &str = "/v1/assets/{id}/link";
+    const CODE: &str = "asset_not_accessible";
+    vec![
+        case("POST", CREATE, "sent to the group", AccessRule::Recipients(CODE), |fixtures, _| {
+            without_body(CREATE.replace("{id}", &fixtures.assets[0]))
+        }),
+        case("POST", CREATE, "never sent", AccessRule::OwnerAccount(CODE), |fixtures, _| {
+            without_body(CREATE.replace("{id}", &fixtures.assets[1]))
+        }),
+        case(
+            "GET",
+            "/v1/asset-links/{link}",
+            "an access token",
+            AccessRule::AlwaysRefused("not_found"),
+            |fixtures, _| {
+                let token = &fixtures.spare_sessions[&CallerKind::Owner].token;
+                without_body(format!("/v1/asset-links/{token}"))
+            },
+        ),
+    ]
 }
 
 fn asset_cases() -> Vec<RestCase> {

@@ -6,7 +6,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use api_types::cluster::CreateApiKeyRequest;
+use api_types::cluster::{ChangeSettingsRequest, CreateApiKeyRequest};
 use chat::UserId;
 use client::{AdminClient, Client, Credentials};
 use futures::future::{join_all, try_join, try_join_all};
@@ -243,6 +243,15 @@ impl DemoRun<'_> {
         }
     }
 
+    /// Lets the demo's users find each other by name.
+    async fn enable_user_search(&self, context: &Context) -> Result<(), Failure> {
+        let token = self.dir.state.operator.clone();
+        let admin = AdminClient::new(&context.client_config()?, Some(token))?;
+        let request = ChangeSettingsRequest { user_search: Some(true), ..Default::default() };
+        admin.change_settings(&request).await?;
+        Ok(())
+    }
+
     /// Writes an API key with all scopes to the demo's directory, unless an earlier run did.
     async fn write_api_key(&self, context: &Context) -> Result<(), Failure> {
         let (name, file) = ("demo", self.dir.api_key_file());
@@ -306,6 +315,9 @@ impl DemoRun<'_> {
             demo: Some(std::process::id()),
         };
         self.become_operator(&context).await;
+        if let Err(failure) = self.enable_user_search(&context).await {
+            self.log(format_args!("cannot turn on user_search: {failure}"));
+        }
         if let Err(failure) = self.write_api_key(&context).await {
             self.log(format_args!("cannot create the demo's API key: {failure}"));
         }

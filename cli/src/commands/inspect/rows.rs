@@ -59,6 +59,7 @@ fn key_kind(key: &Key) -> &'static str {
         Key::Device(..) => "device",
         Key::Link(..) => "link",
         Key::Settings(_) => "settings",
+        Key::Avatar(_) => "avatar",
         Key::Change(..) => "change",
         Key::Overlay(..) => "overlay",
         Key::ChangeRef(..) => "change-ref",

@@ -195,6 +195,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         start_direct: settings.start_direct.into(),
         create_group: settings.create_group.into(),
         set_retention: settings.set_retention.into(),
+        user_search: settings.user_search,
         message_retention: settings.message_retention.as_secs(),
         storage_quota_bytes: settings.storage_quota_bytes,
         rebalance: settings.rebalance,
@@ -258,6 +259,7 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
         request.set_retention.map(|who| Setting::SetRetention(who.into())),
         request.message_retention.map(Duration::from_secs).map(Setting::MessageRetention),
         request.storage_quota_bytes.map(Setting::StorageQuotaBytes),
+        request.user_search.map(Setting::UserSearch),
         request.rebalance.map(Setting::Rebalance),
         request.shard_split_bytes.map(Setting::ShardSplitBytes),
         request.refresh_token_ttl.map(Duration::from_secs).map(Setting::RefreshTokenTtl),
@@ -276,7 +278,12 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 14] = [
+    const SETTING_TESTS: [(&str, &str, &str); 15] = [
+        (
+            "user_search",
+            "node/src/api/tests/user_search.rs",
+            "only_a_whole_id_is_found_until_search_is_enabled",
+        ),
         (
             "shard_split_bytes",
             "cluster-config/tests/sizes.rs",

@@ -40,7 +40,7 @@ async fn rest_send_is_refused_only_for_the_heavy_user_or_api_key() {
 
 #[tokio::test(start_paused = true)]
 async fn flood_of_rejected_requests_delays_only_rejections() {
-    for (path, status) in [("/v1/conversations", 401), ("/nowhere", 404), ("/v1/users", 405)] {
+    for (path, status) in [("/v1/conversations", 401), ("/nowhere", 404), ("/v1/groups", 405)] {
         let (_fake, state, _, token) = alice_and_bob();
         let rejected = RateLimit { per_second: 1, burst: 3 };
         state.limits.set_rates(&LimitsConfig { rejected, ..LimitsConfig::default() });

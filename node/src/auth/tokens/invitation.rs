@@ -1,22 +1,16 @@
-//! Group invitation tokens: short enough for a URL, and signed with the access token keys.
+//! Group invitation tokens, a kind of [URL token](super::url_token).
 //!
-//! The signed text starts with a domain prefix that no JWT has, so neither kind of token is valid
-//! as the other. An invitation proves its creator, group and expiry. Whether the creator may still
-//! add members is decided by the group, not here.
+//! An invitation proves its creator, group and expiry. Whether the creator may still add members is
+//! decided by the group, not here.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::{ChangeNumber, GroupId, Timestamp, UserId};
-use jsonwebtoken::{Algorithm, crypto};
 
 use super::{TokenError, TokenService};
 
 /// Maximum lifetime. Invitations cannot be listed, so a forgotten link must expire.
 pub(crate) const INVITATION_TTL_SECONDS_MAX: u64 = 30 * 24 * 60 * 60;
-/// Prefix of every signed payload. A JWT's signed text is base64url, which never contains `/`.
+/// Prefix of every signed payload.
 const DOMAIN: &str = "synod/invitation/1:";
-/// Longest invitation that is parsed. The longest ids need fewer than 900 characters.
-const INVITATION_BYTES_MAX: usize = 1024;
 
 /// The content of an invitation token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,8 +31,8 @@ impl Invitation {
     }
 
     /// Parses the space-separated fields after the key id. Ids never contain spaces.
-    fn parse(payload: &str) -> Option<Self> {
-        let mut parts = payload.split(' ').skip(1);
+    fn parse(fields: &str) -> Option<Self> {
+        let mut parts = fields.split(' ');
         let expires_at = Timestamp(parts.next()?.parse().ok()?);
         let change = ChangeNumber(parts.next()?.parse().ok()?);
         let group = GroupId::parse(parts.next()?).ok()?;
@@ -48,8 +42,7 @@ impl Invitation {
 }
 
 impl TokenService {
-    /// Signs an invitation. The token is the payload and the signature, each in base64url, joined
-    /// by a dot.
+    /// Signs an invitation.
     ///
     /// # Errors
     /// [`TokenError::NoKey`] if the cluster has no signing key yet.
@@ -58,13 +51,8 @@ impl TokenService {
         now: Timestamp,
         invitation: &Invitation,
     ) -> Result<String, TokenError> {
-        let keys = self.keys.current();
-        let (id, key) = keys.signing_key(now)?;
         let Invitation { group, by, expires_at, change } = invitation;
-        let payload = format!("{id} {expires_at} {change} {group} {by}");
-        let signature = crypto::sign(with_domain(&payload).as_bytes(), key, Algorithm::EdDSA);
-        let signature = signature.map_err(|_| TokenError::NoKey)?;
-        Ok(format!("{}.{signature}", URL_SAFE_NO_PAD.encode(payload)))
+        self.sign_url_token(now, DOMAIN, &format!("{expires_at} {change} {group} {by}"))
     }
 
     /// Verifies an invitation token and returns its content.
@@ -76,28 +64,11 @@ impl TokenService {
         now: Timestamp,
         token: &str,
     ) -> Result<Invitation, TokenError> {
-        if token.len() > INVITATION_BYTES_MAX {
-            return Err(TokenError::Malformed);
-        }
-        let (payload, signature) = token.split_once('.').ok_or(TokenError::Malformed)?;
-        let payload = URL_SAFE_NO_PAD.decode(payload).map_err(|_| TokenError::Malformed)?;
-        let payload = String::from_utf8(payload).map_err(|_| TokenError::Malformed)?;
-        let (id, _) = payload.split_once(' ').ok_or(TokenError::Malformed)?;
-        let keys = self.keys.current();
-        let key = keys.verifying_key(id)?;
-        let verified =
-            crypto::verify(signature, with_domain(&payload).as_bytes(), key, Algorithm::EdDSA);
-        if !verified.unwrap_or(false) {
-            return Err(TokenError::BadSignature);
-        }
-        let invitation = Invitation::parse(&payload).ok_or(TokenError::Malformed)?;
+        let fields = self.verify_url_token(DOMAIN, token)?;
+        let invitation = Invitation::parse(&fields).ok_or(TokenError::Malformed)?;
         match now < invitation.expires_at {
             true => Ok(invitation),
             false => Err(TokenError::Expired),
         }
     }
-}
-
-fn with_domain(payload: &str) -> String {
-    format!("{DOMAIN}{payload}")
 }

@@ -310,3 +310,26 @@ fn resume_mac_is_invalid_in_another_history_epoch() {
         "epoch 0 accepts MACs made without an epoch"
     );
 }
+
+#[test]
+fn asset_link_is_valid_for_one_asset_and_one_hour_and_as_no_other_token() {
+    let service = tokens(&[seed("1", 1)]);
+    let claims =
+        LinkClaims { asset: chat::AssetId::new([1; 16]), identity: alice(), issued_at: NOW };
+    let link = service.sign_asset_link(&claims).expect("there is a key");
+    let last_second = later(HOUR - Duration::from_secs(1));
+    assert_eq!(service.verify_asset_link(last_second, &link), Ok(claims.clone()));
+    assert_eq!(service.verify_asset_link(later(HOUR), &link), Err(TokenError::Expired));
+
+    let other = LinkClaims { asset: chat::AssetId::new([2; 16]), ..claims };
+    let other = service.sign_asset_link(&other).expect("there is a key");
+    let (payload, _) = other.split_once('.').expect("two parts");
+    let (_, signature) = link.split_once('.').expect("two parts");
+    let spliced = format!("{payload}.{signature}");
+    assert_eq!(service.verify_asset_link(NOW, &spliced), Err(TokenError::BadSignature));
+
+    assert!(service.verify(NOW, &link).is_err());
+    assert_eq!(service.verify_invitation(NOW, &link), Err(TokenError::BadSignature));
+    let access = service.issue(NOW, &alice(), HOUR).expect("there is a key");
+    assert!(service.verify_asset_link(NOW, &access.token).is_err());
+}

@@ -95,6 +95,7 @@ impl Repairer<'_> {
             created_at: Timestamp(0),
             last_seen: Timestamp(0),
             display_name: String::new(),
+            avatar: None,
             custom: None,
             issuer_name: None,
             evicted_devices: [].into(),

@@ -292,6 +292,9 @@ impl CommandExecutor {
             .events
             .extend(after.and_then(|user| chat::user_event(&id, before.as_ref(), user)));
         pending.record_user(&id, &applied.writes);
+        if applied.writes.avatar {
+            record_avatar(&id, command, pending);
+        }
         if let Some(user) = &cached.state {
             record_cleanup((&id, user), command, &applied, pending);
             if affects_pushes(user, &applied) {
@@ -347,6 +350,19 @@ impl CommandExecutor {
         let id = ConversationId::group(&group);
         Ok(load_conversation(&mut self.conversations, &*self.tables, id)?.state.is_some())
     }
+}
+
+/// Writes the avatar that `command` set, or deletes the row if it removed the avatar or the account.
+fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatch) {
+    let image = match command {
+        UserCommand::SetAvatar { image } if !image.is_empty() => {
+            Some(Bytes::copy_from_slice(image))
+        }
+        _ => None,
+    };
+    pending.uncached_rows.insert(proto::keys::avatar(user), image);
+    // An earlier image must leave the disk like the text of a deleted message.
+    pending.erased_bytes += 1;
 }
 
 /// Writes the rows with which the cleanup worker finds a user and their former conversations.

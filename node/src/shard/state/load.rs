@@ -114,6 +114,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
         hide_read: settings.hide_read,
         hide_presence: settings.hide_presence,
         display_name: account.display_name,
+        avatar: account.avatar,
         custom: account.custom,
         issuer_name: account.issuer_name,
         evicted_devices: account.evicted_devices,

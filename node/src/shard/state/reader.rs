@@ -346,6 +346,11 @@ impl ShardReader {
         self.read_row(&keys::user(user), row::decode_account)
     }
 
+    /// Returns the image of a user's avatar.
+    pub(crate) fn avatar(&self, user: &UserId) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(self.tables.get(&keys::avatar(user))?.map(Vec::from))
+    }
+
     /// Returns the least user id in `slot` that is `from` or sorts after it. Costs one seek.
     pub(crate) fn first_user(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError> {
         let range = keys::users_from(slot, from);

@@ -189,6 +189,7 @@ pub(super) fn samples() -> Vec<Sample> {
             }),
         ),
         ("set_profile", for_alice(UserCommand::SetProfile { display_name: "Alice".into() })),
+        ("set_avatar", for_alice(UserCommand::SetAvatar { image: vec![1, 2, 3] })),
         (
             "admit_device",
             for_alice(UserCommand::AdmitDevice {

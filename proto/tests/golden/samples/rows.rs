@@ -75,6 +75,7 @@ pub(super) fn samples() -> Vec<Sample> {
         created_at: Timestamp(1_600_000_000_000),
         last_seen: message().at,
         display_name: String::new(),
+        avatar: None,
         custom: None,
         issuer_name: None,
         evicted_devices: BTreeMap::new(),

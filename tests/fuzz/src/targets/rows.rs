@@ -51,6 +51,7 @@ pub(super) fn key(data: &[u8]) {
         Key::Device(user, device) => keys::device(user, *device),
         Key::Link(user, id) => keys::link(user, *id),
         Key::Settings(user) => keys::settings(user),
+        Key::Avatar(user) => keys::avatar(user),
         Key::Change(id, number) => keys::change(*id, *number),
         Key::Overlay(id, seq) => keys::overlay(*id, *seq),
         Key::ChangeRef(id, change, device) => keys::change_ref(*id, change, *device),

@@ -114,3 +114,28 @@ fn late_link_of_a_deleted_user_is_remembered_and_requests_another_pass() {
     let page = |after| shard.reader().conversations_ever_joined(&alice, after, 2).expect("read");
     assert_eq!([page(None), page(Some(all[1]))].concat(), all);
 }
+
+#[test]
+fn avatar_is_stored_apart_from_the_account_and_erased_with_it() {
+    let (mut shard, alice) = (TestShard::new(), user("alice"));
+    let to_alice = |command| Command::User { user: user("alice"), command };
+    let set = |image: &[u8]| to_alice(UserCommand::SetAvatar { image: image.to_vec() });
+    let stored = |shard: &TestShard| {
+        let account = shard.reader().user(&alice).expect("read").expect("exists");
+        (account.avatar, shard.reader().avatar(&alice).expect("read"))
+    };
+    shard.run(&[register("alice"), set(b"first"), set(b"second")]);
+    let second = (Some(chat::avatar_digest(b"second")), Some(b"second".to_vec()));
+    assert_eq!(stored(&shard), second);
+
+    let mut shard = shard.reopen();
+    let too_large = vec![0; chat::limits::AVATAR_BYTES_MAX + 1];
+    assert!(matches!(shard.run(&[set(&too_large)])[..], [Outcome::Refused(_)]));
+    assert_eq!(stored(&shard), second);
+    shard.run(&[set(b"")]);
+    assert_eq!(stored(&shard), (None, None));
+
+    shard.run(&[set(b"third")]);
+    shard.run(&[to_alice(UserCommand::Delete { erase: false }), set(b"late")]);
+    assert_eq!(stored(&shard), (None, None));
+}
