@@ -12,7 +12,7 @@ export default defineConfig({
   logLevel: process.env.VITEST ? 'error' : 'info',
   build: {
     target: 'es2022', minify: false, license: { fileName: 'THIRD-PARTY-LICENSES.md' },
-    lib: { formats: ['es'], entry: ['index', 'react', 'server', 'network-node', 'network-browser'].map((name) => `src/${name}.ts`) },
+    lib: { formats: ['es'], entry: ['index', 'react', 'push', 'server', 'network-node', 'network-browser'].map((name) => `src/${name}.ts`) },
     rolldownOptions: { external: (id) => external.some((name) => id === name || id.startsWith(`${name}/`)) },
   },
   test: {

@@ -12,6 +12,7 @@ import { checkName, checkPeer, deriveConversationId, generateId, group, type Con
 import { decryptFile, directSafetyNumber, type StoredGroup } from './keys/index.js'
 import type { Network } from './network.js'
 import { shareUnchanged } from './observable.js'
+import { PushSubscriber, type PushWorker } from './push-subscription.js'
 import { assetId, newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
 import { groupPath, RestClient } from './rest.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
@@ -47,6 +48,7 @@ export class Client {
   readonly #store: Store
   readonly #rest: RestClient
   readonly #tabs: Tabs
+  readonly #push: PushSubscriber
   readonly #source: ViewSource
   readonly #activity = new Activity((event) => { this.#emit('typing', event); this.#changed() }, () => this.#changed())
   readonly #listeners = new Map<keyof ClientEvents, Set<(event: never) => unknown>>()
@@ -85,6 +87,7 @@ export class Client {
       exclusively: (body) => this.#tabs.exclusively(body),
       onSessionChanged: () => this.#tabs.broadcast({ kind: 'session' }),
     })
+    this.#push = new PushSubscriber(this.#rest)
     const client = this
     this.#source = {
       store: this.#store, activity: this.#activity,
@@ -331,6 +334,27 @@ export class Client {
     this.#tabs.broadcast({ kind: 'changed', updates: [] })
   }
 
+  // Push notifications
+
+  /**
+   * Says whether the user is away. While every tab is in the background, the connection and what it
+   * receives do not suppress push notifications. By default, and after `undefined`, a page is in the
+   * background while it is hidden, and any other client never is.
+   */
+  setBackground(background: boolean | undefined): void { this.#tabs.setBackground(background === undefined ? undefined : Boolean(background)) }
+
+  /**
+   * Subscribes a `ServiceWorkerRegistration` with an active worker to Web Push, and registers it for
+   * this device. Call it again on each page load, which renews a subscription that has changed. Rejects
+   * with `push_denied` without the permission for notifications, and with `push_unavailable` if the
+   * browser has no working push service.
+   */
+  enablePush(registration: PushWorker): Promise<void> { return this.#push.enable(registration) }
+  /** Unsubscribes, and removes this device's Web Push registration. */
+  disablePush(registration: PushWorker): Promise<void> { return this.#push.disable(registration) }
+  /** Returns whether the browser is subscribed and the cluster has a Web Push registration for this device. */
+  isPushEnabled(registration: PushWorker): Promise<boolean> { return this.#push.isEnabled(registration) }
+
   // Safety
 
   /** Stops a user from writing to this user, adding them to groups and seeing their presence. */
@@ -509,6 +533,7 @@ export class Client {
         onError: (error) => this.#report(error),
       })))
       this.#setConnection({ status: session ? 'connecting' : 'offline' })
+      if (session) this.#push.renew(session).catch((error: unknown) => this.#report(error))
       // A new device does not repeat what its predecessor may have sent.
       for (const { id, failed } of messages) if (failed) this.#settle({ id, problem: failed })
     }

@@ -50,6 +50,17 @@ function respond(core: Core, send: Sent, result: Partial<Extract<ServerFrame, { 
   return core.handle({ kind: 'frame', frame: { type: 'sent', tag: send.tag, ...result } }, now)
 }
 
+test('the background state is in every hello, and a change is sent once', () => {
+  const core = new Core(() => 0.5)
+  const set = (background: boolean) => framesSent(core.handle({ kind: 'background', background }, 0))
+  const hello = () => framesSent(core.handle({ kind: 'opened', token: 't', resume: '', renewAt: Infinity }, 0))
+  expect(set(true)).toEqual([])
+  expect(hello()).toMatchObject([{ type: 'hello', background: true }])
+  expect(set(false)).toEqual([{ type: 'background', background: false }])
+  expect(set(false)).toEqual([])
+  expect(hello()).toMatchObject([{ type: 'hello', background: false }])
+})
+
 describe('sending', () => {
   test('each conversation has one message in flight and does not block others', () => {
     const { core, first } = connected(outgoing('one', 1), outgoing('two', 2), outgoing('other', 1, { conversation: B }))

@@ -32,6 +32,8 @@ export type CoreEvent =
   | { kind: 'fetch'; conversation: ConversationId; before: number }
   | { kind: 'typing'; conversation: ConversationId; on: boolean }
   | { kind: 'watch'; users: string[] }
+  /** Whether every tab is in the background, so that the connection must not suppress push notifications. */
+  | { kind: 'background'; background: boolean }
   /**
    * Retry enabling encryption now, even if it was given up. Handled by the engine, not the core.
    */
@@ -167,6 +169,7 @@ export class Core {
   #drainingNode = 0
   readonly #pageRequestedAt = new Map<string, number>()
   #watched: string[] = []
+  #background = false
   #actions: Action[] = []
 
   /** `random` returns a number in [0, 1). */
@@ -215,6 +218,10 @@ export class Core {
         if (this.#state === 'on' && !this.#channels.has(event.conversation)) this.#sendFrame({ type: 'typing', conversation: event.conversation, on: event.on })
         break
       case 'watch': this.#watch(event.users); break
+      case 'background':
+        if (this.#state !== 'off' && event.background !== this.#background) this.#sendFrame({ type: 'background', background: event.background })
+        this.#background = event.background
+        break
       case 'retryNow':
         this.#retryAt = now
         this.#attempts = 0
@@ -240,7 +247,7 @@ export class Core {
     this.#dialling = false
     this.#lastReceivedAt = now
     this.#inFlight.clear()
-    this.#sendRequest({ kind: 'other', at: now }, () => ({ type: 'hello', token, resume }))
+    this.#sendRequest({ kind: 'other', at: now }, () => ({ type: 'hello', token, resume, background: this.#background }))
   }
 
   #onClosed(code: number, now: number): void {

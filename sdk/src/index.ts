@@ -3,6 +3,7 @@
 export { createClient, type Client, type MessageRef } from './client.js'
 export { SynodError, type Problem } from './errors.js'
 export { direct, group, isValidId, type ConversationId, type Peer } from './ids.js'
+export type { PushWorker } from './push-subscription.js'
 export {
   assetId, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type PendingMessage, type Reaction,
 } from './records.js'

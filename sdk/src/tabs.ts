@@ -7,6 +7,7 @@
 
 import type { CoreEvent, LiveEvent } from './core.js'
 import type { Engine } from './engine.js'
+import { Foreground } from './foreground.js'
 import { generateId } from './ids.js'
 import type { StoreUpdate } from './store.js'
 
@@ -35,6 +36,7 @@ export class Tabs {
   /** Undefined if no other tab can share the storage. */
   readonly #name: string | undefined
   #channel: BroadcastChannel | undefined
+  readonly #foreground: Foreground
   readonly #listening = new AbortController()
   #createEngine: (() => Engine) | undefined
   #engine: Engine | undefined
@@ -49,6 +51,7 @@ export class Tabs {
 
   constructor(sharedName: string | undefined, private readonly onEvent: (event: TabEvent) => void) {
     this.#name = canShare() ? sharedName : undefined
+    this.#foreground = new Foreground(this.#name)
     if (this.#name !== undefined) {
       this.#channel = new BroadcastChannel(this.#name)
       this.#channel.onmessage = ({ data }: MessageEvent<TabMessage>) => this.#onMessage(data)
@@ -82,6 +85,8 @@ export class Tabs {
 
   watch(users: string[]): void { this.#ask({ tab: this.#id, watch: users }) }
 
+  setBackground(background: boolean | undefined): void { this.#foreground.setBackground(background) }
+
   retryNow(): void {
     this.request({ kind: 'retryNow' })
     this.#probeLeader()
@@ -106,6 +111,7 @@ export class Tabs {
 
   async close(): Promise<void> {
     this.#listening.abort()
+    this.#foreground.close()
     clearTimeout(this.#leaderProbe)
     await this.#engine?.flush()
     if (!this.#engine) this.watch([])
@@ -126,7 +132,9 @@ export class Tabs {
     const lead = () => new Promise<void>((resolve) => {
       if (abort.signal.aborted) return resolve()
       const engine = (this.#engine = createEngine())
+      const stopObserving = this.#foreground.observe((background) => engine.dispatch({ kind: 'background', background }))
       resign = () => {
+        stopObserving()
         if (this.#engine === engine) this.#engine = undefined
         resolve((this.#stopping = engine.stop()))
       }

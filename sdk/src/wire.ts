@@ -10,7 +10,8 @@ import type { PartialMessage, Presence } from './types.js'
 
 /** A frame from the client to a node. */
 export type ClientFrame =
-  | { type: 'hello'; token: string; resume: string }
+  | { type: 'hello'; token: string; resume: string; background?: boolean }
+  | { type: 'background'; background: boolean }
   /** `predecessor`: the fingerprint of this device's last stored message there, 0 for none. */
   | { type: 'send'; tag: number; message: OutgoingMessage; predecessor: number }
   | { type: 'change'; tag: number; op: MessageOp }
@@ -64,7 +65,8 @@ export function encode(frame: ClientFrame): Uint8Array<ArrayBuffer> {
 function toProtoFrame(frame: ClientFrame): ProtoFrame {
   const tag = 'tag' in frame ? BigInt(frame.tag) : 0n
   switch (frame.type) {
-    case 'hello': return { case: 'hello', value: { token: frame.token, version: 1, resume: frame.resume, nodes: true } }
+    case 'hello': return { case: 'hello', value: { token: frame.token, version: 1, resume: frame.resume, nodes: true, background: frame.background ?? false } }
+    case 'background': return { case: 'setBackground', value: { background: frame.background } }
     case 'send': return { case: 'send', value: toProtoSend(tag, frame.message, frame.predecessor) }
     case 'change': return { case: 'changeMessage', value: toProtoChange(tag, frame.op) }
     case 'confirm':

@@ -17,7 +17,7 @@ import type { Message as Message$1 } from "@bufbuild/protobuf";
  * Describes the file frames.proto.
  */
 export const file_frames: GenFile = /*@__PURE__*/
-  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSLLAwoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIAEIHCgVmcmFtZSKzBwoLU2VydmVyRnJhbWUSKwoHd2VsY29tZRgBIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5XZWxjb21lSAASJQoEc2VudBgCIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5TZW50SAASKwoHZGVsaXZlchgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5EZWxpdmVySAASKQoGc3RhdHVzGAQgASgLMhcuc3lub2QuZnJhbWVzLnYxLlN0YXR1c0gAEi8KCWNvbmZpcm1lZBgFIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5Db25maXJtZWRIABI0CgxoaXN0b3J5X3BhZ2UYBiABKAsyHC5zeW5vZC5mcmFtZXMudjEuSGlzdG9yeVBhZ2VIABIrCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IABIlCgRwb25nGAggASgLMhUuc3lub2QuZnJhbWVzLnYxLlBvbmdIABIqCgdnb19hd2F5GAkgASgLMhcuc3lub2QuZnJhbWVzLnYxLkdvQXdheUgAEi4KCWNhdWdodF91cBgKIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5DYXVnaHRVcEgAEisKB2NoYW5nZWQYFCABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlZEgAEisKB2NoYW5nZXMYFSABKAsyGC5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlc0gAEj4KEWNoYW5nZXNfY29uZmlybWVkGBYgASgLMiEuc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNDb25maXJtZWRIABIpCgZ0eXBpbmcYFyABKAsyFy5zeW5vZC5mcmFtZXMudjEuVHlwaW5nSAASLQoIcHJlc2VuY2UYGSABKAsyGS5zeW5vZC5mcmFtZXMudjEuUHJlc2VuY2VIABIpCgZyZXN1bWUYGiABKAsyFy5zeW5vZC5mcmFtZXMudjEuUmVzdW1lSAASJQoEbGVmdBgbIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5MZWZ0SAASJwoFbm9kZXMYHCABKAsyFi5zeW5vZC5mcmFtZXMudjEuTm9kZXNIABIrCgdwYXJ0aWFsGB4gASgLMhguc3lub2QuZnJhbWVzLnYxLlBhcnRpYWxIABI2Cg1jaGFubmVsX2hlYWRzGB8gASgLMh0uc3lub2QuZnJhbWVzLnYxLkNoYW5uZWxIZWFkc0gAQgcKBWZyYW1lSgQIHRAeIlYKBUhlbGxvEg0KBXRva2VuGAEgASgJEg8KB3ZlcnNpb24YAiABKA0SEwoGcmVzdW1lGA8gASgJSACIAQESDQoFbm9kZXMYECABKAhCCQoHX3Jlc3VtZSKJAQoHV2VsY29tZRIVCg1jb25uZWN0aW9uX2lkGAEgASgJEgwKBHVzZXIYAiABKAkSDgoGZGV2aWNlGAMgASgGEgwKBG5vZGUYBCABKAQSDQoFYXRfbXMYBSABKAQSDgoGcmVzdW1lGA8gASgJEg0KBXJlc2V0GBAgASgIEg0KBW5vZGVzGBEgAygJIhoKBU5vZGVzEhEKCWFkZHJlc3NlcxgBIAMoCSImCgZSZXN1bWUSDQoFdG9rZW4YASABKAkSDQoFcmVzZXQYAiABKAgiKwoNV2F0Y2hQcmVzZW5jZRILCgN0YWcYASABKAQSDQoFdXNlcnMYAiADKAkigQEKCFByZXNlbmNlEiwKBXVzZXJzGAEgAygLMh0uc3lub2QuZnJhbWVzLnYxLlVzZXJQcmVzZW5jZRILCgN0YWcYAiABKAQSLgoHcHJvYmxlbRgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iUwoMVXNlclByZXNlbmNlEgwKBHVzZXIYASABKAkSDgoGb25saW5lGAIgASgIEhQKDGxhc3Rfc2Vlbl9tcxgDIAEoBBIPCgdwcm9ibGVtGAQgASgJIs8BCgRTZW5kEgsKA3RhZxgBIAEoBBISCghyZWNlaXZlchgCIAEoCUgAEg8KBWdyb3VwGAMgASgJSAASFgoMY29udmVyc2F0aW9uGAQgASgMSAASDQoFb3JkZXIYBSABKAQSEgoKbWVzc2FnZV9pZBgGIAEoCRIqCgRib2R5GAcgASgLMhwuc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2VCb2R5EhgKC3ByZWRlY2Vzc29yGAggASgESAGIAQFCBAoCdG9CDgoMX3ByZWRlY2Vzc29yIuACCgtNZXNzYWdlQm9keRIMCgR0ZXh0GAEgASgJEhgKEGNsaWVudF90aW1lc3RhbXAYAiABKAkSEgoKYXR0YWNobWVudBgDIAEoCBIXCg9hdHRhY2htZW50X3VyaXMYBCADKAkSMAoLYXR0YWNobWVudHMYBSADKAsyGy5zeW5vZC5mcmFtZXMudjEuQXR0YWNobWVudBIQCghyZXBseV90bxgKIAEoBBIOCgZ0aHJlYWQYCyABKAQSEAoIbWVudGlvbnMYDCADKAkSDgoGY3VzdG9tGA0gASgJEg4KBnN5c3RlbRgOIAEoCBIwCghyZWxhdGlvbhgPIAEoCzIZLnN5bm9kLmZyYW1lcy52MS5SZWxhdGlvbkgAiAEBEiwKBnNlYWxlZBgUIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5TZWFsZWRIAYgBAUILCglfcmVsYXRpb25CCQoHX3NlYWxlZCJoCghSZWxhdGlvbhIrCgRraW5kGAEgASgOMh0uc3lub2QuZnJhbWVzLnYxLlJlbGF0aW9uS2luZBILCgNzZXEYAiABKAQSDgoGc2VuZGVyGAMgASgJEhIKCm1lc3NhZ2VfaWQYBCABKAkiYQoPQmFja2VkVXBNZXNzYWdlEg4KBnNlbmRlchgBIAEoCRISCgptZXNzYWdlX2lkGAIgASgJEioKBGJvZHkYAyABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkiPQoPQmFja2VkVXBDb250YWN0EhYKDnNpZ25hdHVyZV9rZXlzGAEgAygMEhIKCmNoYW5nZWRfYXQYAiABKAQiSwoKQXR0YWNobWVudBINCgVhc3NldBgBIAEoDBIMCgRuYW1lGAIgASgJEhIKCm1lZGlhX3R5cGUYAyABKAkSDAoEc2l6ZRgEIAEoBCJ2CgZTZWFsZWQSDQoFZXBvY2gYASABKAQSEQoHbWVzc2FnZRgCIAEoDEgAEi8KCWhhbmRzaGFrZRgDIAEoCzIaLnN5bm9kLmZyYW1lcy52MS5IYW5kc2hha2VIABIOCgZzaWxlbnQYBCABKAhCCQoHY29udGVudCJQCglIYW5kc2hha2USDgoGY29tbWl0GAEgASgMEg8KB3dlbGNvbWUYAiABKAwSEgoKZ3JvdXBfaW5mbxgDIAEoDBIOCgZjaGFuZ2UYBCABKAQinwEKBFNlbnQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBISCgptZXNzYWdlX2lkGAMgASgJEikKBnN0b3JlZBgEIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5TdG9yZWRIABIrCgdwcm9ibGVtGAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAEIICgZyZXN1bHQiWgoGU3RvcmVkEgsKA3NlcRgBIAEoBBINCgVhdF9tcxgCIAEoBBIRCglkdXBsaWNhdGUYAyABKAgSDQoFb3JkZXIYBCABKAQSEgoKY29udGlndW91cxgFIAEoCCJKCgdEZWxpdmVyEioKCG1lc3NhZ2VzGAEgAygLMhguc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2USEwoLY2F0Y2hpbmdfdXAYAiABKAgiCgoIQ2F1Z2h0VXAipQIKB01lc3NhZ2USFAoMY29udmVyc2F0aW9uGAEgASgMEgsKA3NlcRgCIAEoBBIOCgZzZW5kZXIYAyABKAkSDgoGZGV2aWNlGAQgASgGEhAKCHJlY2VpdmVyGAUgASgJEg0KBWdyb3VwGAYgASgJEg0KBW9yZGVyGAcgASgEEhIKCm1lc3NhZ2VfaWQYCCABKAkSDQoFYXRfbXMYCSABKAQSKgoEYm9keRgKIAEoCzIcLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlQm9keRINCgVjaGFpbhgLIAEoDBIxCgVzdGF0ZRgMIAEoCzIdLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlU3RhdGVIAIgBARIMCgRzYWx0GA8gASgMQggKBl9zdGF0ZSKCAQoMTWVzc2FnZVN0YXRlEhQKDGVkaXRlZF9hdF9tcxgBIAEoBBINCgVlZGl0cxgCIAEoDRIPCgdkZWxldGVkGAMgASgIEiwKCXJlYWN0aW9ucxgEIAMoCzIZLnN5bm9kLmZyYW1lcy52MS5SZWFjdGlvbhIOCgZkaWdlc3QYBSABKAwiNgoIUmVhY3Rpb24SDAoEdXNlchgBIAEoCRIMCgR0ZXh0GAIgASgJEg4KBmNoYW5nZRgDIAEoBCKjAQoNQ2hhbmdlTWVzc2FnZRILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEgsKA3NlcRgDIAEoBBIRCgljaGFuZ2VfaWQYBCABKAkSDgoEZWRpdBgFIAEoCUgAEigKBmRlbGV0ZRgGIAEoCzIWLnN5bm9kLmZyYW1lcy52MS5FbXB0eUgAEg8KBXJlYWN0GAcgASgJSABCBAoCb3AiBwoFRW1wdHkirQEKB0NoYW5nZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIRCgljaGFuZ2VfaWQYAyABKAkSDgoGbnVtYmVyGAQgASgEEg0KBWF0X21zGAUgASgEEhEKCWR1cGxpY2F0ZRgGIAEoCBIuCgdwcm9ibGVtGAcgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSIzCgdDaGFuZ2VzEigKB2NoYW5nZXMYASADKAsyFy5zeW5vZC5mcmFtZXMudjEuQ2hhbmdlIoMBCgZDaGFuZ2USFAoMY29udmVyc2F0aW9uGAEgASgMEg4KBm51bWJlchgCIAEoBBIKCgJieRgDIAEoCRINCgVhdF9tcxgEIAEoBBINCgVhZnRlchgFIAEoBBIpCgRraW5kGAYgASgLMhsuc3lub2QuZnJhbWVzLnYxLkNoYW5nZUtpbmQizgIKCkNoYW5nZUtpbmQSKQoGZWRpdGVkGAEgASgLMhcuc3lub2QuZnJhbWVzLnYxLkVkaXRlZEgAEhEKB2RlbGV0ZWQYAiABKARIABIrCgdyZWFjdGVkGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLlJlYWN0ZWRIABIRCgdyZW5hbWVkGAQgASgJSAASLAoIcm9sZV9zZXQYBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUm9sZVNldEgAEicKBWFkZGVkGAYgASgLMhYuc3lub2QuZnJhbWVzLnYxLkFkZGVkSAASKwoHcmVtb3ZlZBgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5SZW1vdmVkSAASNgoNcmV0ZW50aW9uX3NldBgUIAEoCzIdLnN5bm9kLmZyYW1lcy52MS5SZXRlbnRpb25TZXRIAEIGCgRraW5kIjEKBkVkaXRlZBILCgNzZXEYASABKAQSEQoEdGV4dBgCIAEoCUgAiAEBQgcKBV90ZXh0IigKB1JlYWN0ZWQSCwoDc2VxGAEgASgEEhAKCHJlYWN0aW9uGAIgASgJIicKB1JvbGVTZXQSDgoGbWVtYmVyGAEgASgJEgwKBHJvbGUYAiABKA0iGAoFQWRkZWQSDwoHbWVtYmVycxgBIAMoCSIrCgdSZW1vdmVkEg4KBm1lbWJlchgBIAEoCRIQCghwcm9tb3RlZBgCIAEoCSIcCgRMZWZ0EhQKDGNvbnZlcnNhdGlvbhgBIAEoDCI7CgxDaGFubmVsSGVhZHMSKwoFaGVhZHMYASADKAsyHC5zeW5vZC5mcmFtZXMudjEuQ2hhbm5lbEhlYWQiZwoLQ2hhbm5lbEhlYWQSFAoMY29udmVyc2F0aW9uGAEgASgMEg0KBWdyb3VwGAIgASgJEhAKCGxhc3Rfc2VxGAMgASgEEhMKC2xhc3RfY2hhbmdlGAQgASgEEgwKBHJlYWQYBSABKAQiHwoMUmV0ZW50aW9uU2V0Eg8KB3NlY29uZHMYASABKAQiQwoOQ29uZmlybUNoYW5nZXMSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIOCgZjaGFuZ2UYAyABKAQigQEKEENoYW5nZXNDb25maXJtZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIOCgZjaGFuZ2UYAyABKAQSLgoHcHJvYmxlbRgEIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iOAoGVHlwaW5nEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIMCgR1c2VyGAIgASgJEgoKAm9uGAMgASgIIk8KB1BhcnRpYWwSFAoMY29udmVyc2F0aW9uGAEgASgMEgwKBHVzZXIYAiABKAkSEgoKbWVzc2FnZV9pZBgDIAEoCRIMCgR0ZXh0GAQgASgJInYKB0NvbmZpcm0SCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBILCgNzZXEYAyABKAQSDAoEcmVhZBgEIAEoCBItCgp1bnJlYWRhYmxlGAUgAygLMhkuc3lub2QuZnJhbWVzLnYxLlNlcVJhbmdlIicKCFNlcVJhbmdlEg0KBWZpcnN0GAEgASgEEgwKBGxhc3QYAiABKAQiiwEKCUNvbmZpcm1lZBILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEhEKCWRlbGl2ZXJlZBgDIAEoBBIMCgRyZWFkGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIm4KBlN0YXR1cxIUCgxjb252ZXJzYXRpb24YASABKAwSEQoJZGVsaXZlcmVkGAIgASgEEgwKBHJlYWQYAyABKAQSLQoKdW5yZWFkYWJsZRgEIAMoCzIZLnN5bm9kLmZyYW1lcy52MS5TZXFSYW5nZSLLAQoLUmVhZEhpc3RvcnkSCwoDdGFnGAEgASgEEg4KBHBlZXIYAiABKAlIABIWCgxjb252ZXJzYXRpb24YAyABKAxIABINCgVhZnRlchgEIAEoBBIOCgZiZWZvcmUYBSABKAQSDQoFbGltaXQYBiABKA0SMQoLY29uc2lzdGVuY3kYByABKA4yHC5zeW5vZC5mcmFtZXMudjEuQ29uc2lzdGVuY3kSEAoIYXRfbGVhc3QYCCABKAQSDgoGYXJvdW5kGAogASgEQgQKAm9mIrsBCgtIaXN0b3J5UGFnZRILCgN0YWcYASABKAQSFAoMY29udmVyc2F0aW9uGAIgASgMEioKCG1lc3NhZ2VzGAMgAygLMhguc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2USEAoIbGFzdF9zZXEYBCABKAQSLgoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQESDwoHZXhwaXJlZBgUIAEoBEIKCghfcHJvYmxlbSJ1CgdQcm9ibGVtEgwKBGNvZGUYASABKAkSDgoGZGV0YWlsGAIgASgJEhEKCXJldHJ5YWJsZRgDIAEoCBIWCg5yZXRyeV9hZnRlcl9tcxgEIAEoBBIPCgd1bmtub3duGAUgASgIEhAKCGV4cGVjdGVkGAYgASgEIhMKBFBpbmcSCwoDdGFnGAEgASgEIhMKBFBvbmcSCwoDdGFnGAEgASgEIj0KBkdvQXdheRIRCglhZGRyZXNzZXMYASADKAkSEAoIYWZ0ZXJfbXMYAiABKAQSDgoGcmVzdW1lGA8gASgJKmEKDFJlbGF0aW9uS2luZBIdChlSRUxBVElPTl9LSU5EX1VOU1BFQ0lGSUVEEAASFgoSUkVMQVRJT05fS0lORF9FRElUEAESGgoWUkVMQVRJT05fS0lORF9SRUFDVElPThACKlwKC0NvbnNpc3RlbmN5EhwKGENPTlNJU1RFTkNZX0xJTkVBUklaQUJMRRAAEhgKFENPTlNJU1RFTkNZX0FUX0xFQVNUEAESFQoRQ09OU0lTVEVOQ1lfTE9DQUwQAmIGcHJvdG8z");
+  fileDesc("CgxmcmFtZXMucHJvdG8SD3N5bm9kLmZyYW1lcy52MSKFBAoLQ2xpZW50RnJhbWUSJwoFaGVsbG8YASABKAsyFi5zeW5vZC5mcmFtZXMudjEuSGVsbG9IABIlCgRzZW5kGAIgASgLMhUuc3lub2QuZnJhbWVzLnYxLlNlbmRIABIrCgdjb25maXJtGAMgASgLMhguc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1IABIlCgRwaW5nGAQgASgLMhUuc3lub2QuZnJhbWVzLnYxLlBpbmdIABI0CgxyZWFkX2hpc3RvcnkYBSABKAsyHC5zeW5vZC5mcmFtZXMudjEuUmVhZEhpc3RvcnlIABI4Cg5jaGFuZ2VfbWVzc2FnZRgKIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VNZXNzYWdlSAASOgoPY29uZmlybV9jaGFuZ2VzGAsgASgLMh8uc3lub2QuZnJhbWVzLnYxLkNvbmZpcm1DaGFuZ2VzSAASKQoGdHlwaW5nGAwgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEjgKDndhdGNoX3ByZXNlbmNlGA8gASgLMh4uc3lub2QuZnJhbWVzLnYxLldhdGNoUHJlc2VuY2VIABI4Cg5zZXRfYmFja2dyb3VuZBgQIAEoCzIeLnN5bm9kLmZyYW1lcy52MS5TZXRCYWNrZ3JvdW5kSABCBwoFZnJhbWUiswcKC1NlcnZlckZyYW1lEisKB3dlbGNvbWUYASABKAsyGC5zeW5vZC5mcmFtZXMudjEuV2VsY29tZUgAEiUKBHNlbnQYAiABKAsyFS5zeW5vZC5mcmFtZXMudjEuU2VudEgAEisKB2RlbGl2ZXIYAyABKAsyGC5zeW5vZC5mcmFtZXMudjEuRGVsaXZlckgAEikKBnN0YXR1cxgEIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5TdGF0dXNIABIvCgljb25maXJtZWQYBSABKAsyGi5zeW5vZC5mcmFtZXMudjEuQ29uZmlybWVkSAASNAoMaGlzdG9yeV9wYWdlGAYgASgLMhwuc3lub2QuZnJhbWVzLnYxLkhpc3RvcnlQYWdlSAASKwoHcHJvYmxlbRgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSAASJQoEcG9uZxgIIAEoCzIVLnN5bm9kLmZyYW1lcy52MS5Qb25nSAASKgoHZ29fYXdheRgJIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5Hb0F3YXlIABIuCgljYXVnaHRfdXAYCiABKAsyGS5zeW5vZC5mcmFtZXMudjEuQ2F1Z2h0VXBIABIrCgdjaGFuZ2VkGBQgASgLMhguc3lub2QuZnJhbWVzLnYxLkNoYW5nZWRIABIrCgdjaGFuZ2VzGBUgASgLMhguc3lub2QuZnJhbWVzLnYxLkNoYW5nZXNIABI+ChFjaGFuZ2VzX2NvbmZpcm1lZBgWIAEoCzIhLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VzQ29uZmlybWVkSAASKQoGdHlwaW5nGBcgASgLMhcuc3lub2QuZnJhbWVzLnYxLlR5cGluZ0gAEi0KCHByZXNlbmNlGBkgASgLMhkuc3lub2QuZnJhbWVzLnYxLlByZXNlbmNlSAASKQoGcmVzdW1lGBogASgLMhcuc3lub2QuZnJhbWVzLnYxLlJlc3VtZUgAEiUKBGxlZnQYGyABKAsyFS5zeW5vZC5mcmFtZXMudjEuTGVmdEgAEicKBW5vZGVzGBwgASgLMhYuc3lub2QuZnJhbWVzLnYxLk5vZGVzSAASKwoHcGFydGlhbBgeIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5QYXJ0aWFsSAASNgoNY2hhbm5lbF9oZWFkcxgfIAEoCzIdLnN5bm9kLmZyYW1lcy52MS5DaGFubmVsSGVhZHNIAEIHCgVmcmFtZUoECB0QHiJqCgVIZWxsbxINCgV0b2tlbhgBIAEoCRIPCgd2ZXJzaW9uGAIgASgNEhMKBnJlc3VtZRgPIAEoCUgAiAEBEg0KBW5vZGVzGBAgASgIEhIKCmJhY2tncm91bmQYESABKAhCCQoHX3Jlc3VtZSIjCg1TZXRCYWNrZ3JvdW5kEhIKCmJhY2tncm91bmQYASABKAgiiQEKB1dlbGNvbWUSFQoNY29ubmVjdGlvbl9pZBgBIAEoCRIMCgR1c2VyGAIgASgJEg4KBmRldmljZRgDIAEoBhIMCgRub2RlGAQgASgEEg0KBWF0X21zGAUgASgEEg4KBnJlc3VtZRgPIAEoCRINCgVyZXNldBgQIAEoCBINCgVub2RlcxgRIAMoCSIaCgVOb2RlcxIRCglhZGRyZXNzZXMYASADKAkiJgoGUmVzdW1lEg0KBXRva2VuGAEgASgJEg0KBXJlc2V0GAIgASgIIisKDVdhdGNoUHJlc2VuY2USCwoDdGFnGAEgASgEEg0KBXVzZXJzGAIgAygJIoEBCghQcmVzZW5jZRIsCgV1c2VycxgBIAMoCzIdLnN5bm9kLmZyYW1lcy52MS5Vc2VyUHJlc2VuY2USCwoDdGFnGAIgASgEEi4KB3Byb2JsZW0YAyABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIlMKDFVzZXJQcmVzZW5jZRIMCgR1c2VyGAEgASgJEg4KBm9ubGluZRgCIAEoCBIUCgxsYXN0X3NlZW5fbXMYAyABKAQSDwoHcHJvYmxlbRgEIAEoCSLPAQoEU2VuZBILCgN0YWcYASABKAQSEgoIcmVjZWl2ZXIYAiABKAlIABIPCgVncm91cBgDIAEoCUgAEhYKDGNvbnZlcnNhdGlvbhgEIAEoDEgAEg0KBW9yZGVyGAUgASgEEhIKCm1lc3NhZ2VfaWQYBiABKAkSKgoEYm9keRgHIAEoCzIcLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlQm9keRIYCgtwcmVkZWNlc3NvchgIIAEoBEgBiAEBQgQKAnRvQg4KDF9wcmVkZWNlc3NvciLgAgoLTWVzc2FnZUJvZHkSDAoEdGV4dBgBIAEoCRIYChBjbGllbnRfdGltZXN0YW1wGAIgASgJEhIKCmF0dGFjaG1lbnQYAyABKAgSFwoPYXR0YWNobWVudF91cmlzGAQgAygJEjAKC2F0dGFjaG1lbnRzGAUgAygLMhsuc3lub2QuZnJhbWVzLnYxLkF0dGFjaG1lbnQSEAoIcmVwbHlfdG8YCiABKAQSDgoGdGhyZWFkGAsgASgEEhAKCG1lbnRpb25zGAwgAygJEg4KBmN1c3RvbRgNIAEoCRIOCgZzeXN0ZW0YDiABKAgSMAoIcmVsYXRpb24YDyABKAsyGS5zeW5vZC5mcmFtZXMudjEuUmVsYXRpb25IAIgBARIsCgZzZWFsZWQYFCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU2VhbGVkSAGIAQFCCwoJX3JlbGF0aW9uQgkKB19zZWFsZWQiaAoIUmVsYXRpb24SKwoEa2luZBgBIAEoDjIdLnN5bm9kLmZyYW1lcy52MS5SZWxhdGlvbktpbmQSCwoDc2VxGAIgASgEEg4KBnNlbmRlchgDIAEoCRISCgptZXNzYWdlX2lkGAQgASgJImEKD0JhY2tlZFVwTWVzc2FnZRIOCgZzZW5kZXIYASABKAkSEgoKbWVzc2FnZV9pZBgCIAEoCRIqCgRib2R5GAMgASgLMhwuc3lub2QuZnJhbWVzLnYxLk1lc3NhZ2VCb2R5Ij0KD0JhY2tlZFVwQ29udGFjdBIWCg5zaWduYXR1cmVfa2V5cxgBIAMoDBISCgpjaGFuZ2VkX2F0GAIgASgEIksKCkF0dGFjaG1lbnQSDQoFYXNzZXQYASABKAwSDAoEbmFtZRgCIAEoCRISCgptZWRpYV90eXBlGAMgASgJEgwKBHNpemUYBCABKAQidgoGU2VhbGVkEg0KBWVwb2NoGAEgASgEEhEKB21lc3NhZ2UYAiABKAxIABIvCgloYW5kc2hha2UYAyABKAsyGi5zeW5vZC5mcmFtZXMudjEuSGFuZHNoYWtlSAASDgoGc2lsZW50GAQgASgIQgkKB2NvbnRlbnQiUAoJSGFuZHNoYWtlEg4KBmNvbW1pdBgBIAEoDBIPCgd3ZWxjb21lGAIgASgMEhIKCmdyb3VwX2luZm8YAyABKAwSDgoGY2hhbmdlGAQgASgEIp8BCgRTZW50EgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEgoKbWVzc2FnZV9pZBgDIAEoCRIpCgZzdG9yZWQYBCABKAsyFy5zeW5vZC5mcmFtZXMudjEuU3RvcmVkSAASKwoHcHJvYmxlbRgFIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSABCCAoGcmVzdWx0IloKBlN0b3JlZBILCgNzZXEYASABKAQSDQoFYXRfbXMYAiABKAQSEQoJZHVwbGljYXRlGAMgASgIEg0KBW9yZGVyGAQgASgEEhIKCmNvbnRpZ3VvdXMYBSABKAgiSgoHRGVsaXZlchIqCghtZXNzYWdlcxgBIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhMKC2NhdGNoaW5nX3VwGAIgASgIIgoKCENhdWdodFVwIqUCCgdNZXNzYWdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBILCgNzZXEYAiABKAQSDgoGc2VuZGVyGAMgASgJEg4KBmRldmljZRgEIAEoBhIQCghyZWNlaXZlchgFIAEoCRINCgVncm91cBgGIAEoCRINCgVvcmRlchgHIAEoBBISCgptZXNzYWdlX2lkGAggASgJEg0KBWF0X21zGAkgASgEEioKBGJvZHkYCiABKAsyHC5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZUJvZHkSDQoFY2hhaW4YCyABKAwSMQoFc3RhdGUYDCABKAsyHS5zeW5vZC5mcmFtZXMudjEuTWVzc2FnZVN0YXRlSACIAQESDAoEc2FsdBgPIAEoDEIICgZfc3RhdGUiggEKDE1lc3NhZ2VTdGF0ZRIUCgxlZGl0ZWRfYXRfbXMYASABKAQSDQoFZWRpdHMYAiABKA0SDwoHZGVsZXRlZBgDIAEoCBIsCglyZWFjdGlvbnMYBCADKAsyGS5zeW5vZC5mcmFtZXMudjEuUmVhY3Rpb24SDgoGZGlnZXN0GAUgASgMIjYKCFJlYWN0aW9uEgwKBHVzZXIYASABKAkSDAoEdGV4dBgCIAEoCRIOCgZjaGFuZ2UYAyABKAQiowEKDUNoYW5nZU1lc3NhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBILCgNzZXEYAyABKAQSEQoJY2hhbmdlX2lkGAQgASgJEg4KBGVkaXQYBSABKAlIABIoCgZkZWxldGUYBiABKAsyFi5zeW5vZC5mcmFtZXMudjEuRW1wdHlIABIPCgVyZWFjdBgHIAEoCUgAQgQKAm9wIgcKBUVtcHR5Iq0BCgdDaGFuZ2VkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSEQoJY2hhbmdlX2lkGAMgASgJEg4KBm51bWJlchgEIAEoBBINCgVhdF9tcxgFIAEoBBIRCglkdXBsaWNhdGUYBiABKAgSLgoHcHJvYmxlbRgHIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5Qcm9ibGVtSACIAQFCCgoIX3Byb2JsZW0iMwoHQ2hhbmdlcxIoCgdjaGFuZ2VzGAEgAygLMhcuc3lub2QuZnJhbWVzLnYxLkNoYW5nZSKDAQoGQ2hhbmdlEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIOCgZudW1iZXIYAiABKAQSCgoCYnkYAyABKAkSDQoFYXRfbXMYBCABKAQSDQoFYWZ0ZXIYBSABKAQSKQoEa2luZBgGIAEoCzIbLnN5bm9kLmZyYW1lcy52MS5DaGFuZ2VLaW5kIs4CCgpDaGFuZ2VLaW5kEikKBmVkaXRlZBgBIAEoCzIXLnN5bm9kLmZyYW1lcy52MS5FZGl0ZWRIABIRCgdkZWxldGVkGAIgASgESAASKwoHcmVhY3RlZBgDIAEoCzIYLnN5bm9kLmZyYW1lcy52MS5SZWFjdGVkSAASEQoHcmVuYW1lZBgEIAEoCUgAEiwKCHJvbGVfc2V0GAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlJvbGVTZXRIABInCgVhZGRlZBgGIAEoCzIWLnN5bm9kLmZyYW1lcy52MS5BZGRlZEgAEisKB3JlbW92ZWQYByABKAsyGC5zeW5vZC5mcmFtZXMudjEuUmVtb3ZlZEgAEjYKDXJldGVudGlvbl9zZXQYFCABKAsyHS5zeW5vZC5mcmFtZXMudjEuUmV0ZW50aW9uU2V0SABCBgoEa2luZCIxCgZFZGl0ZWQSCwoDc2VxGAEgASgEEhEKBHRleHQYAiABKAlIAIgBAUIHCgVfdGV4dCIoCgdSZWFjdGVkEgsKA3NlcRgBIAEoBBIQCghyZWFjdGlvbhgCIAEoCSInCgdSb2xlU2V0Eg4KBm1lbWJlchgBIAEoCRIMCgRyb2xlGAIgASgNIhgKBUFkZGVkEg8KB21lbWJlcnMYASADKAkiKwoHUmVtb3ZlZBIOCgZtZW1iZXIYASABKAkSEAoIcHJvbW90ZWQYAiABKAkiHAoETGVmdBIUCgxjb252ZXJzYXRpb24YASABKAwiOwoMQ2hhbm5lbEhlYWRzEisKBWhlYWRzGAEgAygLMhwuc3lub2QuZnJhbWVzLnYxLkNoYW5uZWxIZWFkImcKC0NoYW5uZWxIZWFkEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBINCgVncm91cBgCIAEoCRIQCghsYXN0X3NlcRgDIAEoBBITCgtsYXN0X2NoYW5nZRgEIAEoBBIMCgRyZWFkGAUgASgEIh8KDFJldGVudGlvblNldBIPCgdzZWNvbmRzGAEgASgEIkMKDkNvbmZpcm1DaGFuZ2VzEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEIoEBChBDaGFuZ2VzQ29uZmlybWVkEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSDgoGY2hhbmdlGAMgASgEEi4KB3Byb2JsZW0YBCABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBQgoKCF9wcm9ibGVtIjgKBlR5cGluZxIUCgxjb252ZXJzYXRpb24YASABKAwSDAoEdXNlchgCIAEoCRIKCgJvbhgDIAEoCCJPCgdQYXJ0aWFsEhQKDGNvbnZlcnNhdGlvbhgBIAEoDBIMCgR1c2VyGAIgASgJEhIKCm1lc3NhZ2VfaWQYAyABKAkSDAoEdGV4dBgEIAEoCSJ2CgdDb25maXJtEgsKA3RhZxgBIAEoBBIUCgxjb252ZXJzYXRpb24YAiABKAwSCwoDc2VxGAMgASgEEgwKBHJlYWQYBCABKAgSLQoKdW5yZWFkYWJsZRgFIAMoCzIZLnN5bm9kLmZyYW1lcy52MS5TZXFSYW5nZSInCghTZXFSYW5nZRINCgVmaXJzdBgBIAEoBBIMCgRsYXN0GAIgASgEIosBCglDb25maXJtZWQSCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIRCglkZWxpdmVyZWQYAyABKAQSDAoEcmVhZBgEIAEoBBIuCgdwcm9ibGVtGAUgASgLMhguc3lub2QuZnJhbWVzLnYxLlByb2JsZW1IAIgBAUIKCghfcHJvYmxlbSJuCgZTdGF0dXMSFAoMY29udmVyc2F0aW9uGAEgASgMEhEKCWRlbGl2ZXJlZBgCIAEoBBIMCgRyZWFkGAMgASgEEi0KCnVucmVhZGFibGUYBCADKAsyGS5zeW5vZC5mcmFtZXMudjEuU2VxUmFuZ2UiywEKC1JlYWRIaXN0b3J5EgsKA3RhZxgBIAEoBBIOCgRwZWVyGAIgASgJSAASFgoMY29udmVyc2F0aW9uGAMgASgMSAASDQoFYWZ0ZXIYBCABKAQSDgoGYmVmb3JlGAUgASgEEg0KBWxpbWl0GAYgASgNEjEKC2NvbnNpc3RlbmN5GAcgASgOMhwuc3lub2QuZnJhbWVzLnYxLkNvbnNpc3RlbmN5EhAKCGF0X2xlYXN0GAggASgEEg4KBmFyb3VuZBgKIAEoBEIECgJvZiK7AQoLSGlzdG9yeVBhZ2USCwoDdGFnGAEgASgEEhQKDGNvbnZlcnNhdGlvbhgCIAEoDBIqCghtZXNzYWdlcxgDIAMoCzIYLnN5bm9kLmZyYW1lcy52MS5NZXNzYWdlEhAKCGxhc3Rfc2VxGAQgASgEEi4KB3Byb2JsZW0YBSABKAsyGC5zeW5vZC5mcmFtZXMudjEuUHJvYmxlbUgAiAEBEg8KB2V4cGlyZWQYFCABKARCCgoIX3Byb2JsZW0idQoHUHJvYmxlbRIMCgRjb2RlGAEgASgJEg4KBmRldGFpbBgCIAEoCRIRCglyZXRyeWFibGUYAyABKAgSFgoOcmV0cnlfYWZ0ZXJfbXMYBCABKAQSDwoHdW5rbm93bhgFIAEoCBIQCghleHBlY3RlZBgGIAEoBCITCgRQaW5nEgsKA3RhZxgBIAEoBCITCgRQb25nEgsKA3RhZxgBIAEoBCI9CgZHb0F3YXkSEQoJYWRkcmVzc2VzGAEgAygJEhAKCGFmdGVyX21zGAIgASgEEg4KBnJlc3VtZRgPIAEoCSphCgxSZWxhdGlvbktpbmQSHQoZUkVMQVRJT05fS0lORF9VTlNQRUNJRklFRBAAEhYKElJFTEFUSU9OX0tJTkRfRURJVBABEhoKFlJFTEFUSU9OX0tJTkRfUkVBQ1RJT04QAipcCgtDb25zaXN0ZW5jeRIcChhDT05TSVNURU5DWV9MSU5FQVJJWkFCTEUQABIYChRDT05TSVNURU5DWV9BVF9MRUFTVBABEhUKEUNPTlNJU1RFTkNZX0xPQ0FMEAJiBnByb3RvMw");
 
 /**
  * A frame from a client to a node.
@@ -82,6 +82,12 @@ export type ClientFrame = Message$1<"synod.frames.v1.ClientFrame"> & {
      */
     value: WatchPresence;
     case: "watchPresence";
+  } | {
+    /**
+     * @generated from field: synod.frames.v1.SetBackground set_background = 16;
+     */
+    value: SetBackground;
+    case: "setBackground";
   } | { case: undefined; value?: undefined };
 };
 
@@ -266,6 +272,13 @@ export type Hello = Message$1<"synod.frames.v1.Hello"> & {
    * @generated from field: bool nodes = 16;
    */
   nodes: boolean;
+
+  /**
+   * Puts the connection in the background from the start; see SetBackground.
+   *
+   * @generated from field: bool background = 17;
+   */
+  background: boolean;
 };
 
 /**
@@ -274,6 +287,26 @@ export type Hello = Message$1<"synod.frames.v1.Hello"> & {
  */
 export const HelloSchema: GenMessage<Hello> = /*@__PURE__*/
   messageDesc(file_frames, 2);
+
+/**
+ * Says whether the user is away from the client, as with a hidden browser tab. Neither a background
+ * connection nor its delivery confirmations suppress push notifications. There is no response.
+ *
+ * @generated from message synod.frames.v1.SetBackground
+ */
+export type SetBackground = Message$1<"synod.frames.v1.SetBackground"> & {
+  /**
+   * @generated from field: bool background = 1;
+   */
+  background: boolean;
+};
+
+/**
+ * Describes the message synod.frames.v1.SetBackground.
+ * Use `create(SetBackgroundSchema)` to create a new message.
+ */
+export const SetBackgroundSchema: GenMessage<SetBackground> = /*@__PURE__*/
+  messageDesc(file_frames, 3);
 
 /**
  * Confirms that the connection is authenticated.
@@ -340,7 +373,7 @@ export type Welcome = Message$1<"synod.frames.v1.Welcome"> & {
  * Use `create(WelcomeSchema)` to create a new message.
  */
 export const WelcomeSchema: GenMessage<Welcome> = /*@__PURE__*/
-  messageDesc(file_frames, 3);
+  messageDesc(file_frames, 4);
 
 /**
  * Replaces the address list from Welcome after nodes joined, left or changed their address. Sent
@@ -360,7 +393,7 @@ export type Nodes = Message$1<"synod.frames.v1.Nodes"> & {
  * Use `create(NodesSchema)` to create a new message.
  */
 export const NodesSchema: GenMessage<Nodes> = /*@__PURE__*/
-  messageDesc(file_frames, 4);
+  messageDesc(file_frames, 5);
 
 /**
  * A newer resume token for the next connection. `reset` means the same as in Welcome.
@@ -384,7 +417,7 @@ export type Resume = Message$1<"synod.frames.v1.Resume"> & {
  * Use `create(ResumeSchema)` to create a new message.
  */
 export const ResumeSchema: GenMessage<Resume> = /*@__PURE__*/
-  messageDesc(file_frames, 5);
+  messageDesc(file_frames, 6);
 
 /**
  * Replaces the set of users whose presence is watched. The node responds with Presence.
@@ -408,7 +441,7 @@ export type WatchPresence = Message$1<"synod.frames.v1.WatchPresence"> & {
  * Use `create(WatchPresenceSchema)` to create a new message.
  */
 export const WatchPresenceSchema: GenMessage<WatchPresence> = /*@__PURE__*/
-  messageDesc(file_frames, 6);
+  messageDesc(file_frames, 7);
 
 /**
  * The current presence of some watched users. If `problem` is set, the WatchPresence with this tag
@@ -438,7 +471,7 @@ export type Presence = Message$1<"synod.frames.v1.Presence"> & {
  * Use `create(PresenceSchema)` to create a new message.
  */
 export const PresenceSchema: GenMessage<Presence> = /*@__PURE__*/
-  messageDesc(file_frames, 7);
+  messageDesc(file_frames, 8);
 
 /**
  * @generated from message synod.frames.v1.UserPresence
@@ -474,7 +507,7 @@ export type UserPresence = Message$1<"synod.frames.v1.UserPresence"> & {
  * Use `create(UserPresenceSchema)` to create a new message.
  */
 export const UserPresenceSchema: GenMessage<UserPresence> = /*@__PURE__*/
-  messageDesc(file_frames, 8);
+  messageDesc(file_frames, 9);
 
 /**
  * Sends a message. The node responds with exactly one Sent that has the same `tag`.
@@ -551,7 +584,7 @@ export type Send = Message$1<"synod.frames.v1.Send"> & {
  * Use `create(SendSchema)` to create a new message.
  */
 export const SendSchema: GenMessage<Send> = /*@__PURE__*/
-  messageDesc(file_frames, 9);
+  messageDesc(file_frames, 10);
 
 /**
  * @generated from message synod.frames.v1.MessageBody
@@ -644,7 +677,7 @@ export type MessageBody = Message$1<"synod.frames.v1.MessageBody"> & {
  * Use `create(MessageBodySchema)` to create a new message.
  */
 export const MessageBodySchema: GenMessage<MessageBody> = /*@__PURE__*/
-  messageDesc(file_frames, 10);
+  messageDesc(file_frames, 11);
 
 /**
  * An edit or a reaction in an end-to-end encrypted conversation. The body's `text` is the new text,
@@ -682,7 +715,7 @@ export type Relation = Message$1<"synod.frames.v1.Relation"> & {
  * Use `create(RelationSchema)` to create a new message.
  */
 export const RelationSchema: GenMessage<Relation> = /*@__PURE__*/
-  messageDesc(file_frames, 11);
+  messageDesc(file_frames, 12);
 
 /**
  * The plaintext of a key backup entry with the id `m/<conversation>/<seq>`.
@@ -713,7 +746,7 @@ export type BackedUpMessage = Message$1<"synod.frames.v1.BackedUpMessage"> & {
  * Use `create(BackedUpMessageSchema)` to create a new message.
  */
 export const BackedUpMessageSchema: GenMessage<BackedUpMessage> = /*@__PURE__*/
-  messageDesc(file_frames, 12);
+  messageDesc(file_frames, 13);
 
 /**
  * The plaintext of a key backup entry with the id `v/<user>`.
@@ -741,7 +774,7 @@ export type BackedUpContact = Message$1<"synod.frames.v1.BackedUpContact"> & {
  * Use `create(BackedUpContactSchema)` to create a new message.
  */
 export const BackedUpContactSchema: GenMessage<BackedUpContact> = /*@__PURE__*/
-  messageDesc(file_frames, 13);
+  messageDesc(file_frames, 14);
 
 /**
  * @generated from message synod.frames.v1.Attachment
@@ -779,7 +812,7 @@ export type Attachment = Message$1<"synod.frames.v1.Attachment"> & {
  * Use `create(AttachmentSchema)` to create a new message.
  */
 export const AttachmentSchema: GenMessage<Attachment> = /*@__PURE__*/
-  messageDesc(file_frames, 14);
+  messageDesc(file_frames, 15);
 
 /**
  * End-to-end encrypted content in MLS (RFC 9420), which only the members can read.
@@ -826,7 +859,7 @@ export type Sealed = Message$1<"synod.frames.v1.Sealed"> & {
  * Use `create(SealedSchema)` to create a new message.
  */
 export const SealedSchema: GenMessage<Sealed> = /*@__PURE__*/
-  messageDesc(file_frames, 15);
+  messageDesc(file_frames, 16);
 
 /**
  * A key change that advances the conversation from `epoch` to the next epoch.
@@ -872,7 +905,7 @@ export type Handshake = Message$1<"synod.frames.v1.Handshake"> & {
  * Use `create(HandshakeSchema)` to create a new message.
  */
 export const HandshakeSchema: GenMessage<Handshake> = /*@__PURE__*/
-  messageDesc(file_frames, 16);
+  messageDesc(file_frames, 17);
 
 /**
  * The response to Send.
@@ -918,7 +951,7 @@ export type Sent = Message$1<"synod.frames.v1.Sent"> & {
  * Use `create(SentSchema)` to create a new message.
  */
 export const SentSchema: GenMessage<Sent> = /*@__PURE__*/
-  messageDesc(file_frames, 17);
+  messageDesc(file_frames, 18);
 
 /**
  * The message is on the stable storage of a quorum, and its seq is final.
@@ -963,7 +996,7 @@ export type Stored = Message$1<"synod.frames.v1.Stored"> & {
  * Use `create(StoredSchema)` to create a new message.
  */
 export const StoredSchema: GenMessage<Stored> = /*@__PURE__*/
-  messageDesc(file_frames, 18);
+  messageDesc(file_frames, 19);
 
 /**
  * Messages for this device, in ascending order and without gaps within each conversation.
@@ -989,7 +1022,7 @@ export type Deliver = Message$1<"synod.frames.v1.Deliver"> & {
  * Use `create(DeliverSchema)` to create a new message.
  */
 export const DeliverSchema: GenMessage<Deliver> = /*@__PURE__*/
-  messageDesc(file_frames, 19);
+  messageDesc(file_frames, 20);
 
 /**
  * All messages stored before this connection was opened have been delivered.
@@ -1004,7 +1037,7 @@ export type CaughtUp = Message$1<"synod.frames.v1.CaughtUp"> & {
  * Use `create(CaughtUpSchema)` to create a new message.
  */
 export const CaughtUpSchema: GenMessage<CaughtUp> = /*@__PURE__*/
-  messageDesc(file_frames, 20);
+  messageDesc(file_frames, 21);
 
 /**
  * A stored message.
@@ -1092,7 +1125,7 @@ export type Message = Message$1<"synod.frames.v1.Message"> & {
  * Use `create(MessageSchema)` to create a new message.
  */
 export const MessageSchema: GenMessage<Message> = /*@__PURE__*/
-  messageDesc(file_frames, 21);
+  messageDesc(file_frames, 22);
 
 /**
  * The edits, deletion and reactions of a message.
@@ -1134,7 +1167,7 @@ export type MessageState = Message$1<"synod.frames.v1.MessageState"> & {
  * Use `create(MessageStateSchema)` to create a new message.
  */
 export const MessageStateSchema: GenMessage<MessageState> = /*@__PURE__*/
-  messageDesc(file_frames, 22);
+  messageDesc(file_frames, 23);
 
 /**
  * @generated from message synod.frames.v1.Reaction
@@ -1161,7 +1194,7 @@ export type Reaction = Message$1<"synod.frames.v1.Reaction"> & {
  * Use `create(ReactionSchema)` to create a new message.
  */
 export const ReactionSchema: GenMessage<Reaction> = /*@__PURE__*/
-  messageDesc(file_frames, 23);
+  messageDesc(file_frames, 24);
 
 /**
  * Edits, deletes or reacts to a message. The node responds with exactly one Changed that has the
@@ -1223,7 +1256,7 @@ export type ChangeMessage = Message$1<"synod.frames.v1.ChangeMessage"> & {
  * Use `create(ChangeMessageSchema)` to create a new message.
  */
 export const ChangeMessageSchema: GenMessage<ChangeMessage> = /*@__PURE__*/
-  messageDesc(file_frames, 24);
+  messageDesc(file_frames, 25);
 
 /**
  * @generated from message synod.frames.v1.Empty
@@ -1236,7 +1269,7 @@ export type Empty = Message$1<"synod.frames.v1.Empty"> & {
  * Use `create(EmptySchema)` to create a new message.
  */
 export const EmptySchema: GenMessage<Empty> = /*@__PURE__*/
-  messageDesc(file_frames, 25);
+  messageDesc(file_frames, 26);
 
 /**
  * The response to ChangeMessage.
@@ -1287,7 +1320,7 @@ export type Changed = Message$1<"synod.frames.v1.Changed"> & {
  * Use `create(ChangedSchema)` to create a new message.
  */
 export const ChangedSchema: GenMessage<Changed> = /*@__PURE__*/
-  messageDesc(file_frames, 26);
+  messageDesc(file_frames, 27);
 
 /**
  * Changes for this device, in ascending order within each conversation. A change is sent after the
@@ -1307,7 +1340,7 @@ export type Changes = Message$1<"synod.frames.v1.Changes"> & {
  * Use `create(ChangesSchema)` to create a new message.
  */
 export const ChangesSchema: GenMessage<Changes> = /*@__PURE__*/
-  messageDesc(file_frames, 27);
+  messageDesc(file_frames, 28);
 
 /**
  * A change to a message or to a conversation.
@@ -1355,7 +1388,7 @@ export type Change = Message$1<"synod.frames.v1.Change"> & {
  * Use `create(ChangeSchema)` to create a new message.
  */
 export const ChangeSchema: GenMessage<Change> = /*@__PURE__*/
-  messageDesc(file_frames, 28);
+  messageDesc(file_frames, 29);
 
 /**
  * @generated from message synod.frames.v1.ChangeKind
@@ -1424,7 +1457,7 @@ export type ChangeKind = Message$1<"synod.frames.v1.ChangeKind"> & {
  * Use `create(ChangeKindSchema)` to create a new message.
  */
 export const ChangeKindSchema: GenMessage<ChangeKind> = /*@__PURE__*/
-  messageDesc(file_frames, 29);
+  messageDesc(file_frames, 30);
 
 /**
  * `text` is absent if the message has since been deleted.
@@ -1448,7 +1481,7 @@ export type Edited = Message$1<"synod.frames.v1.Edited"> & {
  * Use `create(EditedSchema)` to create a new message.
  */
 export const EditedSchema: GenMessage<Edited> = /*@__PURE__*/
-  messageDesc(file_frames, 30);
+  messageDesc(file_frames, 31);
 
 /**
  * @generated from message synod.frames.v1.Reacted
@@ -1470,7 +1503,7 @@ export type Reacted = Message$1<"synod.frames.v1.Reacted"> & {
  * Use `create(ReactedSchema)` to create a new message.
  */
 export const ReactedSchema: GenMessage<Reacted> = /*@__PURE__*/
-  messageDesc(file_frames, 31);
+  messageDesc(file_frames, 32);
 
 /**
  * `role` is 1 for member, 2 for admin, 3 for owner.
@@ -1494,7 +1527,7 @@ export type RoleSet = Message$1<"synod.frames.v1.RoleSet"> & {
  * Use `create(RoleSetSchema)` to create a new message.
  */
 export const RoleSetSchema: GenMessage<RoleSet> = /*@__PURE__*/
-  messageDesc(file_frames, 32);
+  messageDesc(file_frames, 33);
 
 /**
  * @generated from message synod.frames.v1.Added
@@ -1511,7 +1544,7 @@ export type Added = Message$1<"synod.frames.v1.Added"> & {
  * Use `create(AddedSchema)` to create a new message.
  */
 export const AddedSchema: GenMessage<Added> = /*@__PURE__*/
-  messageDesc(file_frames, 33);
+  messageDesc(file_frames, 34);
 
 /**
  * @generated from message synod.frames.v1.Removed
@@ -1533,7 +1566,7 @@ export type Removed = Message$1<"synod.frames.v1.Removed"> & {
  * Use `create(RemovedSchema)` to create a new message.
  */
 export const RemovedSchema: GenMessage<Removed> = /*@__PURE__*/
-  messageDesc(file_frames, 34);
+  messageDesc(file_frames, 35);
 
 /**
  * The user left the conversation or was removed from it. The node sends nothing more for it.
@@ -1552,7 +1585,7 @@ export type Left = Message$1<"synod.frames.v1.Left"> & {
  * Use `create(LeftSchema)` to create a new message.
  */
 export const LeftSchema: GenMessage<Left> = /*@__PURE__*/
-  messageDesc(file_frames, 35);
+  messageDesc(file_frames, 36);
 
 /**
  * Says where live delivery of some channels starts. A channel has no delivery cursor, so the node does
@@ -1573,7 +1606,7 @@ export type ChannelHeads = Message$1<"synod.frames.v1.ChannelHeads"> & {
  * Use `create(ChannelHeadsSchema)` to create a new message.
  */
 export const ChannelHeadsSchema: GenMessage<ChannelHeads> = /*@__PURE__*/
-  messageDesc(file_frames, 36);
+  messageDesc(file_frames, 37);
 
 /**
  * @generated from message synod.frames.v1.ChannelHead
@@ -1619,7 +1652,7 @@ export type ChannelHead = Message$1<"synod.frames.v1.ChannelHead"> & {
  * Use `create(ChannelHeadSchema)` to create a new message.
  */
 export const ChannelHeadSchema: GenMessage<ChannelHead> = /*@__PURE__*/
-  messageDesc(file_frames, 37);
+  messageDesc(file_frames, 38);
 
 /**
  * The new retention period; 0 means that messages never expire.
@@ -1638,7 +1671,7 @@ export type RetentionSet = Message$1<"synod.frames.v1.RetentionSet"> & {
  * Use `create(RetentionSetSchema)` to create a new message.
  */
 export const RetentionSetSchema: GenMessage<RetentionSet> = /*@__PURE__*/
-  messageDesc(file_frames, 38);
+  messageDesc(file_frames, 39);
 
 /**
  * Confirms that this device has all changes up to `change`. The node responds with exactly one
@@ -1668,7 +1701,7 @@ export type ConfirmChanges = Message$1<"synod.frames.v1.ConfirmChanges"> & {
  * Use `create(ConfirmChangesSchema)` to create a new message.
  */
 export const ConfirmChangesSchema: GenMessage<ConfirmChanges> = /*@__PURE__*/
-  messageDesc(file_frames, 39);
+  messageDesc(file_frames, 40);
 
 /**
  * @generated from message synod.frames.v1.ChangesConfirmed
@@ -1700,7 +1733,7 @@ export type ChangesConfirmed = Message$1<"synod.frames.v1.ChangesConfirmed"> & {
  * Use `create(ChangesConfirmedSchema)` to create a new message.
  */
 export const ChangesConfirmedSchema: GenMessage<ChangesConfirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 40);
+  messageDesc(file_frames, 41);
 
 /**
  * A typing indicator. A client leaves `user` empty. It is never stored and expires after a few
@@ -1730,7 +1763,7 @@ export type Typing = Message$1<"synod.frames.v1.Typing"> & {
  * Use `create(TypingSchema)` to create a new message.
  */
 export const TypingSchema: GenMessage<Typing> = /*@__PURE__*/
-  messageDesc(file_frames, 41);
+  messageDesc(file_frames, 42);
 
 /**
  * The whole text so far of a message that `user` is still writing. It is never stored. The message
@@ -1766,7 +1799,7 @@ export type Partial$ = Message$1<"synod.frames.v1.Partial"> & {
  * Use `create(PartialSchema)` to create a new message.
  */
 export const PartialSchema: GenMessage<Partial$> = /*@__PURE__*/
-  messageDesc(file_frames, 42);
+  messageDesc(file_frames, 43);
 
 /**
  * Confirms that this device has all messages up to `seq`.
@@ -1811,7 +1844,7 @@ export type Confirm = Message$1<"synod.frames.v1.Confirm"> & {
  * Use `create(ConfirmSchema)` to create a new message.
  */
 export const ConfirmSchema: GenMessage<Confirm> = /*@__PURE__*/
-  messageDesc(file_frames, 43);
+  messageDesc(file_frames, 44);
 
 /**
  * The sequence numbers from `first` to `last`, inclusive.
@@ -1835,7 +1868,7 @@ export type SeqRange = Message$1<"synod.frames.v1.SeqRange"> & {
  * Use `create(SeqRangeSchema)` to create a new message.
  */
 export const SeqRangeSchema: GenMessage<SeqRange> = /*@__PURE__*/
-  messageDesc(file_frames, 44);
+  messageDesc(file_frames, 45);
 
 /**
  * The response to Confirm. With tag 0 it is not a response: the user has read up to `read` on
@@ -1875,7 +1908,7 @@ export type Confirmed = Message$1<"synod.frames.v1.Confirmed"> & {
  * Use `create(ConfirmedSchema)` to create a new message.
  */
 export const ConfirmedSchema: GenMessage<Confirmed> = /*@__PURE__*/
-  messageDesc(file_frames, 45);
+  messageDesc(file_frames, 46);
 
 /**
  * The delivery status of the messages that this user sent to a conversation.
@@ -1916,7 +1949,7 @@ export type Status = Message$1<"synod.frames.v1.Status"> & {
  * Use `create(StatusSchema)` to create a new message.
  */
 export const StatusSchema: GenMessage<Status> = /*@__PURE__*/
-  messageDesc(file_frames, 46);
+  messageDesc(file_frames, 47);
 
 /**
  * Requests a page of a conversation's messages. The node responds with HistoryPage.
@@ -1993,7 +2026,7 @@ export type ReadHistory = Message$1<"synod.frames.v1.ReadHistory"> & {
  * Use `create(ReadHistorySchema)` to create a new message.
  */
 export const ReadHistorySchema: GenMessage<ReadHistory> = /*@__PURE__*/
-  messageDesc(file_frames, 47);
+  messageDesc(file_frames, 48);
 
 /**
  * @generated from message synod.frames.v1.HistoryPage
@@ -2039,7 +2072,7 @@ export type HistoryPage = Message$1<"synod.frames.v1.HistoryPage"> & {
  * Use `create(HistoryPageSchema)` to create a new message.
  */
 export const HistoryPageSchema: GenMessage<HistoryPage> = /*@__PURE__*/
-  messageDesc(file_frames, 48);
+  messageDesc(file_frames, 49);
 
 /**
  * An error. `code` is stable and documented.
@@ -2089,7 +2122,7 @@ export type Problem = Message$1<"synod.frames.v1.Problem"> & {
  * Use `create(ProblemSchema)` to create a new message.
  */
 export const ProblemSchema: GenMessage<Problem> = /*@__PURE__*/
-  messageDesc(file_frames, 49);
+  messageDesc(file_frames, 50);
 
 /**
  * @generated from message synod.frames.v1.Ping
@@ -2106,7 +2139,7 @@ export type Ping = Message$1<"synod.frames.v1.Ping"> & {
  * Use `create(PingSchema)` to create a new message.
  */
 export const PingSchema: GenMessage<Ping> = /*@__PURE__*/
-  messageDesc(file_frames, 50);
+  messageDesc(file_frames, 51);
 
 /**
  * @generated from message synod.frames.v1.Pong
@@ -2123,7 +2156,7 @@ export type Pong = Message$1<"synod.frames.v1.Pong"> & {
  * Use `create(PongSchema)` to create a new message.
  */
 export const PongSchema: GenMessage<Pong> = /*@__PURE__*/
-  messageDesc(file_frames, 51);
+  messageDesc(file_frames, 52);
 
 /**
  * The node is shutting down or draining. The client should reconnect to one of these addresses.
@@ -2154,7 +2187,7 @@ export type GoAway = Message$1<"synod.frames.v1.GoAway"> & {
  * Use `create(GoAwaySchema)` to create a new message.
  */
 export const GoAwaySchema: GenMessage<GoAway> = /*@__PURE__*/
-  messageDesc(file_frames, 52);
+  messageDesc(file_frames, 53);
 
 /**
  * @generated from enum synod.frames.v1.RelationKind
