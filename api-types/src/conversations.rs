@@ -19,6 +19,17 @@ pub enum ConversationKind {
     Channel,
 }
 
+/// The messages from `first` to `last`, inclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SequenceRange {
+    /// The sequence of the first message.
+    #[schema(minimum = 1)]
+    pub first: u64,
+    /// The sequence of the last message.
+    #[schema(minimum = 1)]
+    pub last: u64,
+}
+
 /// A conversation as seen by one of its members.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -65,6 +76,10 @@ pub struct Conversation {
     pub delivered: u64,
     /// The caller has read the messages up to this sequence.
     pub read: u64,
+    /// The messages that another member could not decrypt, as at most 32 ascending ranges. They are
+    /// delivered but not read, even if a later message is read.
+    #[serde(default)]
+    pub unreadable: Vec<SequenceRange>,
     /// True if end-to-end encrypted; plaintext messages are then rejected.
     pub encrypted: bool,
     /// Null if messages are kept forever.

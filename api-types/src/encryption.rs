@@ -18,6 +18,10 @@ pub struct EncryptedContent {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub handshake: Option<Handshake>,
+    /// True for an edit or a reaction, which triggers no push notification and is not unread.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub silent: Option<bool>,
 }
 
 /// A key change.

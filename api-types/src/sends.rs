@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::conversations::SequenceRange;
 use crate::scalars::{CanonicalId, ConversationId, Custom, DateTime, Name};
 
 /// A message to send.
@@ -142,8 +143,13 @@ pub struct PartialMessageRequest {
 }
 
 /// Marks messages as read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct MarkReadRequest {
     /// The last message that was read.
     pub sequence: u64,
+    /// The messages that this device could not decrypt: at most 32 ranges, in ascending order. Those
+    /// that the caller had not read before are never reported as read. Ignored unless the
+    /// conversation is end-to-end encrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unreadable: Vec<SequenceRange>,
 }

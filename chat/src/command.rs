@@ -162,6 +162,9 @@ pub enum Command {
         read: bool,
         /// Suppresses the read receipt: other members see the messages as delivered only.
         hidden: bool,
+        /// With `read`: the messages that the device could not decrypt. Those that the user had not
+        /// read before are never reported as read. Ignored unless the conversation is encrypted.
+        unreadable: crate::UnreadableRanges,
     },
     /// Advances a device's delivery cursor but not its [foreground position](crate::Cursor::foreground).
     ConfirmInBackground {

@@ -19,6 +19,7 @@ mod membership;
 mod progress;
 mod retention;
 mod send;
+mod unreadable;
 mod usage;
 mod view;
 
@@ -42,6 +43,7 @@ pub use encryption::EncryptionState;
 use membership::NewGroup;
 pub use progress::{LowestTwo, ReceiptFloors, UserProgress};
 pub use retention::{Retention, RetentionSpan};
+pub use unreadable::{MemberUnreadable, UnreadableByMember, UserUnreadable};
 pub use usage::{Usage, UsageReport};
 pub use view::{ConversationView, MEMBERS_WITHOUT_SUMMARY_MAX, ReceiptSummary, SeqHistogram};
 
@@ -59,7 +61,7 @@ pub struct Conversation {
     pub producers: BTreeMap<DeviceId, Producer>,
     /// The delivery and read progress of each device.
     pub cursors: BTreeMap<DeviceId, Cursor>,
-    /// What remains of each user's ended devices.
+    /// What remains of each user's ended devices, and the messages that the user could not decrypt.
     pub ended_devices: BTreeMap<UserId, EndedDevices>,
     /// The bytes that each user stores here, including former members. Of a channel, only those
     /// who are or were owners or admins.
@@ -132,9 +134,14 @@ impl ConversationHead {
 
     /// The first seq that the history visibility allows the member to see, ignoring expiry.
     fn history_start(&self, member: &Member) -> Seq {
+        self.history_start_after(member.joined_at)
+    }
+
+    /// Like [`Self::history_start`], for a member who joined at `joined_at`.
+    fn history_start_after(&self, joined_at: Seq) -> Seq {
         match self.kind {
             ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
-                member.joined_at.next()
+                joined_at.next()
             }
             ConversationKind::Group { history: HistoryVisibility::All, .. }
             | ConversationKind::Direct { .. } => Seq(1),
@@ -347,7 +354,10 @@ impl Conversation {
 
     /// Returns the members who have publicly read message `seq`, sorted by id.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
-        self.members_at_or_past(seq, |progress| progress.public_read)
+        let (mut readers, floors) =
+            (self.members_at_or_past(seq, |progress| progress.public_read), self.floors());
+        readers.retain(|user| !floors.is_unreadable_for(seq, user));
+        readers
     }
 
     fn members_at_or_past(
@@ -499,10 +509,12 @@ fn dispatch(
         }),
         Command::Send(message) => send::send(state, id, at, message, prefetched),
         Command::Change(change) => changes::apply_op(state, id, at, &change, prefetched),
-        Command::Confirm { user, device, seq, read, hidden } => if_exists(state, |conversation| {
-            let read = confirm::ReadMode::from_flags(read, hidden);
-            confirm::confirm(conversation, (&user, device), seq, read, prefetched)
-        }),
+        Command::Confirm { user, device, seq, read, hidden, unreadable } => {
+            if_exists(state, |conversation| {
+                let read = confirm::ReadMode::from_flags(read, hidden);
+                confirm::confirm(conversation, (&user, device), seq, read, &unreadable, prefetched)
+            })
+        }
         Command::ConfirmInBackground { user, device, seq } => if_exists(state, |conversation| {
             confirm::confirm_in_background(conversation, (&user, device), seq, prefetched)
         }),

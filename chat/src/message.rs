@@ -73,6 +73,12 @@ impl Body {
         self.encrypted.as_ref().and_then(|payload| payload.handshake())
     }
 
+    /// Returns whether the body is a handshake or a [silent](EncryptedPayload::silent) message.
+    /// Neither triggers a push notification or counts as unread.
+    pub fn is_silent(&self) -> bool {
+        self.encrypted.as_ref().is_some_and(|it| it.silent || it.handshake().is_some())
+    }
+
     /// Returns whether any attachment URI is an asset path of this cluster, even a malformed one.
     pub fn references_assets(&self) -> bool {
         self.attachment_uris.iter().any(|uri| AssetId::from_path(uri).is_some())

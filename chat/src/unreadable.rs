@@ -31,7 +31,7 @@ impl fmt::Display for UnreadableRangesError {
                 write!(out, "must have at most {UNREADABLE_RANGES_MAX} ranges; merge the closest")
             }
             Self::Malformed => {
-                out.write_str("ranges must be ascending and disjoint, with 1 <= first <= last")
+                out.write_str("must be ascending, disjoint ranges with 1 <= first <= last")
             }
         }
     }

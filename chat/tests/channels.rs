@@ -169,7 +169,14 @@ fn react(by: &str, seq: Seq) -> Command {
 }
 
 fn confirm(by: &str, seq: u64, read: bool) -> Command {
-    Command::Confirm { user: user(by), device: device(by), seq: Seq(seq), read, hidden: false }
+    Command::Confirm {
+        user: user(by),
+        device: device(by),
+        seq: Seq(seq),
+        read,
+        hidden: false,
+        unreadable: Default::default(),
+    }
 }
 
 fn add(by: &str, members: BTreeSet<UserId>) -> Command {

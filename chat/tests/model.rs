@@ -165,7 +165,7 @@ impl Harness {
             Command::Change(change) => {
                 self.model.changes.compare(before.as_ref(), &self.model.messages, change, &applied);
             }
-            Command::Confirm { user, device, seq, read, hidden } => {
+            Command::Confirm { user, device, seq, read, hidden, .. } => {
                 if let Outcome::Accepted(info) = applied.outcome {
                     self.model.confirmations.push((user.clone(), *device, *seq, *read, *hidden));
                     let cursor = self.model.cursor(*device);
@@ -227,6 +227,7 @@ impl Harness {
                 seq: Seq(*seq),
                 read: *read,
                 hidden: *hidden,
+                unreadable: Default::default(),
             },
             Step::ConfirmChanges { user: by, device, change } => Command::ConfirmChanges {
                 user: user(*by),

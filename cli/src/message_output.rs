@@ -32,6 +32,7 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
         | ClientEvent::ChannelHead(_)
         | ClientEvent::CaughtUp
         | ClientEvent::Left { .. }
+        | ClientEvent::NewGroup { .. }
         | ClientEvent::DeliveryStatus { .. }
         | ClientEvent::Presence { .. }
         | ClientEvent::Partial(_)

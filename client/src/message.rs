@@ -124,6 +124,12 @@ pub enum ClientEvent {
     /// may be skipped. The message with this sender and id replaces it. Drop it if that message has
     /// already arrived, or after 30 s without an update.
     Partial(frames::Partial),
+    /// This user is a member of a new group, which has no message yet. Read the conversation list
+    /// again. The event may be repeated.
+    NewGroup {
+        /// The group's conversation.
+        conversation: ConversationId,
+    },
     /// This user left a conversation or was removed from it. No further events follow for it.
     Left {
         /// The conversation that the user is no longer a member of.

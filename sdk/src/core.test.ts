@@ -236,6 +236,11 @@ describe('receiving', () => {
     expect(framesSent(core.handle({ kind: 'read', conversation: A, seq: 7 }, 3))).toMatchObject([{ type: 'confirm', seq: 7, read: true }])
   })
 
+  test('a new group makes the client fetch its conversation list', () => {
+    const { core } = connected()
+    expect(core.handle({ kind: 'frame', frame: { type: 'newGroup', conversation: A } }, 1)).toContainEqual({ type: 'syncList' })
+  })
+
   test('a left frame is recorded', () => {
     const { core } = connected()
     expect(recorded(core.handle({ kind: 'frame', frame: { type: 'left', conversation: A } }, 1))).toEqual([{ type: 'left', conversation: A }])

@@ -336,6 +336,7 @@ export class Core {
       case 'typing': this.#emit({ kind: 'typing', conversation: frame.conversation, user: frame.user, on: frame.on }); break
       case 'presence': this.#emit({ kind: 'presence', users: frame.users }); break
       case 'partial': this.#emit({ kind: 'partial', partial: frame.partial }); break
+      case 'newGroup': this.#actions.push({ type: 'syncList' }); break
       case 'left': this.#record({ type: 'left', conversation: frame.conversation }); break
       case 'resume': if (frame.token) this.#record({ type: 'resume', token: frame.token }); break
       case 'goAway': this.#onGoAway(frame); break

@@ -42,6 +42,7 @@ export type ServerFrame =
   | { type: 'partial'; partial: PartialMessage }
   /** This user is no longer a member of the conversation. */
   | { type: 'left'; conversation: ConversationId }
+  | { type: 'newGroup'; conversation: ConversationId }
   | { type: 'resume'; token: string }
   | { type: 'goAway'; resume: string; nodes: string[] }
   /** The addresses of the other nodes changed. */
@@ -174,6 +175,7 @@ export function decode(bytes: Uint8Array): ServerFrame {
       const { conversation, user, messageId, text } = frame.value
       return { type: 'partial', partial: { conversation: toHex(conversation), sender: user, messageId, text } }
     }
+    case 'newGroup': return { type: 'newGroup', conversation: toHex(frame.value.conversation) }
     case 'left': return { type: 'left', conversation: toHex(frame.value.conversation) }
     case 'resume': return { type: 'resume', token: frame.value.token }
     case 'goAway': return { type: 'goAway', resume: frame.value.resume, nodes: frame.value.addresses }

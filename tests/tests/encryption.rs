@@ -83,6 +83,51 @@ impl BinaryClient {
         }
     }
 
+    /// Waits for the first frame from which `select` returns a value.
+    async fn wait_for<T>(&mut self, select: impl Fn(server_frame::Frame) -> Option<T>) -> T {
+        let wait = async {
+            loop {
+                if let Some(value) = self.next_frame().await.and_then(&select) {
+                    return value;
+                }
+            }
+        };
+        with_timeout(wait).await
+    }
+
+    /// Confirms reading up to `seq`, except for the `unreadable` ranges. Returns the refusal, if any.
+    async fn mark_read(
+        &mut self,
+        id: ConversationId,
+        seq: u64,
+        unreadable: Vec<frames::SeqRange>,
+    ) -> Option<frames::Problem> {
+        let conversation = Bytes::copy_from_slice(id.as_bytes());
+        let confirm = frames::Confirm { tag: 1, conversation, seq, read: true, unreadable };
+        let frame = ClientFrame { frame: Some(client_frame::Frame::Confirm(confirm)) };
+        loop {
+            let bytes = tungstenite::Message::binary(frame.encode_to_vec());
+            self.socket.send(bytes).await.expect("the connection is open");
+            let response = self.wait_for(|frame| match frame {
+                server_frame::Frame::Confirmed(it) if it.tag == 1 => Some(it.problem),
+                _ => None,
+            });
+            match response.await {
+                Some(problem) if problem.retryable => {}
+                refusal => return refusal,
+            }
+        }
+    }
+
+    /// Waits until all other members have read up to `seq`, and returns the exceptions.
+    async fn unreadable_up_to(&mut self, seq: u64) -> Vec<frames::SeqRange> {
+        let status = self.wait_for(|frame| match frame {
+            server_frame::Frame::Status(status) if status.read == seq => Some(status.unreadable),
+            _ => None,
+        });
+        status.await
+    }
+
     /// Waits until the message with this seq is delivered.
     async fn wait_for_message(&mut self, seq: u64) -> frames::Message {
         let wait = async {
@@ -227,6 +272,89 @@ async fn one_of_two_concurrent_first_handshakes_wins_and_the_loser_joins() {
         anna_conn.send(to_user("mls-ben"), "m2", ciphertext_body(2, "in time")).await,
         Ok(4)
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unreadable_messages_are_never_reported_as_read_and_silent_ones_are_not_unread() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "unr-anna").await;
+    let ben = cluster.create_user(2, "unr-ben").await;
+    let (conversation, cid) = (create_group(&anna, "unr", &["unr-ben"]).await, group_id("unr"));
+    let mut anna_conn = BinaryClient::connect(cluster.plain_address(1), &anna).await;
+    let mut ben_conn = BinaryClient::connect(cluster.plain_address(2), &ben).await;
+    let mut reaction = ciphertext_body(1, "reaction");
+    reaction.sealed.as_mut().expect("encrypted").silent = true;
+    let related = MessageBody { relation: Some(Default::default()), ..reaction.clone() };
+    assert_eq!(
+        refusal_code(anna_conn.send(to_group("unr"), "r", related).await).0,
+        "invalid_request"
+    );
+    let text = || ciphertext_body(1, "text");
+    for (seq, body) in
+        (1_u64..).zip([key_change_body(cid, 0, 0, "anna"), text(), text(), reaction, text()])
+    {
+        assert_eq!(anna_conn.send(to_group("unr"), &format!("m{seq}"), body).await, Ok(seq));
+    }
+    assert!(
+        ben_conn
+            .wait_for_message(4)
+            .await
+            .body
+            .and_then(|body| body.sealed)
+            .expect("encrypted")
+            .silent
+    );
+    assert_eq!(first_conversation(&ben).await["unread"], 3);
+
+    let range = |first, last| frames::SeqRange { first, last };
+    let refusal = ben_conn.mark_read(cid, 3, vec![range(3, 2)]).await.expect("it is refused");
+    assert_eq!(refusal.code, "invalid_request");
+    assert_eq!(ben_conn.mark_read(cid, 3, vec![range(2, 2)]).await, None);
+    assert_eq!(anna_conn.unreadable_up_to(3).await, [range(2, 2)]);
+    let path = format!("/v1/conversations/{conversation}/read");
+    let read = |first: u64| json!({ "sequence": 5, "unreadable": [{ "first": first, "last": 5 }] });
+    let (status, problem) = ben.request_err("PUT", &path, Some(&read(0))).await;
+    assert_eq!((status, &problem["code"]), (400, &json!("invalid_request")));
+    // Message 3 was read before, so it stays read.
+    ben.request_ok("PUT", &path, Some(&read(3))).await;
+    assert_eq!(anna_conn.unreadable_up_to(5).await, [range(2, 2), range(4, 5)]);
+    let mut reconnected = BinaryClient::connect(cluster.plain_address(3), &anna).await;
+    assert_eq!(reconnected.unreadable_up_to(5).await, [range(2, 2), range(4, 5)]);
+
+    assert_eq!(first_conversation(&ben).await["unread"], 0);
+    let entry = first_conversation(&anna).await;
+    assert_eq!(entry["unreadable"], json!([{ "first": 2, "last": 2 }, { "first": 4, "last": 5 }]));
+    assert_eq!(entry["lastMessage"]["read"], false, "{entry}");
+    for (seq, readers) in [(2, vec![]), (3, vec!["unr-ben"])] {
+        let id = chat::CanonicalId { conversation: cid, seq: chat::Seq(seq) };
+        let message = anna.request_ok("GET", &format!("/v1/messages/{id}"), None).await;
+        let fields = ["delivered", "read", "readCount", "readBy"].map(|name| &message[name]);
+        assert_eq!(json!(fields), json!([true, !readers.is_empty(), readers.len(), readers]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_connected_member_learns_of_a_new_group_before_its_first_message() {
+    let cluster = SharedCluster::acquire().await;
+    let anna = cluster.create_user(1, "ngr-anna").await;
+    let ben = cluster.create_user(2, "ngr-ben").await;
+    let mut ben_conn = BinaryClient::connect(cluster.plain_address(2), &ben).await;
+    ben_conn
+        .wait_for(|frame| matches!(frame, server_frame::Frame::CaughtUp(_)).then_some(()))
+        .await;
+    let conversation = create_group(&anna, "ngr", &["ngr-ben"]).await;
+    // Like a client, read the list after each frame. One of the frames follows the list's entry.
+    loop {
+        let announced = ben_conn.wait_for(|frame| match frame {
+            server_frame::Frame::NewGroup(group) => Some(group.conversation),
+            _ => None,
+        });
+        assert_eq!(announced.await[..], group_id("ngr").as_bytes()[..]);
+        let list = ben.request_ok("GET", "/v1/conversations", None).await;
+        if list["conversations"][0]["conversationId"] == conversation {
+            break;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::progress::{Progress, UserProgress};
 use super::{
-    Conversation, ConversationKind, Cursor, Producer, changes, channel, head_info, outcome_only,
-    refused,
+    Conversation, ConversationKind, Cursor, Producer, UserUnreadable, changes, channel, head_info,
+    outcome_only, refused,
 };
 use crate::change::{MessageOp, MessageWithOverlay};
 use crate::command::PrefetchedRows;
@@ -82,8 +82,9 @@ impl CleanupCommand {
     }
 }
 
-/// What a conversation keeps of all the ended devices of one user. It outlives the membership.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// What a conversation keeps of all the ended devices of one user, and whatever else about the user
+/// outlives their devices. It outlives the membership too.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndedDevices {
     /// The furthest positions of their cursors.
     pub progress: UserProgress,
@@ -93,6 +94,8 @@ pub struct EndedDevices {
     pub sent_up_to: Seq,
     /// The user was deleted, which closes the conversation. Only set in a direct conversation.
     pub user_deleted: bool,
+    /// The messages that the user confirmed as unreadable, on any device.
+    pub unreadable: UserUnreadable,
 }
 
 impl Conversation {

@@ -11,12 +11,13 @@
 //!
 //! A channel has no cursors, only a read marker for each member.
 
-use super::{Conversation, Cursor, channel, outcome_only, refused};
+use super::{Conversation, Cursor, channel, outcome_only, refused, unreadable};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
 use crate::number::{ChangeNumber, Seq};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
+use crate::unreadable::UnreadableRanges;
 
 /// Whether a confirmation marks messages as read, and whether other members see that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ impl ReadMode {
         }
     }
 
-    fn is_read(self) -> bool {
+    pub(super) fn is_read(self) -> bool {
         matches!(self, Self::Public | Self::Hidden)
     }
 }
@@ -96,7 +97,8 @@ pub(super) fn confirm_in_background(
     seq: Seq,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
-    confirm(conversation, (user, device), seq, ReadMode::Background, prefetched)
+    let none = UnreadableRanges::default();
+    confirm(conversation, (user, device), seq, ReadMode::Background, &none, prefetched)
 }
 
 pub(super) fn confirm(
@@ -104,6 +106,7 @@ pub(super) fn confirm(
     (user, device): (&UserId, DeviceId),
     seq: Seq,
     read: ReadMode,
+    ranges: &UnreadableRanges,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
     if let Err(refusal) = conversation.check_member(user) {
@@ -147,6 +150,8 @@ pub(super) fn confirm(
     let monotonic = before.read <= after.read && before.delivered <= after.delivered;
     let monotonic = monotonic && before.public_read <= after.public_read;
     assert!(monotonic || overwritten, "a cursor only moves forward");
+    let has_new_ranges = unreadable::record(conversation, user, (seq, read), ranges);
+    let ended_devices = has_new_ranges.then(|| user.clone());
     conversation.cursors.insert(device, after.clone());
     let (progress_before, progress_after) =
         conversation.progress.cursor_moved(&conversation.members, &after);
@@ -163,7 +168,7 @@ pub(super) fn confirm(
             progress_after,
             floors,
         }),
-        writes: WriteSet { cursor: Some(device), ..WriteSet::default() },
+        writes: WriteSet { cursor: Some(device), ended_devices, ..WriteSet::default() },
         outbox: Vec::new(),
     }
 }

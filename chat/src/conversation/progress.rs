@@ -11,12 +11,15 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::unreadable::{self, UnreadableByMember};
 use super::{Cursor, EndedDevices, Member};
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
+use crate::unreadable::UnreadableRanges;
 
 /// A user's furthest positions over all their devices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +50,7 @@ pub struct ReceiptFloors {
     pub(super) delivered: LowestTwo,
     pub(super) read: LowestTwo,
     pub(super) last_seq: Seq,
+    pub(super) unreadable: Arc<UnreadableByMember>,
 }
 
 impl ReceiptFloors {
@@ -57,9 +61,33 @@ impl ReceiptFloors {
     }
 
     /// Returns the seq up to which all members other than `except` have publicly read everything,
-    /// or the last seq if there are no other members.
+    /// or the last seq if there are no other members. The [unreadable](Self::unreadable) messages
+    /// are exceptions.
     pub fn read(&self, except: &UserId) -> Seq {
         self.read.min_excluding(except).unwrap_or(self.last_seq).min(self.last_seq)
+    }
+
+    /// Returns the messages up to the [read floor](Self::read) that a member other than `except`
+    /// could not decrypt.
+    pub fn unreadable(&self, except: &UserId) -> UnreadableRanges {
+        let floor = self.read(except);
+        let others = self.unreadable.iter().filter(|(user, _)| *user != except);
+        UnreadableRanges::covering(others.flat_map(|(_, member)| {
+            let from = member.joined_at.next();
+            member.ranges.iter().map(move |(first, last)| (first.max(from), last.min(floor)))
+        }))
+    }
+
+    /// Returns whether all members other than `except` have publicly read message `seq`.
+    pub fn is_read(&self, seq: Seq, except: &UserId) -> bool {
+        let mut others = self.unreadable.iter().filter(|(user, _)| *user != except);
+        seq <= self.read(except)
+            && !others.any(|(_, member)| member.joined_at < seq && member.ranges.contains(seq))
+    }
+
+    /// Returns whether the member `user` has publicly confirmed message `seq` as unreadable.
+    pub(super) fn is_unreadable_for(&self, seq: Seq, user: &UserId) -> bool {
+        self.unreadable.get(user).is_some_and(|member| member.ranges.contains(seq))
     }
 
     /// Returns the delivered and read floors with no member excluded. They equal
@@ -147,6 +175,10 @@ pub(super) struct Progress {
     users: BTreeMap<UserId, UserProgress>,
     delivered: LowestTwo,
     read: LowestTwo,
+    /// The public unreadable ranges of every user who has any, including former members.
+    unreadable_by_user: BTreeMap<UserId, UnreadableRanges>,
+    /// Those of the current members, which every [`ReceiptFloors`] shares.
+    unreadable: Arc<UnreadableByMember>,
 }
 
 impl Progress {
@@ -161,6 +193,11 @@ impl Progress {
         for cursor in cursors.values() {
             progress.users.entry(cursor.user.clone()).or_default().include(cursor);
         }
+        for (user, ended) in ended_devices {
+            if !ended.unreadable.public.is_empty() {
+                progress.unreadable_by_user.insert(user.clone(), ended.unreadable.public.clone());
+            }
+        }
         progress.recompute_floors(members);
         progress
     }
@@ -174,12 +211,28 @@ impl Progress {
     }
 
     pub(super) fn floors(&self, last_seq: Seq) -> ReceiptFloors {
-        ReceiptFloors { delivered: self.delivered.clone(), read: self.read.clone(), last_seq }
+        ReceiptFloors {
+            delivered: self.delivered.clone(),
+            read: self.read.clone(),
+            last_seq,
+            unreadable: Arc::clone(&self.unreadable),
+        }
     }
 
     /// Recomputes the floors after a member joined or left.
     pub(super) fn members_changed(&mut self, members: &BTreeMap<UserId, Member>) {
         self.recompute_floors(members);
+    }
+
+    /// Replaces a user's public unreadable ranges, which are not empty.
+    pub(super) fn unreadable_changed(
+        &mut self,
+        members: &BTreeMap<UserId, Member>,
+        user: &UserId,
+        ranges: UnreadableRanges,
+    ) {
+        self.unreadable_by_user.insert(user.clone(), ranges);
+        self.unreadable = Arc::new(unreadable::by_member(&self.unreadable_by_user, members));
     }
 
     /// Updates the progress after a cursor advanced. Returns the user's progress before and after.
@@ -204,6 +257,7 @@ impl Progress {
     }
 
     fn recompute_floors(&mut self, members: &BTreeMap<UserId, Member>) {
+        self.unreadable = Arc::new(unreadable::by_member(&self.unreadable_by_user, members));
         self.delivered = LowestTwo::from_members(
             members,
             effective_position(&self.users, |progress| progress.delivered),

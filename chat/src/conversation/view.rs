@@ -5,11 +5,12 @@
 //! so that a [`ConversationView`] costs a few point reads (decision 0043).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::progress::{LowestTwo, ReceiptFloors, UserProgress};
-use super::{ChannelMember, Conversation, ConversationHead, Member};
+use super::{ChannelMember, Conversation, ConversationHead, Member, UnreadableByMember};
 use crate::id::UserId;
 use crate::number::Seq;
 
@@ -47,6 +48,8 @@ pub struct ReceiptSummary {
     pub delivered_floor: LowestTwo,
     /// The members who are furthest behind in reading.
     pub read_floor: LowestTwo,
+    /// The messages below members' public read positions that they could not decrypt.
+    pub unreadable: Arc<UnreadableByMember>,
 }
 
 /// A conversation's head and receipts, and the membership and progress of some users.
@@ -93,6 +96,7 @@ impl Conversation {
             read: SeqHistogram::from_positions(read),
             delivered_floor: floors.delivered,
             read_floor: floors.read,
+            unreadable: floors.unreadable,
         }
     }
 
@@ -149,6 +153,7 @@ impl ConversationView {
             delivered: self.receipts.delivered_floor.clone(),
             read: self.receipts.read_floor.clone(),
             last_seq: self.head.last_receipt_seq(),
+            unreadable: Arc::clone(&self.receipts.unreadable),
         }
     }
 
@@ -159,7 +164,10 @@ impl ConversationView {
 
     /// Like [`Conversation::read_by`], among the users for whom the view was read.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
-        self.members_at_or_past(seq, |progress| progress.public_read)
+        let (mut readers, floors) =
+            (self.members_at_or_past(seq, |progress| progress.public_read), self.floors());
+        readers.retain(|user| !floors.is_unreadable_for(seq, user));
+        readers
     }
 
     fn members_at_or_past(
@@ -191,6 +199,11 @@ impl ConversationView {
             all.count_at_or_above(seq).saturating_sub(excluded)
         };
         let (receipts, own) = (&self.receipts, self.user_progress(except));
-        (count(&receipts.delivered, own.delivered), count(&receipts.read, own.public_read))
+        let unreadable = receipts.unreadable.iter().filter(|(user, member)| {
+            let may_see = self.head.history_start_after(member.joined_at) <= seq;
+            *user != except && may_see && member.ranges.contains(seq)
+        });
+        let read = count(&receipts.read, own.public_read).saturating_sub(unreadable.count() as u64);
+        (count(&receipts.delivered, own.delivered), read)
     }
 }

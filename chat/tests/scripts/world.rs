@@ -65,7 +65,17 @@ impl World {
                 words.expect("of");
                 let id = self.resolve(&user, &words.word());
                 let (read, hidden) = (verb != "acks", verb == "reads-privately");
-                self.apply(id, Command::Confirm { user, device, seq, read, hidden })
+                self.apply(
+                    id,
+                    Command::Confirm {
+                        user,
+                        device,
+                        seq,
+                        read,
+                        hidden,
+                        unreadable: Default::default(),
+                    },
+                )
             }
             "edits" | "deletes" | "reacts" => self.run_message_op(user, device, &verb, &mut words),
             "renames" => {

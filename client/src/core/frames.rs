@@ -104,6 +104,12 @@ impl Core {
         }
     }
 
+    fn on_new_group(&mut self, group: &frames::NewGroup) {
+        if let Ok(conversation) = ConversationId::from_bytes(&group.conversation) {
+            self.incoming.push_back(ClientEvent::NewGroup { conversation });
+        }
+    }
+
     /// Handles a frame from a node.
     pub(crate) fn on_frame(&mut self, now: Duration, id: ConnectionId, frame: ServerFrame) {
         let Some(conn) = self.connections.get(id) else { return };
@@ -138,6 +144,7 @@ impl Core {
                     self.incoming.push_back(ClientEvent::Left { conversation });
                 }
             }
+            ServerFrame::NewGroup(group) => self.on_new_group(&group),
             ServerFrame::Partial(partial) => self.incoming.push_back(ClientEvent::Partial(partial)),
             ServerFrame::Resume(resume) => {
                 self.set_resume_token(resume.token);

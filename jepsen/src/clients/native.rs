@@ -212,6 +212,7 @@ impl NativeClient {
             ClientEvent::Change(_)
             | ClientEvent::ChannelHead(_)
             | ClientEvent::Left { .. }
+            | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }

@@ -100,6 +100,7 @@ fn list_entry(user: &UserId, summary: ConversationSummary, muted: bool) -> api::
         let to = Destination::for_sender(&head.kind, &message.sender);
         message_response(MessageView { message: &message, overlay: overlay.as_ref(), to, status })
     });
+    let unreadable = view.floors().unreadable(user);
     api::Conversation {
         conversation_id: id.into(),
         kind,
@@ -116,6 +117,10 @@ fn list_entry(user: &UserId, summary: ConversationSummary, muted: bool) -> api::
         muted,
         delivered: progress.delivered.0,
         read: progress.read.0,
+        unreadable: unreadable
+            .iter()
+            .map(|(first, last)| api::SequenceRange { first: first.0, last: last.0 })
+            .collect(),
         encrypted: head.encryption.is_some(),
         retention: head.retention.map(Into::into),
         expired_up_to: head.expired.0,

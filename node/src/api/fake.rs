@@ -427,7 +427,7 @@ impl FakeCluster {
         self.send_body(id, from, receiver, (&format!("keys{epoch}"), body))
     }
 
-    fn send_body(
+    pub(crate) fn send_body(
         &self,
         id: ConversationId,
         from: &Identity,

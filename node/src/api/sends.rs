@@ -10,7 +10,8 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use chat::limits::TEXT_BYTES_MAX;
 use chat::{
-    CanonicalId, Command, ConversationId, ConversationKind, MessageId, Outcome, Seq, UserId,
+    CanonicalId, Command, ConversationId, ConversationKind, MessageId, Outcome, Seq,
+    UnreadableRanges, UserId,
 };
 use proto::spec_json::{self, DeliveryStatus, MessageEcho, Recipient};
 use proto::{Problem, ProblemCode};
@@ -206,7 +207,10 @@ pub(super) async fn mark_read(
 ) -> Result<StatusCode, ApiError> {
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
     let (user, device, seq) = (caller.user, caller.device, Seq(request.sequence));
-    let command = Command::Confirm { user, device, seq, read: true, hidden: false };
+    let ranges = request.unreadable.iter().map(|range| (Seq(range.first), Seq(range.last)));
+    let unreadable =
+        UnreadableRanges::parse(ranges).map_err(|error| invalid_field("unreadable", error))?;
+    let command = Command::Confirm { user, device, seq, read: true, hidden: false, unreadable };
     let mut proposal = Proposal::new(id, command);
     state.pipeline.prepare(&mut proposal).await?;
     require_accepted(&state.propose_to_conversation(id, &proposal.command).await?.outcome)?;

@@ -283,7 +283,14 @@ async fn new_device_starts_at_the_end_unless_it_is_the_only_one() {
     };
     let confirm_delivery = |identity: &Identity, seq: u64| {
         let (user, device, seq) = (identity.user.clone(), identity.device, chat::Seq(seq));
-        let confirm = chat::Command::Confirm { user, device, seq, read: false, hidden: false };
+        let confirm = chat::Command::Confirm {
+            user,
+            device,
+            seq,
+            read: false,
+            hidden: false,
+            unreadable: Default::default(),
+        };
         fake.apply(id, &confirm);
     };
     let sign_out = |identity: &Identity| {
@@ -608,6 +615,7 @@ async fn single_message_reports_delivery_and_read_receipts() {
         seq: chat::Seq(1),
         read: true,
         hidden: false,
+        unreadable: Default::default(),
     };
     fake.apply(id, &read);
     let read = get().await.body;
@@ -678,6 +686,7 @@ async fn unread_count_is_exact_after_thousands_of_own_messages() {
             seq: read,
             read: true,
             hidden: false,
+            unreadable: Default::default(),
         },
     );
     send_many(&bob, "alice", 4, "news");

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use chat::{ConversationId, Seq};
+use chat::{ConversationId, Seq, UnreadableRanges};
 
 use super::protocol::{Ticket, Watermarks};
 
@@ -16,11 +16,13 @@ use super::protocol::{Ticket, Watermarks};
 const PENDING_MAX: usize = 1024;
 
 /// A client's confirmation that messages up to `seq` were delivered or read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Confirmation {
     pub(crate) tag: u64,
     pub(crate) seq: Seq,
     pub(crate) read: bool,
+    /// With `read`: the messages that the device could not decrypt.
+    pub(crate) unreadable: UnreadableRanges,
 }
 
 /// A proposal that answers one or more confirmations.
@@ -29,7 +31,15 @@ pub(crate) struct ConfirmBatch {
     pub(crate) conversation: ConversationId,
     pub(crate) seq: Seq,
     pub(crate) read: bool,
+    pub(crate) unreadable: UnreadableRanges,
     pub(crate) tags: Vec<u64>,
+}
+
+impl ConfirmBatch {
+    fn single(conversation: ConversationId, confirmation: Confirmation) -> Self {
+        let Confirmation { tag, seq, read, unreadable } = confirmation;
+        Self { conversation, seq, read, unreadable, tags: vec![tag] }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -64,12 +74,7 @@ impl Confirmations {
             self.queued += 1;
             return None;
         }
-        Some(ConfirmBatch {
-            conversation,
-            seq: confirmation.seq,
-            read: confirmation.read,
-            tags: vec![confirmation.tag],
-        })
+        Some(ConfirmBatch::single(conversation, confirmation))
     }
 
     /// Records that `batch` was proposed under `ticket`.
@@ -111,15 +116,9 @@ impl Confirmations {
             queue.queued.drain(..).partition(|entry| covers(cursor, entry));
         let (safe, mut beyond_known): (Vec<_>, Vec<_>) =
             uncovered.into_iter().partition(|entry| entry.seq <= known);
-        let mut batches = merge(conversation, &safe);
+        let mut batches = merge(conversation, safe);
         if batches.is_empty() && !beyond_known.is_empty() {
-            let entry = beyond_known.remove(0);
-            batches.push(ConfirmBatch {
-                conversation,
-                seq: entry.seq,
-                read: entry.read,
-                tags: vec![entry.tag],
-            });
+            batches.push(ConfirmBatch::single(conversation, beyond_known.remove(0)));
         }
         self.queued += beyond_known.len();
         queue.queued = beyond_known;
@@ -137,9 +136,9 @@ pub(crate) fn covers(cursor: Watermarks, confirmation: &Confirmation) -> bool {
 
 /// Merges confirmations into at most two batches: the highest read, which implies delivery, and the
 /// highest delivery if it is higher.
-fn merge(conversation: ConversationId, all: &[Confirmation]) -> Vec<ConfirmBatch> {
+fn merge(conversation: ConversationId, all: Vec<Confirmation>) -> Vec<ConfirmBatch> {
     let (mut reads, mut deliveries): (Vec<Confirmation>, Vec<Confirmation>) =
-        all.iter().partition(|one| one.read);
+        all.into_iter().partition(|one| one.read);
     let highest = |all: &[Confirmation]| all.iter().map(|one| one.seq).max();
     if highest(&deliveries) <= highest(&reads) {
         reads.append(&mut deliveries);
@@ -150,10 +149,21 @@ fn merge(conversation: ConversationId, all: &[Confirmation]) -> Vec<ConfirmBatch
             conversation,
             seq,
             read,
+            unreadable: merge_unreadable(&all),
             tags: all.iter().map(|one| one.tag).collect(),
         })
     };
     [(reads, true), (deliveries, false)].into_iter().filter_map(batch).collect()
+}
+
+/// Returns the messages that would become unreadable if `all` were applied one by one.
+fn merge_unreadable(all: &[Confirmation]) -> UnreadableRanges {
+    let (mut merged, mut read) = (UnreadableRanges::default(), Seq(0));
+    for one in all.iter().filter(|one| one.read) {
+        merged = merged.union(&one.unreadable.between(read, one.seq));
+        read = read.max(one.seq);
+    }
+    merged
 }
 
 #[cfg(test)]
@@ -167,7 +177,7 @@ mod tests {
     }
 
     fn confirm(tag: u64, seq: u64, read: bool) -> Confirmation {
-        Confirmation { tag, seq: Seq(seq), read }
+        Confirmation { tag, seq: Seq(seq), read, unreadable: UnreadableRanges::default() }
     }
 
     fn marks(delivered: u64, read: u64) -> Watermarks {
@@ -182,7 +192,7 @@ mod tests {
             .expect("nothing is in flight yet");
         confirmations.start(100, first);
         for confirmation in rest {
-            assert_eq!(confirmations.offer(conversation(), *confirmation), None);
+            assert_eq!(confirmations.offer(conversation(), confirmation.clone()), None);
         }
         confirmations
     }
@@ -198,9 +208,24 @@ mod tests {
             conversation: conversation(),
             seq: Seq(5),
             read: false,
+            unreadable: UnreadableRanges::default(),
             tags: vec![1, 2, 3],
         };
         assert_eq!(batches, [all]);
+    }
+
+    #[test]
+    fn merging_keeps_unreadable_ranges_except_for_messages_read_earlier() {
+        let read = |tag, seq, first, last| Confirmation {
+            unreadable: UnreadableRanges::covering([(Seq(first), Seq(last))]),
+            ..confirm(tag, seq, true)
+        };
+        let mut confirmations =
+            with_queued(&[read(1, 4, 2, 2), read(2, 7, 1, 6), confirm(3, 9, true)]);
+        confirmations.complete(100).expect("in flight");
+        let (_, batches) = confirmations.take_queued(conversation(), marks(1, 0), Seq(9));
+        let ranges: Vec<_> = batches[0].unreadable.iter().collect();
+        assert_eq!((batches[0].seq, ranges), (Seq(9), vec![(Seq(2), Seq(2)), (Seq(5), Seq(6))]));
     }
 
     #[test]

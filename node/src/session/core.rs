@@ -243,8 +243,8 @@ impl Session {
         match request {
             ClientRequest::Hello { token, .. } => self.present_token(identity, token),
             ClientRequest::Send(message) => self.send_message(now, identity, rate_limiter, message),
-            ClientRequest::Confirm { tag, conversation, seq, read } => {
-                self.confirm(identity, conversation, Confirmation { tag, seq, read });
+            ClientRequest::Confirm { tag, conversation, seq, read, unreadable } => {
+                self.confirm(identity, conversation, Confirmation { tag, seq, read, unreadable });
             }
             ClientRequest::Change(change) => {
                 self.change_message(now, identity, rate_limiter, change)

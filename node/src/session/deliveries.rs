@@ -21,7 +21,9 @@ mod unreadable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use chat::{ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
+use chat::{
+    ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq, UnreadableRanges,
+};
 use serde::{Deserialize, Serialize};
 
 use self::unreadable::UnreadableSlots;
@@ -87,6 +89,8 @@ struct ConversationState {
     cursor: Watermarks,
     /// The floors last sent on this connection: how far all other members have received and read.
     floors: Watermarks,
+    /// The exceptions to the read floor in `floors`: messages that another member could not decrypt.
+    unreadable_ranges: UnreadableRanges,
     /// The floors were read from the fresh replica, not just taken from hints.
     floors_read: bool,
 }
@@ -249,6 +253,7 @@ impl DeliveryTracker {
                 first_unconfirmed: (position.next, position.next_change),
                 cursor: position.cursor,
                 floors: Watermarks::default(),
+                unreadable_ranges: UnreadableRanges::default(),
                 floors_read: false,
             })
         });
@@ -517,6 +522,11 @@ impl DeliveryTracker {
         self.conversations.get(&id).map(|state| state.floors).unwrap_or_default()
     }
 
+    /// Returns the exceptions to the read floor that was last sent on this connection.
+    pub(crate) fn unreadable_ranges(&self, id: ConversationId) -> UnreadableRanges {
+        self.conversations.get(&id).map(|state| state.unreadable_ranges.clone()).unwrap_or_default()
+    }
+
     /// Whether the floors were read from the replica, so that a stale hint cannot move the status
     /// back.
     pub(crate) fn has_floors(&self, id: ConversationId) -> bool {
@@ -529,14 +539,19 @@ impl DeliveryTracker {
         }
     }
 
-    /// Raises the floors. Returns their previous value if they changed.
+    /// Raises the floors. Returns their previous value if they changed. `unreadable` has the
+    /// exceptions to the new read floor; those of a floor that is no higher may be out of date.
     pub(crate) fn raise_floors(
         &mut self,
         id: ConversationId,
         floors: Watermarks,
+        unreadable: UnreadableRanges,
     ) -> Option<Watermarks> {
         let state = self.conversations.get_mut(&id)?;
         let before = state.floors;
+        if floors.read > before.read {
+            state.unreadable_ranges = unreadable;
+        }
         state.floors.raise(floors);
         (state.floors != before).then_some(before)
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use chat::{
     Change, ChangeNumber, ConversationId, ConversationKind, GroupId, Message, MessageId, Order,
-    Overlay, Seq, Timestamp, UserId,
+    Overlay, Seq, Timestamp, UnreadableRanges, UserId,
 };
 use proto::Problem;
 use proto::frame::ChangeRequest;
@@ -40,7 +40,13 @@ pub(crate) enum ClientRequest {
     /// Sends a message.
     Send(SubmittedMessage),
     /// Confirms that this device has received, or read, the messages up to `seq`.
-    Confirm { tag: u64, conversation: ConversationId, seq: Seq, read: bool },
+    Confirm {
+        tag: u64,
+        conversation: ConversationId,
+        seq: Seq,
+        read: bool,
+        unreadable: UnreadableRanges,
+    },
     /// Edits, deletes or reacts to a message.
     Change(ChangeRequest),
     /// Confirms that this device has received the changes up to `change`.
@@ -110,6 +116,8 @@ pub(crate) enum SessionOutput {
     WatchRejected { tag: u64, problem: Problem },
     /// The user is no longer a member of this conversation.
     Left(ConversationId),
+    /// The user is a member of this group, which has no message or change yet.
+    NewGroup(ConversationId),
     /// Where the delivery of some channels starts.
     ChannelHeads(Vec<ChannelStart>),
     /// All messages stored before the connection opened have been sent.
@@ -203,6 +211,8 @@ pub(crate) struct StatusUpdate {
     pub(crate) kind: Arc<ConversationKind>,
     /// How far all other members have received and read.
     pub(crate) floors: Watermarks,
+    /// The messages up to the read floor that another member could not decrypt.
+    pub(crate) unreadable: UnreadableRanges,
     /// Whether `floors` advanced. If not, only a single member of a small group did.
     pub(crate) floors_moved: bool,
     /// The messages whose status may have changed. Empty if the connection is only learning the

@@ -132,7 +132,7 @@ impl TestClient {
                     assert_eq!(sent.tag, tag);
                     return sent.result.expect("a result");
                 }
-                ServerFrame::Status(_) => {}
+                ServerFrame::Status(_) | ServerFrame::NewGroup(_) => {}
                 other => panic!("expected a send result, got {other:?}"),
             }
         }
@@ -151,7 +151,10 @@ impl TestClient {
         while messages.len() < count {
             match self.next_frame().await {
                 ServerFrame::Deliver(deliver) => messages.extend(deliver.messages),
-                ServerFrame::Status(_) | ServerFrame::CaughtUp(_) | ServerFrame::Sent(_) => {}
+                ServerFrame::Status(_)
+                | ServerFrame::NewGroup(_)
+                | ServerFrame::CaughtUp(_)
+                | ServerFrame::Sent(_) => {}
                 other => panic!("expected messages, got {other:?}"),
             }
         }
@@ -186,7 +189,7 @@ impl TestClient {
                     assert_eq!(confirmed.tag, tag);
                     return confirmed;
                 }
-                ServerFrame::Status(_) => {}
+                ServerFrame::Status(_) | ServerFrame::NewGroup(_) => {}
                 other => panic!("expected a confirmation, got {other:?}"),
             }
         }
@@ -396,8 +399,14 @@ async fn run_of_own_messages_is_skipped_whatever_its_length() {
             fake.send_direct(&alice, "bob", &format!("c{n}"));
         }
         let (user, device) = (alice.user.clone(), alice.device);
-        let confirm =
-            chat::Command::Confirm { user, device, seq: Seq(1), read: false, hidden: false };
+        let confirm = chat::Command::Confirm {
+            user,
+            device,
+            seq: Seq(1),
+            read: false,
+            hidden: false,
+            unreadable: Default::default(),
+        };
         fake.apply(direct(), &confirm);
         let next = async |skip_own: bool| {
             let access_token = token(&context, &alice);

@@ -13,6 +13,7 @@ use chat::{
 use prost::Message as _;
 
 use crate::log::{self, conversation_command::Command as Wire};
+use crate::unreadable::{unreadable_from_wire, unreadable_to_wire};
 use crate::{DecodeError, change, convert, frames, row, wire};
 
 /// Encodes a command for the conversation `id`.
@@ -89,13 +90,16 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
                 change: change.0,
             })
         }
-        Command::Confirm { user, device, seq, read, hidden } => Wire::Confirm(log::Confirm {
-            user: user.as_str().to_owned(),
-            device: device.0,
-            seq: seq.0,
-            read: *read,
-            hidden: *hidden,
-        }),
+        Command::Confirm { user, device, seq, read, hidden, unreadable } => {
+            Wire::Confirm(log::Confirm {
+                user: user.as_str().to_owned(),
+                device: device.0,
+                seq: seq.0,
+                read: *read,
+                hidden: *hidden,
+                unreadable: unreadable_to_wire(unreadable),
+            })
+        }
     };
     let command = log::ConversationCommand {
         conversation: convert::conversation_bytes(id),
@@ -252,6 +256,7 @@ pub(super) fn from_wire(
             seq: Seq(confirm.seq),
             read: confirm.read,
             hidden: confirm.hidden,
+            unreadable: unreadable_from_wire(&confirm.unreadable)?,
         },
         Wire::ChangeMessage(change) => Command::Change(change_message_from_wire(change)?),
         Wire::UpdateGroup(update) => Command::UpdateGroup {

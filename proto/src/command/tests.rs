@@ -56,7 +56,10 @@ fn chat_command() -> impl Strategy<Value = Chat> {
         }),
         (user(), user()).prop_map(|(by, member)| Chat::RemoveMember { by, member }),
         (user(), device(), seq(), any::<bool>(), any::<bool>()).prop_map(
-            |(user, device, seq, read, hidden)| Chat::Confirm { user, device, seq, read, hidden }
+            |(user, device, seq, read, hidden)| {
+                let unreadable = chat::UnreadableRanges::covering([(chat::Seq(seq.0 / 2), seq)]);
+                Chat::Confirm { user, device, seq, read, hidden, unreadable }
+            }
         ),
         (user(), device(), seq()).prop_map(|(user, device, change)| Chat::ConfirmChanges {
             user,

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use chat::{
     ChangeNumber, ChannelHead, ChannelMember, ConversationHead, ConversationKind, Cursor,
     EncryptionState, EndedDevices, Epoch, Fingerprint, HistoryVisibility, Member, Message, Order,
-    Producer, Retention, Seq, Timestamp, UserProgress,
+    Producer, Retention, Seq, Timestamp, UserProgress, UserUnreadable,
 };
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
+use crate::unreadable::{unreadable_from_wire, unreadable_to_wire};
 use crate::{DecodeError, change, convert, rows, wire};
 
 /// Encodes a conversation's head. It is written for every entry, so it is encoded by hand to avoid
@@ -313,6 +314,8 @@ pub fn encode_ended_devices(ended: &EndedDevices) -> Bytes {
         sent: ended.sent,
         sent_up_to: ended.sent_up_to.0,
         user_deleted: ended.user_deleted,
+        public_unreadable: unreadable_to_wire(&ended.unreadable.public),
+        hidden_unreadable: unreadable_to_wire(&ended.unreadable.hidden),
         background: ended.progress.delivered.0.saturating_sub(ended.progress.foreground.0),
     };
     row.encode_to_vec().into()
@@ -331,5 +334,9 @@ pub fn decode_ended_devices(bytes: &[u8]) -> Result<EndedDevices, DecodeError> {
         sent: row.sent,
         sent_up_to: Seq(row.sent_up_to),
         user_deleted: row.user_deleted,
+        unreadable: UserUnreadable {
+            public: unreadable_from_wire(&row.public_unreadable)?,
+            hidden: unreadable_from_wire(&row.hidden_unreadable)?,
+        },
     })
 }

@@ -1,9 +1,12 @@
 //! Encoding of a large group's receipt summary.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use chat::{LowestTwo, ReceiptSummary, Seq, SeqHistogram};
+use chat::{LowestTwo, MemberUnreadable, ReceiptSummary, Seq, SeqHistogram, UnreadableByMember};
 use prost::Message as _;
 
+use crate::unreadable::{unreadable_from_wire, unreadable_to_wire};
 use crate::{DecodeError, convert, rows};
 
 /// Encodes a group's receipt summary.
@@ -14,6 +17,7 @@ pub fn encode_receipts(summary: &ReceiptSummary) -> Bytes {
         read: Some(histogram_to_wire(&summary.read)),
         delivered_floor: floor_to_wire(&summary.delivered_floor),
         read_floor: floor_to_wire(&summary.read_floor),
+        unreadable: members_to_wire(&summary.unreadable),
     };
     row.encode_to_vec().into()
 }
@@ -30,6 +34,7 @@ pub fn decode_receipts(bytes: &[u8]) -> Result<ReceiptSummary, DecodeError> {
         read: histogram_from_wire("receipts.read", row.read)?,
         delivered_floor: floor_from_wire("receipts.delivered_floor", &row.delivered_floor)?,
         read_floor: floor_from_wire("receipts.read_floor", &row.read_floor)?,
+        unreadable: Arc::new(members_from_wire(&row.unreadable)?),
     })
 }
 
@@ -75,4 +80,46 @@ fn floor_from_wire(
     let mut both =
         positions.iter().map(|at| convert::user(field, &at.user).map(|user| (Seq(at.seq), user)));
     Ok(LowestTwo { lowest: both.next().transpose()?, second: both.next().transpose()? })
+}
+
+fn members_to_wire(members: &UnreadableByMember) -> Vec<rows::MemberUnreadable> {
+    let entries = members.iter().map(|(user, member)| rows::MemberUnreadable {
+        user: user.as_str().to_owned(),
+        joined_at_seq: member.joined_at.0,
+        ranges: unreadable_to_wire(&member.ranges),
+    });
+    entries.collect()
+}
+
+fn members_from_wire(
+    entries: &[rows::MemberUnreadable],
+) -> Result<UnreadableByMember, DecodeError> {
+    let mut members = UnreadableByMember::new();
+    for entry in entries {
+        let (joined_at, ranges) = (Seq(entry.joined_at_seq), unreadable_from_wire(&entry.ranges)?);
+        let user = convert::user("receipts.unreadable", &entry.user)?;
+        members.insert(user, MemberUnreadable { joined_at, ranges });
+    }
+    Ok(members)
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::{EndedDevices, UnreadableRanges, UserId, UserUnreadable};
+
+    use super::*;
+    use crate::row::{decode_ended_devices, encode_ended_devices};
+
+    #[test]
+    fn unreadable_ranges_survive_in_both_of_their_rows() {
+        let public = UnreadableRanges::covering([(Seq(2), Seq(3)), (Seq(7), Seq(7))]);
+        let member = MemberUnreadable { joined_at: Seq(1), ranges: public.clone() };
+        let members = UnreadableByMember::from([(UserId::parse("bob").expect("valid"), member)]);
+        let summary = ReceiptSummary { unreadable: Arc::new(members), ..Default::default() };
+        assert_eq!(decode_receipts(&encode_receipts(&summary)), Ok(summary));
+        let hidden = UnreadableRanges::covering([(Seq(9), Seq(11))]);
+        let unreadable = UserUnreadable { public, hidden };
+        let ended = EndedDevices { unreadable, ..Default::default() };
+        assert_eq!(decode_ended_devices(&encode_ended_devices(&ended)), Ok(ended));
+    }
 }

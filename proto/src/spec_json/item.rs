@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use chat::{
-    Body, CanonicalId, ChangeNumber, ConversationId, GroupId, MessageId, Order, Seq, UserId,
+    Body, CanonicalId, ChangeNumber, ConversationId, GroupId, MessageId, Order, Seq,
+    UnreadableRanges, UserId,
 };
 use serde_json::{Map, Value};
 
@@ -109,6 +110,8 @@ pub struct ConfirmItem {
     pub seq: Seq,
     /// True for read, which implies delivered; false for delivered only.
     pub read: bool,
+    /// With `read`: the messages that the device could not decrypt.
+    pub unreadable: UnreadableRanges,
 }
 
 /// The fields that identify a message to its sender.
@@ -313,7 +316,20 @@ fn parse_confirm(fields: &mut Map<String, Value>) -> Result<PayloadItem, JsonErr
         conversation: valid_id("conversationId", conversation.parse::<ConversationId>())?,
         seq: Seq(seq),
         read,
+        unreadable: take_unreadable(fields)?,
     }))
+}
+
+/// Takes the optional list of `{"first","last"}` ranges of a confirmation.
+fn take_unreadable(fields: &mut Map<String, Value>) -> Result<UnreadableRanges, JsonError> {
+    let Some(value) = fields.remove("unreadable") else { return Ok(UnreadableRanges::default()) };
+    let seq = |range: &Value, name: &str| range.get(name).and_then(whole_number).map(Seq);
+    let range = |range: &Value| seq(range, "first").zip(seq(range, "last"));
+    let ranges = value.as_array().and_then(|all| all.iter().map(range).collect::<Option<Vec<_>>>());
+    let ranges = ranges.ok_or_else(|| {
+        JsonError::new("unreadable", "must be an array of objects with the numbers first and last")
+    })?;
+    UnreadableRanges::parse(ranges).map_err(|error| JsonError::new("unreadable", error.to_string()))
 }
 
 pub(super) fn take_string(

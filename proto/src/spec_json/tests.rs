@@ -105,9 +105,31 @@ fn attachment_uri_is_a_string_or_a_list() {
 }
 
 #[test]
+fn a_confirmation_has_only_valid_unreadable_ranges() {
+    let id = ConversationId::group(&GroupId::parse("team").expect("valid")).to_string();
+    let parse = |ranges: Value| {
+        parse_one(json!({"conversationId": id, "sequence": 3, "read": true, "unreadable": ranges}))
+    };
+    let Ok(PayloadItem::Confirm(item)) = parse(json!([{"first": 2, "last": 3}])) else {
+        panic!("the confirmation is valid")
+    };
+    assert_eq!(item.unreadable.iter().collect::<Vec<_>>(), [(Seq(2), Seq(3))]);
+    for invalid in [json!(2), json!([{"first": 2}]), json!([{"first": 3, "last": 2}])] {
+        assert!(parse(invalid).is_err());
+    }
+}
+
+#[test]
 fn confirmations_are_distinguished_from_messages() {
     let id = ConversationId::group(&GroupId::parse("team").expect("valid"));
-    let confirm = |read| PayloadItem::Confirm(ConfirmItem { conversation: id, seq: Seq(3), read });
+    let confirm = |read| {
+        PayloadItem::Confirm(ConfirmItem {
+            conversation: id,
+            seq: Seq(3),
+            read,
+            unreadable: Default::default(),
+        })
+    };
     let text = id.to_string();
     assert_eq!(
         parse_one(json!({"conversationId": text, "sequence": 3, "delivered": true})),
@@ -147,7 +169,12 @@ fn echoing_a_delivery_with_a_flag_confirms_it() {
     };
     let confirm = |read| {
         let (conversation, seq) = (message.conversation, message.seq);
-        Ok(PayloadItem::Confirm(ConfirmItem { conversation, seq, read }))
+        Ok(PayloadItem::Confirm(ConfirmItem {
+            conversation,
+            seq,
+            read,
+            unreadable: Default::default(),
+        }))
     };
     assert_eq!(parse_one(item("delivered")), confirm(false));
     assert_eq!(parse_one(item("read")), confirm(true));

@@ -326,6 +326,7 @@ impl BinaryConnection {
                 | server_frame::Frame::Status(_)
                 | server_frame::Frame::GoAway(_)
                 | server_frame::Frame::Left(_)
+                | server_frame::Frame::NewGroup(_)
                 | server_frame::Frame::ChannelHeads(_)
                 | server_frame::Frame::Nodes(_)
                 | server_frame::Frame::Changes(_)

@@ -294,6 +294,7 @@ impl<'a> ChatApp<'a> {
             ClientEvent::ChannelHead(head) if self.is_open(head.group.as_str()) => {
                 self.request_pane_data();
             }
+            ClientEvent::NewGroup { .. } => self.request_list(),
             ClientEvent::Disconnected { reason } => self.ui.offline_reason = Some(reason),
             ClientEvent::HistoryRewritten { .. } | ClientEvent::Left { .. } => {
                 self.request_pane_data()

@@ -226,6 +226,7 @@ async fn receive_loop(shared: Arc<SharedBotState>, bot: BotIndex, mut inbox: Inb
             | ClientEvent::Change(_)
             | ClientEvent::ChannelHead(_)
             | ClientEvent::Left { .. }
+            | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }

@@ -90,7 +90,7 @@ impl Replica for FakeCluster {
         user: &UserId,
     ) -> Result<Option<EndedDevices>, StoreError> {
         let state = self.state.lock();
-        Ok(state.conversations.get(&id).and_then(|stored| stored.ended_devices.get(user).copied()))
+        Ok(state.conversations.get(&id).and_then(|stored| stored.ended_devices.get(user).cloned()))
     }
 
     fn messages(&self, id: ConversationId, span: MessageRange) -> Result<Vec<Message>, StoreError> {

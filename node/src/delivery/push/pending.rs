@@ -322,9 +322,8 @@ impl FindPending {
         };
         let messages = replica.messages(id, span)?;
         *rows += messages.len();
-        // MLS handshakes do not trigger notifications.
-        let mut chat_messages =
-            messages.iter().filter(|message| message.body.handshake().is_none());
+        // MLS handshakes and silent messages do not trigger notifications.
+        let mut chat_messages = messages.iter().filter(|message| !message.body.is_silent());
         Ok(chat_messages
             .find(|message| message.sender != self.user)
             .map(|message| (message.seq, message.at)))
@@ -398,7 +397,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn handshakes_do_not_trigger_notifications() {
+    async fn handshakes_and_silent_messages_do_not_trigger_notifications() {
         let (fake, state) = fake_node();
         let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
         let id = ConversationId::direct(&alice.user, &bob.user);
@@ -413,6 +412,10 @@ mod tests {
         assert_eq!(pending_items().await, []);
         fake.rekey(id, &bob, Some(user("alice")), 1);
         fake.rekey(id, &alice, Some(user("bob")), 2);
+        let (epoch, content) = (chat::Epoch(3), chat::MlsContent::Message(vec![1]));
+        let payload = chat::EncryptedPayload { epoch, content, silent: true };
+        let body = chat::Body { encrypted: Some(payload.into()), ..Default::default() };
+        assert_eq!(fake.send_body(id, &alice, None, ("reaction", body)), Seq(4));
         assert_eq!(pending_items().await, []);
         let unencrypted = ConversationId::direct(&user("carol"), &bob.user);
         let seq = fake.send_direct(&fake.create_user("carol", 3), "bob", "hello");

@@ -302,7 +302,17 @@ mod tests {
         );
         let read = |reader: &Identity, seq: u64| {
             let (user, device, seq) = (reader.user.clone(), reader.device, Seq(seq));
-            fake.apply(id, &Command::Confirm { user, device, seq, read: true, hidden: false });
+            fake.apply(
+                id,
+                &Command::Confirm {
+                    user,
+                    device,
+                    seq,
+                    read: true,
+                    hidden: false,
+                    unreadable: Default::default(),
+                },
+            );
             fake.recent.applied_indexes()
         };
         let newest_range = |since: &AppliedIndexes, until: &AppliedIndexes| {

@@ -8,7 +8,7 @@ use chat::{Change, ChangeNumber, ConversationId, ConversationKind, Message, Over
 use proto::frame::{
     ChangeRequest, ClientFrame, HistoryRequest, HistoryTarget, RequestIds, SendRequest,
     ServerFrame, decode_client_frame, encode_changed_message, encode_deliver_frame, encode_message,
-    encode_server_frame,
+    encode_server_frame, unreadable_from_wire, unreadable_to_wire,
 };
 use proto::{DecodeError, Destination, Problem, ProblemCode, frames};
 
@@ -106,6 +106,7 @@ impl BinaryCodec {
                 conversation: id_bytes(update.conversation),
                 delivered: update.floors.delivered.0,
                 read: update.floors.read.0,
+                unreadable: unreadable_to_wire(&update.unreadable),
             }),
             SessionOutput::Welcome { connection_id, identity, resume, reset } => {
                 ServerFrame::Welcome(frames::Welcome {
@@ -155,6 +156,9 @@ impl BinaryCodec {
             }
             SessionOutput::Left(id) => {
                 ServerFrame::Left(frames::Left { conversation: id_bytes(id) })
+            }
+            SessionOutput::NewGroup(id) => {
+                ServerFrame::NewGroup(frames::NewGroup { conversation: id_bytes(id) })
             }
             SessionOutput::ChannelHeads(heads) => channel_heads_frame(&heads),
             SessionOutput::CaughtUp => ServerFrame::CaughtUp(frames::CaughtUp {}),
@@ -228,19 +232,18 @@ fn refuse_malformed_request(frame: Bytes, error: &DecodeError) -> Result<ClientR
 
 fn decode_confirm(confirm: &frames::Confirm) -> ClientRequest {
     let (tag, seq, read) = (confirm.tag, Seq(confirm.seq), confirm.read);
-    match chat::ConversationId::from_bytes(&confirm.conversation) {
-        Ok(conversation) => ClientRequest::Confirm { tag, conversation, seq, read },
-        Err(error) => {
-            let detail = format!("conversation {error}");
-            let problem =
-                Problem::new(ProblemCode::InvalidRequest, detail).with_field("conversation");
-            let result = Err(problem);
-            ClientRequest::Invalid(Box::new(SessionOutput::Confirmed {
-                tag,
-                conversation: None,
-                result,
-            }))
-        }
+    let invalid = |conversation: Option<ConversationId>, field: &'static str, reason: String| {
+        let detail = format!("{field} {reason}");
+        let result = Err(Problem::new(ProblemCode::InvalidRequest, detail).with_field(field));
+        ClientRequest::Invalid(Box::new(SessionOutput::Confirmed { tag, conversation, result }))
+    };
+    let conversation = match ConversationId::from_bytes(&confirm.conversation) {
+        Ok(conversation) => conversation,
+        Err(error) => return invalid(None, "conversation", error.to_string()),
+    };
+    match unreadable_from_wire(&confirm.unreadable) {
+        Ok(unreadable) => ClientRequest::Confirm { tag, conversation, seq, read, unreadable },
+        Err(error) => invalid(Some(conversation), error.field, error.reason),
     }
 }
 
@@ -610,6 +613,7 @@ mod tests {
                 history: chat::HistoryVisibility::All,
             }),
             floors: Watermarks::default(),
+            unreadable: chat::UnreadableRanges::default(),
             floors_moved,
             affected: crate::shard::history::SeqRanges::default(),
         };

@@ -120,7 +120,13 @@ impl JsonCodec {
                     // A confirmation is answered only if it fails, and then in its own frame.
                     let tag = frame.add_confirmation(item.conversation, item.seq);
                     let (conversation, seq, read) = (item.conversation, item.seq, item.read);
-                    ClientRequest::Confirm { tag, conversation, seq, read }
+                    ClientRequest::Confirm {
+                        tag,
+                        conversation,
+                        seq,
+                        read,
+                        unreadable: item.unreadable,
+                    }
                 }
                 Ok(PayloadItem::ConfirmChanges(conversation, change)) => {
                     let tag = frame.allocate_tag();
@@ -223,6 +229,7 @@ impl JsonCodec {
             // The JSON protocol has no frames for these. Catch-up has no end marker.
             SessionOutput::CaughtUp
             | SessionOutput::Left(_)
+            | SessionOutput::NewGroup(_)
             | SessionOutput::HistoryPage { .. }
             | SessionOutput::Pong { .. }
             | SessionOutput::WatchRejected { .. }

@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use chat::{ConversationId, DeviceId, Message, ReceiptFloors, Seq, Timestamp, UserId};
+use chat::{
+    ChangeNumber, ConversationId, ConversationKind, DeviceId, Message, ReceiptFloors, Seq,
+    Timestamp, UnreadableRanges, UserId,
+};
 
 use super::Session;
 use crate::delivery::fanout::{CursorUpdate, Hint, MailboxLag};
@@ -147,8 +150,14 @@ impl Session {
         conversation: ConversationId,
         position: Option<DevicePosition>,
     ) {
-        if position.is_none() {
-            self.emit_left(conversation);
+        match &position {
+            None => self.emit_left(conversation),
+            // The group's creation and its entry in the user's list each cause a refresh, so the last
+            // of these frames follows the entry.
+            Some(position) if is_empty_group(position) && self.identity().is_some() => {
+                self.emit(SessionOutput::NewGroup(conversation));
+            }
+            Some(_) => {}
         }
         self.deliveries.update_position(conversation, position);
         self.report_early_progress(conversation);
@@ -305,10 +314,11 @@ impl Session {
     /// Handles the result of [`Action::ReadFloors`].
     pub(crate) fn handle_floors(&mut self, conversation: ConversationId, floors: &ReceiptFloors) {
         let Some(user) = self.identity().map(|identity| identity.user.clone()) else { return };
+        let unreadable = floors.unreadable(&user);
         let floors = Watermarks { delivered: floors.delivered(&user), read: floors.read(&user) };
         if self.ensure_fresh(conversation, &SeqRanges::default()) {
             let affected = self.freshness.take_deferred(conversation);
-            self.emit_status(conversation, floors, affected);
+            self.emit_status(conversation, floors, unreadable, affected);
             self.deliveries.mark_floors_read(conversation);
         }
     }
@@ -329,7 +339,7 @@ impl Session {
             let mut all = self.early_progress.remove(&id).unwrap_or_default();
             all.insert_all(&self.freshness.take_deferred(id));
             all.insert_all(affected);
-            self.emit_status(id, Watermarks::default(), all);
+            self.emit_status(id, Watermarks::default(), UnreadableRanges::default(), all);
         }
     }
 
@@ -337,7 +347,7 @@ impl Session {
     /// which updates the client has missed.
     pub(crate) fn resend_status(&mut self, id: ConversationId, newest: SeqRanges) {
         if self.deliveries.kind(id).is_some() && self.ensure_fresh(id, &newest) {
-            self.emit_status(id, Watermarks::default(), newest);
+            self.emit_status(id, Watermarks::default(), UnreadableRanges::default(), newest);
         }
     }
 
@@ -352,7 +362,7 @@ impl Session {
         if self.deliveries.kind(id).is_none() {
             self.buffer_early_progress(id, &affected);
         } else if self.deliveries.has_floors(id) {
-            self.emit_status(id, floors, affected);
+            self.emit_status(id, floors, progress.floors.unreadable(user), affected);
         } else {
             self.report_after_floors_read(id, &affected);
         }
@@ -420,10 +430,11 @@ impl Session {
         &mut self,
         id: ConversationId,
         floors: Watermarks,
+        unreadable: UnreadableRanges,
         mut affected: SeqRanges,
     ) {
         let had_floors = self.deliveries.has_floors(id);
-        let before = self.deliveries.raise_floors(id, floors);
+        let before = self.deliveries.raise_floors(id, floors, unreadable);
         let current = self.deliveries.floors(id);
         if let Some(before) = before.filter(|_| had_floors) {
             affected.insert(before.delivered, current.delivered);
@@ -441,6 +452,7 @@ impl Session {
                 conversation: id,
                 kind,
                 floors: current,
+                unreadable: self.deliveries.unreadable_ranges(id),
                 floors_moved,
                 affected,
             };
@@ -453,6 +465,13 @@ impl Session {
             self.emit(SessionOutput::CaughtUp);
         }
     }
+}
+
+/// Whether this is a group of which no message, change or channel head would tell the client.
+fn is_empty_group(position: &DevicePosition) -> bool {
+    let is_group = matches!(*position.kind, ConversationKind::Group { .. });
+    let is_empty = position.last == Seq(0) && position.last_change == ChangeNumber(0);
+    is_group && is_empty && !position.is_channel
 }
 
 /// Whether this connection sent `message` and has no definite outcome for it yet.

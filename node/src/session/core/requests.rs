@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use chat::{Command, CommitInfo, ConversationId, Outcome, Seq};
+use chat::{Command, CommitInfo, ConversationId, Outcome, Seq, UnreadableRanges};
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
@@ -89,6 +89,7 @@ impl Session {
                 read: batch.read,
                 // Set by the send pipeline if the user hides read receipts.
                 hidden: false,
+                unreadable: batch.unreadable.clone(),
             }
         };
         let proposal = Proposal::new(batch.conversation, command);
@@ -165,6 +166,7 @@ impl Session {
                 self.emit_status(
                     conversation,
                     Watermarks { delivered: commit.seq, read },
+                    UnreadableRanges::default(),
                     affected,
                 );
             }
@@ -178,7 +180,8 @@ impl Session {
                 duplicate,
                 contiguous: self.deliveries.is_at(conversation, commit.seq),
                 delivered: commit.seq <= floors.delivered,
-                read: commit.seq <= floors.read,
+                read: commit.seq <= floors.read
+                    && !self.deliveries.unreadable_ranges(conversation).contains(commit.seq),
             }
         });
         let message_id = pending.message_id.as_str().to_owned();

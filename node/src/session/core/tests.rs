@@ -440,6 +440,7 @@ async fn queued_confirmations_become_one_proposal() {
         conversation: conversation(),
         seq: Seq(seq),
         read: true,
+        unreadable: Default::default(),
     };
     for tag in 1..=4 {
         script.session.handle_request(script.now, confirm(tag, tag + 2));

@@ -99,7 +99,17 @@ async fn message_becomes_delivered_when_last_missing_member_leaves() {
     );
     fake.send_in(id, &alice, None, "one");
     let (user, device, seq) = (bob.user.clone(), bob.device, Seq(1));
-    fake.apply(id, &Command::Confirm { user, device, seq, read: false, hidden: false });
+    fake.apply(
+        id,
+        &Command::Confirm {
+            user,
+            device,
+            seq,
+            read: false,
+            hidden: false,
+            unreadable: Default::default(),
+        },
+    );
     let (mut alice_conn, _) = connect_caught_up(&context, &alice).await;
     assert_eq!(alice_conn.until_pong().await, []);
     let (by, member) = (carol.user.clone(), carol.user.clone());
@@ -174,7 +184,17 @@ async fn binary_session_stays_idle_until_last_member_confirms() {
     let seq = fake.send_in(id, &alice, None, "one");
     assert_eq!(alice_conn.expect_texts(1).await, ["one"]);
     let confirm = |Identity { user, device }| {
-        fake.apply(id, &Command::Confirm { user, device, seq, read: false, hidden: false });
+        fake.apply(
+            id,
+            &Command::Confirm {
+                user,
+                device,
+                seq,
+                read: false,
+                hidden: false,
+                unreadable: Default::default(),
+            },
+        );
     };
     let reads = fake.conversations_read.load(Ordering::Relaxed);
     confirm(bob);

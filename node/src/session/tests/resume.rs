@@ -116,7 +116,17 @@ fn apply_random_op(fake: &FakeCluster, rng: &SeededEntropy, bob: &Identity, step
         }
         3 if last > Seq(0) => {
             let (user, device, seq) = (bob.user.clone(), bob.device, last);
-            fake.apply(id, &Command::Confirm { user, device, seq, read: false, hidden: false });
+            fake.apply(
+                id,
+                &Command::Confirm {
+                    user,
+                    device,
+                    seq,
+                    read: false,
+                    hidden: false,
+                    unreadable: Default::default(),
+                },
+            );
         }
         4 if last > Seq(0) => {
             let (user, device) = (bob.user.clone(), bob.device);

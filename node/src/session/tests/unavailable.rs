@@ -154,7 +154,14 @@ async fn device_that_signed_in_during_an_outage_gets_later_messages_but_no_histo
         let seq = fake.send_direct(&alice, "bob", "delivered");
         fake.apply(
             direct(),
-            &chat::Command::Confirm { user, device, seq, read: false, hidden: false },
+            &chat::Command::Confirm {
+                user,
+                device,
+                seq,
+                read: false,
+                hidden: false,
+                unreadable: Default::default(),
+            },
         );
         fake.send_direct(&alice, "bob", "undelivered");
         if is_only_device {

@@ -42,7 +42,7 @@ impl DeliveryStatuses {
         let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
         DeliveryStatus {
             delivered: message.seq <= floors.delivered(sender),
-            read: message.seq <= floors.read(sender),
+            read: floors.is_read(message.seq, sender),
             counts: is_group.then(|| view.receipt_counts(message.seq, sender)),
         }
     }

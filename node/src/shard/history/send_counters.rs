@@ -58,7 +58,7 @@ impl SendCounters {
         }
         let Some(conversation) = replica.conversation(id)? else { return Ok(None) };
         let view = view_of_loaded(replica, id, &conversation, user)?;
-        let ended = conversation.ended_devices.get(user).copied();
+        let ended = conversation.ended_devices.get(user).cloned();
         Ok(Some((view, Self::from_rows(user, conversation.producers, ended))))
     }
 

@@ -255,7 +255,17 @@ async fn removing_a_device_leaves_a_long_unread_count_unchanged() {
             fake.send_direct(&bob, "alice", &format!("reply {number}"));
         }
         let (user, device, seq) = (alice.user.clone(), alice.device, Seq(read));
-        fake.apply(id, &chat::Command::Confirm { user, device, seq, read: true, hidden: false });
+        fake.apply(
+            id,
+            &chat::Command::Confirm {
+                user,
+                device,
+                seq,
+                read: true,
+                hidden: false,
+                unreadable: Default::default(),
+            },
+        );
         let state = || fake.conversation(id).expect("memory").expect("the conversation exists");
         let unread =
             || unread_count(&*fake, id, &state().view([&alice.user]), &alice.user).expect("memory");

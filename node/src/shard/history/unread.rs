@@ -4,7 +4,7 @@
 //! Unread messages are those after the read cursor, except the user's own. Messages are not indexed
 //! by sender, so a user's own are counted directly when the range is short, and derived from each
 //! device's send counter when it is long. Deleted messages do not count either, nor do
-//! handshakes among the newest [`SCAN_MAX`] messages.
+//! handshakes and silent messages among the newest [`SCAN_MAX`] messages.
 
 use std::collections::BTreeSet;
 
@@ -55,8 +55,13 @@ pub(crate) fn unread_count_with_devices(
     }
     // Later messages are not part of `view` as it was read.
     let unread = newest_messages(replica, id, read_up_to, last.next())?;
-    let counts = |message: &&Message| message.sender != *user && message.has_content();
+    let counts = |message: &&Message| message.sender != *user && is_countable(message);
     Ok(unread.iter().filter(counts).count() as u64)
+}
+
+/// Returns whether another user's message counts as unread.
+fn is_countable(message: &Message) -> bool {
+    message.has_content() && !message.body.is_silent()
 }
 
 /// Like [`unread_count`], for more messages than are scanned. It needs the devices' send counters.
@@ -75,7 +80,7 @@ fn long_unread_count(
     // Later messages are not part of `view` as it was read.
     let newest = newest_messages(replica, id, read_up_to, last.next())?;
     let own = count_own_after(replica, id, &counters, (user, read_up_to), &newest)?;
-    let empty = newest.iter().filter(|message| message.sender != *user && !message.has_content());
+    let empty = newest.iter().filter(|message| message.sender != *user && !is_countable(message));
     let deleted_earlier = match newest.get(SCAN_MAX - 1) {
         Some(oldest) if view.head.last_change.0 > 0 => {
             count_deleted(replica, id, user, read_up_to, oldest.seq)?

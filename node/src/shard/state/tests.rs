@@ -368,6 +368,7 @@ impl CommandGenerator {
             seq: Seq(self.below(15)),
             read: self.below(2) == 0,
             hidden: self.below(4) == 0,
+            unreadable: Default::default(),
         };
         Command::Conversation { id, command }
     }

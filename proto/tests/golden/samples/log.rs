@@ -57,6 +57,7 @@ pub(super) fn samples() -> Vec<Sample> {
         seq: Seq(300),
         read: true,
         hidden: false,
+        unreadable: Default::default(),
     };
     let hidden = chat::Command::Confirm {
         user: bob.clone(),
@@ -64,6 +65,7 @@ pub(super) fn samples() -> Vec<Sample> {
         seq: Seq(300),
         read: true,
         hidden: true,
+        unreadable: Default::default(),
     };
     let change = |op| {
         let change_id = MessageId::parse("c1").expect("valid");

@@ -398,5 +398,6 @@ fn receipts() -> chat::ReceiptSummary {
             second: Some((Seq(300), user("alice"))),
         },
         read_floor: chat::LowestTwo { lowest, second: Some((Seq(3), user("carol"))) },
+        unreadable: Default::default(),
     }
 }

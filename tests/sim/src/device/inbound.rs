@@ -56,6 +56,7 @@ impl Device {
             ServerFrame::ChangesConfirmed(_)
             | ServerFrame::ChannelHeads(_)
             | ServerFrame::Left(_)
+            | ServerFrame::NewGroup(_)
             | ServerFrame::Presence(_)
             | ServerFrame::Resume(_)
             | ServerFrame::Nodes(_)

@@ -4,6 +4,7 @@
 #![allow(dead_code, reason = "the types exist for their schemas")]
 
 use api_types::changes::Change;
+use api_types::conversations::SequenceRange;
 use api_types::messages::Message;
 use api_types::scalars::{CanonicalId, ChangeId, ConversationId, DateTime, Name};
 use api_types::sends::OutgoingMessage;
@@ -319,6 +320,9 @@ pub(super) struct Confirmation {
     delivered: Option<bool>,
     #[schema(nullable = false)]
     read: Option<bool>,
+    /// With `read`: the messages that the device could not decrypt, as at most 32 ascending ranges.
+    #[schema(nullable = false)]
+    unreadable: Option<Vec<SequenceRange>>,
 }
 
 /// Confirms that changes were received.

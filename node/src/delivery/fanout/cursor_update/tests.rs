@@ -69,7 +69,14 @@ impl TestGroup {
 
     fn confirmation(&self, member: usize, seq: u64, read: bool) -> Command {
         let Identity { user, device } = self.members[member].0.clone();
-        Command::Confirm { user, device, seq: Seq(seq), read, hidden: false }
+        Command::Confirm {
+            user,
+            device,
+            seq: Seq(seq),
+            read,
+            hidden: false,
+            unreadable: Default::default(),
+        }
     }
 
     /// For each member, the delivered and read positions that all other members have reached;

@@ -43,6 +43,9 @@ impl StatusQueue {
             Entry::Occupied(mut queued) => {
                 let queued = queued.get_mut();
                 queued.affected.insert_all(&update.affected);
+                if update.floors.read > queued.floors.read {
+                    queued.unreadable = update.unreadable;
+                }
                 queued.floors.raise(update.floors);
             }
         }
@@ -102,7 +105,8 @@ impl JsonCodec {
         for message in messages.iter().filter(|message| visible(message.seq)) {
             let mut status = statuses.status_of(message);
             status.delivered |= message.seq <= update.floors.delivered;
-            status.read |= message.seq <= update.floors.read;
+            status.read |=
+                message.seq <= update.floors.read && !update.unreadable.contains(message.seq);
             let reached = status.delivered || status.counts.is_some_and(|counts| counts.0 > 0);
             if reached {
                 let echo = MessageEcho::from_message(

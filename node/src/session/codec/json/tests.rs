@@ -306,7 +306,14 @@ async fn retry_on_new_connection_gets_current_status() {
     let (user, device) = (bob.user, bob.device);
     fake.apply(
         id,
-        &chat::Command::Confirm { user, device, seq: chat::Seq(1), read: true, hidden: false },
+        &chat::Command::Confirm {
+            user,
+            device,
+            seq: chat::Seq(1),
+            read: true,
+            hidden: false,
+            unreadable: Default::default(),
+        },
     );
     let mut second = JsonClient::connect(&context, &alice).await;
     let item = second.next_items().await.remove(0);
@@ -452,7 +459,14 @@ async fn catch_up_skips_the_devices_own_messages() {
 
     // The device has confirmed all messages from others, and its own later ones are not sent again.
     let (user, device) = (alice.user.clone(), alice.device);
-    let confirm = Command::Confirm { user, device, seq: Seq(5), read: false, hidden: false };
+    let confirm = Command::Confirm {
+        user,
+        device,
+        seq: Seq(5),
+        read: false,
+        hidden: false,
+        unreadable: Default::default(),
+    };
     fake.apply(direct(), &confirm);
     let (_conn, before, _) = JsonClient::resume(&context, &alice, "").await;
     assert_eq!(before, Vec::<Value>::new());
@@ -490,7 +504,14 @@ async fn group_status_includes_delivered_count() {
         let (user, device) = (identity.user.clone(), identity.device);
         fake.apply(
             id,
-            &chat::Command::Confirm { user, device, seq: chat::Seq(1), read: false, hidden: false },
+            &chat::Command::Confirm {
+                user,
+                device,
+                seq: chat::Seq(1),
+                read: false,
+                hidden: false,
+                unreadable: Default::default(),
+            },
         );
     };
     confirm(&bob);
@@ -558,7 +579,17 @@ fn direct() -> ConversationId {
 /// Confirms, for the device of `identity`, that everything up to `seq` was read.
 fn mark_read(fake: &FakeCluster, identity: &Identity, seq: u64) {
     let (user, device, seq) = (identity.user.clone(), identity.device, Seq(seq));
-    fake.apply(direct(), &Command::Confirm { user, device, seq, read: true, hidden: false });
+    fake.apply(
+        direct(),
+        &Command::Confirm {
+            user,
+            device,
+            seq,
+            read: true,
+            hidden: false,
+            unreadable: Default::default(),
+        },
+    );
 }
 
 /// Sends `count` messages from Alice, and confirms them on her device.
@@ -652,7 +683,17 @@ async fn no_status_for_own_messages_hidden_by_rejoining() {
     let seq = fake.send_in(id, &alice, None, "after");
     let (mut sender, ..) = JsonClient::resume(&context, &alice, "").await;
     let (user, device) = (bob.user.clone(), bob.device);
-    fake.apply(id, &Command::Confirm { user, device, seq, read: true, hidden: false });
+    fake.apply(
+        id,
+        &Command::Confirm {
+            user,
+            device,
+            seq,
+            read: true,
+            hidden: false,
+            unreadable: Default::default(),
+        },
+    );
     let statuses = sender.next_items().await;
     assert_eq!(statuses.iter().map(|item| &item["sequence"]).collect::<Vec<_>>(), [seq.0]);
 }
@@ -710,7 +751,17 @@ async fn client_without_resume_token_gets_status_of_newest_messages() {
     fake.send_direct(&alice, "carol", "c1");
     let id = ConversationId::direct(&alice.user, &carol.user);
     let (user, device) = (carol.user, carol.device);
-    fake.apply(id, &Command::Confirm { user, device, seq: Seq(1), read: false, hidden: false });
+    fake.apply(
+        id,
+        &Command::Confirm {
+            user,
+            device,
+            seq: Seq(1),
+            read: false,
+            hidden: false,
+            unreadable: Default::default(),
+        },
+    );
     let mut conn = JsonClient::connect(&context, &alice).await;
     let missed = conn.next_frame().await;
     assert_eq!(missed["messages"][0]["payload"][0]["messageText"], "b301", "first: {missed}");
@@ -757,7 +808,17 @@ async fn status_advances_when_slowest_member_leaves() {
     }
     for (identity, seq) in [(&alice, 3), (&bob, 3), (&carol, 2), (&dave, 1)] {
         let (user, device, seq) = (identity.user.clone(), identity.device, Seq(seq));
-        fake.apply(id, &Command::Confirm { user, device, seq, read: true, hidden: false });
+        fake.apply(
+            id,
+            &Command::Confirm {
+                user,
+                device,
+                seq,
+                read: true,
+                hidden: false,
+                unreadable: Default::default(),
+            },
+        );
     }
     let leaves = |identity: &Identity| {
         let (by, member) = (identity.user.clone(), identity.user.clone());

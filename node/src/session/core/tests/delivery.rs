@@ -256,6 +256,7 @@ fn floors_after(count: u64) -> ReceiptFloors {
         seq: Seq(count),
         read: true,
         hidden: false,
+        unreadable: Default::default(),
     };
     let mut state = None;
     for command in (1..=count).map(|order| Command::Send(message(order))).chain([read]) {

@@ -281,6 +281,7 @@ fn device_that_only_catches_up_publishes_no_event() {
             seq: Seq(1),
             read: false,
             hidden: false,
+            unreadable: Default::default(),
         },
     };
     shard.run(&[confirm_on(2)]);
@@ -335,7 +336,8 @@ fn published_messages_are_already_readable() {
 
 fn confirm_in_team(member: &str, device: u64, seq: u64, (read, hidden): (bool, bool)) -> Command {
     let (user, device, seq) = (user(member), DeviceId(device), Seq(seq));
-    let command = chat::Command::Confirm { user, device, seq, read, hidden };
+    let command =
+        chat::Command::Confirm { user, device, seq, read, hidden, unreadable: Default::default() };
     Command::Conversation { id: team(), command }
 }
 

@@ -144,7 +144,14 @@ async fn post_notifies_only_offline_members_who_have_not_muted_written_or_read_i
     let (online, device) = (user("online"), DeviceId(2));
     let _session = channel.state.session_registry.register(&Identity { user: online, device });
     let seq = channel.post(&["muted", "online", "reader"]);
-    let read = Command::Confirm { user: user("reader"), device, seq, read: true, hidden: false };
+    let read = Command::Confirm {
+        user: user("reader"),
+        device,
+        seq,
+        read: true,
+        hidden: false,
+        unreadable: Default::default(),
+    };
     apply(fake, *id, &read);
     add_user_with_webhook(fake, "joiner", "quick");
     let members = [user("joiner")].into();

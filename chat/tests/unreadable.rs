@@ -1,0 +1,162 @@
+//! A message that a member confirmed as unreadable counts as delivered, and never as read.
+
+use std::sync::Arc;
+
+use chat::{
+    Body, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch, Fence, GroupId,
+    Handshake, HistoryVisibility, MessageId, MlsContent, Outcome, PrefetchedRows, SendMessage, Seq,
+    Timestamp, UnreadableRanges, UserId, apply,
+};
+
+const ANN: (&str, u64) = ("ann", 1);
+const BEN: (&str, u64) = ("ben", 2);
+const BEN_TABLET: (&str, u64) = ("ben", 3);
+const CAT: (&str, u64) = ("cat", 4);
+
+fn user(name: &str) -> UserId {
+    UserId::parse(name).expect("valid")
+}
+
+fn team() -> GroupId {
+    GroupId::parse("team").expect("valid")
+}
+
+fn ranges(list: &[(u64, u64)]) -> UnreadableRanges {
+    UnreadableRanges::covering(list.iter().map(|&(first, last)| (Seq(first), Seq(last))))
+}
+
+/// A group of Ann, Ben and Cat, in which Ann has sent nine messages.
+struct Group(Option<Conversation>);
+
+impl Group {
+    fn new(is_encrypted: bool) -> Self {
+        let mut group = Self(None);
+        group.apply(Command::CreateGroup {
+            group: team(),
+            name: String::new(),
+            owner: user("ann"),
+            members: [user("ben"), user("cat")].into(),
+            history: HistoryVisibility::All,
+            passive: false,
+            custom: None,
+            channel: false,
+        });
+        for number in 1..=9 {
+            let (epoch, content) = match number {
+                1 => (Epoch(0), MlsContent::Handshake(Handshake::default())),
+                _ => (Epoch(1), MlsContent::Message(vec![1])),
+            };
+            let payload = Arc::new(EncryptedPayload { epoch, content, silent: false });
+            group.apply(Command::Send(SendMessage {
+                sender: user("ann"),
+                device: DeviceId(ANN.1),
+                receiver: None,
+                order: None,
+                predecessor: None,
+                message_id: MessageId::parse(&format!("m{number}")).expect("valid"),
+                body: Body { encrypted: is_encrypted.then_some(payload), ..Body::default() },
+                fence: Fence::default(),
+            }));
+        }
+        group
+    }
+
+    fn state(&self) -> &Conversation {
+        self.0.as_ref().expect("the group exists")
+    }
+
+    fn apply(&mut self, command: Command) {
+        let before = self.0.as_ref().map(|state| state.ended_devices.clone()).unwrap_or_default();
+        let (id, prefetched) = (ConversationId::group(&team()), PrefetchedRows::default());
+        let applied = apply(&mut self.0, id, Timestamp(1), command, &prefetched);
+        assert!(matches!(applied.outcome, Outcome::Accepted(_)), "{:?}", applied.outcome);
+        let has_changed = before != self.state().ended_devices;
+        assert_eq!(applied.writes.ended_devices.is_some(), has_changed, "changed rows are written");
+        self.state().assert_invariants();
+    }
+
+    fn confirm(&mut self, by: (&str, u64), seq: u64, hidden: bool, unreadable: &[(u64, u64)]) {
+        let (user, device, unreadable) = (user(by.0), DeviceId(by.1), ranges(unreadable));
+        self.apply(Command::Confirm {
+            user,
+            device,
+            seq: Seq(seq),
+            read: true,
+            hidden,
+            unreadable,
+        });
+    }
+
+    fn read(&mut self, by: (&str, u64), seq: u64, unreadable: &[(u64, u64)]) {
+        self.confirm(by, seq, false, unreadable);
+    }
+
+    /// Returns Ann's messages that all others have read, and checks that every report agrees.
+    fn read_by_all(&self) -> Vec<u64> {
+        let (state, ann) = (self.state(), user("ann"));
+        let (view, floors) = (state.view(state.members.keys()), state.floors());
+        assert_eq!(view.floors(), floors);
+        let is_read = |seq: &u64| {
+            let (seq, is_read) = (Seq(*seq), floors.is_read(Seq(*seq), &ann));
+            assert_eq!(seq <= floors.read(&ann) && !floors.unreadable(&ann).contains(seq), is_read);
+            assert_eq!(view.read_by(seq), state.read_by(seq));
+            let readers = state.read_by(seq).into_iter().filter(|reader| **reader != ann);
+            assert_eq!(view.receipt_counts(seq, &ann).1, readers.count() as u64);
+            is_read
+        };
+        (1..=9).filter(is_read).collect()
+    }
+}
+
+#[test]
+fn unreadable_messages_are_delivered_and_not_unread_but_never_read() {
+    let mut group = Group::new(true);
+    group.read(CAT, 9, &[]);
+    group.read(BEN, 7, &[(2, 3), (7, 20)]);
+    assert_eq!(group.read_by_all(), [1, 4, 5, 6]);
+    assert_eq!(group.state().read_by(Seq(2)), [&user("cat")]);
+    assert_eq!(group.state().delivered_floor(&user("ann")), Seq(7));
+    assert_eq!(group.state().unread(&user("ben"), 0), 2);
+    // Neither another device nor the end of the first one changes that.
+    group.read(BEN_TABLET, 9, &[]);
+    for (_, removal) in group.state().device_removals(&user("ben")) {
+        group.apply(Command::Cleanup(removal));
+    }
+    assert_eq!(group.read_by_all(), [1, 4, 5, 6, 8, 9]);
+}
+
+#[test]
+fn messages_that_were_read_stay_read() {
+    let mut group = Group::new(true);
+    group.read(CAT, 9, &[]);
+    group.read(BEN, 5, &[]);
+    group.read(BEN_TABLET, 9, &[(1, 7)]);
+    assert_eq!(group.read_by_all(), [1, 2, 3, 4, 5, 8, 9]);
+    // The ranges of the sender, and of a member who joined later, do not change a status.
+    group.read(ANN, 9, &[(1, 9)]);
+    let members = [user("dan")].into();
+    group.apply(Command::AddMembers { by: user("ann"), members, passive: false });
+    group.read(("dan", 5), 9, &[(1, 9)]);
+    assert_eq!(group.read_by_all(), [1, 2, 3, 4, 5, 8, 9]);
+    assert_eq!(group.state().read_by(Seq(9)), [&user("ben"), &user("cat")]);
+}
+
+#[test]
+fn ranges_of_a_hidden_read_are_not_shown_until_a_public_read_passes_them() {
+    let mut group = Group::new(true);
+    group.read(CAT, 9, &[]);
+    group.confirm(BEN, 6, true, &[(2, 2), (5, 5)]);
+    assert!(group.state().receipt_summary().unreadable.is_empty());
+    group.read(BEN, 3, &[]);
+    assert_eq!(group.state().receipt_summary().unreadable[&user("ben")].ranges, ranges(&[(2, 2)]));
+    group.read(BEN, 9, &[]);
+    assert_eq!(group.read_by_all(), [1, 3, 4, 6, 7, 8, 9]);
+}
+
+#[test]
+fn an_unencrypted_conversation_ignores_the_ranges() {
+    let mut group = Group::new(false);
+    group.read(CAT, 3, &[]);
+    group.read(BEN, 3, &[(1, 3)]);
+    assert_eq!(group.read_by_all(), [1, 2, 3]);
+}
