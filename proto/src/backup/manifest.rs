@@ -16,7 +16,7 @@ use crate::DecodeError;
 /// Identifies the manifest format.
 pub const SCHEMA: &str = "synod/backup/v1";
 /// The only format version that this build reads and writes.
-pub const FORMAT_VERSION: u32 = 5;
+pub const FORMAT_VERSION: u32 = 6;
 /// Maximum size of a manifest, which is read into memory at once. Enough for about 300,000 chunks,
 /// or 300 GB of rows.
 pub const MANIFEST_BYTES_MAX: u64 = 64 << 20;
