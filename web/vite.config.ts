@@ -1,4 +1,4 @@
-// Builds the single-page app. The service worker is a separate file in public/.
+// Builds the chat page and the console. The service worker is a separate file in public/.
 import { readFileSync } from 'node:fs'
 import { svelte } from '@sveltejs/vite-plugin-svelte'
 import type { Plugin } from 'vite'
@@ -14,15 +14,23 @@ const stripCspInDev: Plugin = {
 }
 
 /**
- * Lists lazily loaded chunks in the page, so that the service worker caches them. Browsers ignore
- * the unknown link relation.
+ * Lists the chunks that the chat page imports, so that the service worker caches them, and none that
+ * only the console does. Browsers ignore the unknown link relation.
  */
 const listLazyChunks: Plugin = {
   name: 'list-lazy-chunks', apply: 'build',
   transformIndexHtml: {
     order: 'post',
-    handler: (page, { bundle = {} }) => Object.keys(bundle).filter((name) => /^assets\/.*\.js$/.test(name) && !page.includes(name)).sort()
-      .map((name) => ({ tag: 'link', attrs: { rel: 'kept', href: `/${name}` }, injectTo: 'head' as const })),
+    handler(page, { path, bundle = {}, chunk }) {
+      const names = new Set(path === '/index.html' && chunk ? [chunk.fileName] : [])
+      for (const name of names) {
+        const file = bundle[name]
+        if (file?.type !== 'chunk') continue
+        for (const other of [...file.imports, ...file.dynamicImports, ...(file.viteMetadata?.importedCss ?? [])]) names.add(other)
+      }
+      return [...names].filter((name) => name in bundle && !page.includes(name)).sort()
+        .map((name) => ({ tag: 'link', attrs: { rel: 'kept', href: `/${name}` }, injectTo: 'head' as const }))
+    },
   },
 }
 
@@ -39,7 +47,10 @@ const copyApiViewer: Plugin = {
 
 export default defineConfig({
   plugins: [svelte(), listLazyChunks, copyApiViewer, stripCspInDev],
-  build: { target: 'es2022', assetsInlineLimit: 0, modulePreload: false, reportCompressedSize: true },
+  build: {
+    target: 'es2022', assetsInlineLimit: 0, modulePreload: false, reportCompressedSize: true,
+    rolldownOptions: { input: { index: 'index.html', console: 'console.html' } },
+  },
   server: { fs: { allow: ['.', '../sdk'] }, proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },
   test: { include: ['src/**/*.test.ts'] },
 })

@@ -2,6 +2,7 @@
 
 import { mount } from 'svelte'
 import { createClient } from '@synod/sdk'
+import { signInWithDemoLink } from '../demo'
 import App from './App.svelte'
 import { Chat } from './chat.svelte'
 import { t } from './i18n'
@@ -9,7 +10,9 @@ import '../ui/page.css'
 
 const target = document.getElementById('app')!
 try {
-  const chat = new Chat(await createClient({ url: location.origin }))
+  const client = await createClient({ url: location.origin })
+  await signInWithDemoLink(client, t('signIn.demoDevice'))
+  const chat = new Chat(client)
   await chat.ready
   mount(App, { target, props: { chat } })
 } catch (error) {

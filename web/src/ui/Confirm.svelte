@@ -14,9 +14,11 @@
     close: () => void
     /** Prevents confirming, for example until a password is entered. */
     disabled?: boolean
+    /** The action destroys nothing, so its button is not a warning. */
+    harmless?: boolean
     children: Snippet
   }
-  const { title, action, confirm, close, disabled = false, children }: Props = $props()
+  const { title, action, confirm, close, disabled = false, harmless = false, children }: Props = $props()
   let sheet: Sheet | undefined
   let busy = $state(false)
   let problem = $state('')
@@ -39,7 +41,7 @@
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
     <div>
       <button type="button" onclick={() => sheet?.dismiss()}>{sharedText('ui.cancel')}</button>
-      <button class="bad" disabled={busy || disabled}>{action}</button>
+      <button class={harmless ? 'main' : 'bad'} disabled={busy || disabled}>{action}</button>
     </div>
   </form>
 </Sheet>

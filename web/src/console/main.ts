@@ -1,0 +1,10 @@
+// Entry point of the operator's console.
+
+import { mount } from 'svelte'
+import { redeemDemoLink } from '../demo'
+import App from './App.svelte'
+import '../ui/page.css'
+import './console.css'
+
+const link = await redeemDemoLink<{ token?: string }>()
+mount(App, { target: document.getElementById('app')!, props: { demoToken: link?.token } })

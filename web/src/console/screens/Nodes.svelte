@@ -1,0 +1,50 @@
+<!-- The nodes with their state and load. An operator can drain one, and undo that. -->
+<script lang="ts">
+  import { countLed, reportOf } from '../health'
+  import type { Model } from '../model.svelte'
+  import NodeState from '../parts/NodeState.svelte'
+  import Polled from '../parts/Polled.svelte'
+  import Table from '../parts/Table.svelte'
+  import { formatNumber, nodeName, t } from '../text'
+
+  const { model }: { model: Model } = $props()
+  const columns = [
+    t('nodes.node'), t('column.state'), t('nodes.address'), t('nodes.zone'), t('nodes.shards'), t('nodes.leads'), t('nodes.connections'), t('nodes.disk'),
+  ]
+
+  const setState = (node: number, body: { state: 'draining' | 'ready'; from?: 'draining' }) =>
+    model.api.call('post', '/v1/cluster/nodes/{node}/state', { path: { node }, body })
+  const drain = (node: number) => model.ask('drain', { node }, () => setState(node, { state: 'draining' }), model.cluster)
+  const undrain = (node: number) => model.ask('undrain', { node }, () => setState(node, { state: 'ready', from: 'draining' }), model.cluster)
+</script>
+
+<Polled poll={model.cluster}>
+  {#snippet children(view)}
+    <div class="card">
+      <Table {columns} rows={view.overview.nodes} key={({ node }) => node} hasActions>
+        {#snippet row(node)}
+          {@const report = reportOf(view, node.node)}
+          <td class="nowrap"><strong>{nodeName(node.node)}</strong></td>
+          <td>
+            <NodeState {view} {node} />
+            {#if report?.notReady.length}<p class="soft small">{report.notReady[0]}</p>{/if}
+          </td>
+          <td><code>{node.client}</code></td>
+          <td class="foreign">{node.zone ?? '–'}</td>
+          <td>{formatNumber(node.votes.length)}</td>
+          <td>{formatNumber(countLed(view, node.node))}</td>
+          <td>{report ? formatNumber(report.connections) : '–'}</td>
+          <td class:problem={report?.disk.low || report?.disk.slow}>
+            {#if report}{t(report.disk.low ? 'nodes.diskLow' : report.disk.slow ? 'nodes.diskSlow' : 'nodes.diskGood')}{:else}–{/if}
+          </td>
+          <td>
+            <div class="actions">
+              {#if node.state === 'ready'}<button class="bad" onclick={() => drain(node.node)}>{t('ask.drain.action')}</button>{/if}
+              {#if node.state === 'draining'}<button onclick={() => undrain(node.node)}>{t('ask.undrain.action')}</button>{/if}
+            </div>
+          </td>
+        {/snippet}
+      </Table>
+    </div>
+  {/snippet}
+</Polled>

@@ -1,0 +1,89 @@
+<!-- Finds users by the start of their id, and suspends, signs out or deletes them. -->
+<script lang="ts">
+  import Confirm from '../../ui/Confirm.svelte'
+  import { attempt } from '../api'
+  import type { Model } from '../model.svelte'
+  import Badge from '../parts/Badge.svelte'
+  import Pager from '../parts/Pager.svelte'
+  import Polled from '../parts/Polled.svelte'
+  import Table from '../parts/Table.svelte'
+  import { Poll } from '../poll.svelte'
+  import { formatTime, t } from '../text'
+
+  const TONES = { active: 'good', suspended: 'degraded', deleted: 'notice' } as const
+  /** A search visits every shard, so it is repeated rarely and not for every key press. */
+  const INTERVAL_MS = 30_000
+  const TYPING_PAUSE_MS = 250
+
+  const { model }: { model: Model } = $props()
+  let typed = $state('')
+  let prefix = $state('')
+  let cursors = $state<string[]>([])
+  let deleting = $state<{ user: string; erase: boolean }>()
+  const poll = new Poll((query) => model.api.call('get', '/v1/admin/users', { query }), INTERVAL_MS, () => ({ prefix, after: cursors.at(-1), limit: 50 }))
+
+  $effect(() => {
+    const wanted = typed.trim()
+    if (wanted === prefix) return
+    const timer = setTimeout(() => { prefix = wanted; cursors = [] }, TYPING_PAUSE_MS)
+    return () => clearTimeout(timer)
+  })
+
+  const suspend = (user: string) =>
+    model.ask('suspend', { user }, () => model.api.call('put', '/v1/admin/users/{user}/suspension', { path: { user } }), poll)
+  const unsuspend = (user: string) =>
+    model.ask('unsuspend', { user }, () => model.api.call('delete', '/v1/admin/users/{user}/suspension', { path: { user } }), poll)
+  const signOut = (user: string) =>
+    model.ask('signOut', { user }, () => model.api.call('delete', '/v1/admin/users/{user}/sessions', { path: { user } }), poll)
+
+  async function remove() {
+    const { user, erase } = deleting!
+    await model.api.call('delete', '/v1/admin/users/{user}', { path: { user }, query: { messages: erase ? 'erase' : 'keep' } })
+    poll.refresh()
+  }
+</script>
+
+<div class="toolbar">
+  <input type="search" bind:value={typed} aria-label={t('users.search')} placeholder={t('users.search')} autocapitalize="none" maxlength="255" />
+</div>
+<Polled {poll}>
+  {#snippet children({ users, next })}
+    <div class="card">
+      <Table columns={[t('users.id'), t('column.name'), t('column.state'), t('column.created')]} rows={users} key={({ userId }) => userId}
+        hasActions empty={t('users.none')}>
+        {#snippet row({ userId, displayName, state, createdAt, deletion })}
+          <td class="foreign id"><strong>{userId}</strong></td>
+          <td class="foreign">{displayName || '–'}</td>
+          <td><Badge tone={TONES[state]}>{deletion?.finished === false ? t('users.deleting') : t(`userState.${state}`)}</Badge></td>
+          <td class="nowrap soft">{formatTime(createdAt)}</td>
+          <td class="buttons">
+            {#if state !== 'deleted'}
+              <div class="actions">
+                {#if state === 'active'}
+                  <button onclick={() => suspend(userId)}>{t('ask.suspend.action')}</button>
+                {:else}
+                  <button onclick={() => unsuspend(userId)}>{t('ask.unsuspend.action')}</button>
+                {/if}
+                <button onclick={() => signOut(userId)}>{t('ask.signOut.action')}</button>
+                <button class="bad" onclick={() => (deleting = { user: userId, erase: false })}>{t('users.delete')}</button>
+              </div>
+            {/if}
+          </td>
+        {/snippet}
+      </Table>
+      <Pager bind:cursors {next} />
+    </div>
+  {/snippet}
+</Polled>
+
+{#if deleting}
+  <Confirm title={t('users.deleteTitle')} action={t('users.delete')} confirm={() => attempt(remove)} close={() => (deleting = undefined)}>
+    <p>{t('users.deleteText', { user: deleting.user })}</p>
+    <label><input type="checkbox" bind:checked={deleting.erase} /> {t('users.erase')}</label>
+  </Confirm>
+{/if}
+
+<style>
+  .id { min-width: 8rem; }
+  .buttons { min-width: 18rem; }
+</style>

@@ -1,0 +1,50 @@
+// Turns the nodes' counters into time series of rates and latencies.
+
+import type { Schemas } from './api'
+
+type Report = Schemas['NodeReport']
+
+/** Rates and percentiles cover this much time, so that a few messages make a steady line. */
+const WINDOW_MS = 5_000
+/** How long points are kept. */
+export const HISTORY_MS = 300_000
+/** Lines are not drawn across a longer time without reports, as in a hidden tab. */
+const GAP_MS = 10_000
+
+/** Rates are per second and latencies in milliseconds. A value is absent if it is unknown. */
+export interface Traffic { sent?: number; delivered?: number; p50?: number; p99?: number; connections?: number }
+export interface Point { atMs: number; reports: Report[]; byNode: Map<number, Traffic> }
+
+/** Returns `points` without the expired ones, and with one for `reports`. */
+export function appendPoint(points: Point[], atMs: number, reports: Report[]): Point[] {
+  const kept = points.filter((point) => point.atMs > atMs - HISTORY_MS && point.atMs < atMs)
+  const last = kept.at(-1)
+  if (last && atMs - last.atMs > GAP_MS) kept.push({ atMs: last.atMs + 1, reports: [], byNode: new Map() })
+  const recent = kept.filter((point, index) => point.atMs >= atMs - WINDOW_MS || index === kept.length - 1).flatMap((point) => point.reports)
+  const traffic = (now: Report) => measure(recent.find((then) => then.node === now.node && precedes(then, now)), now)
+  return [...kept, { atMs, reports, byNode: new Map(reports.map((report) => [report.node, traffic(report)])) }]
+}
+
+/** A node that has restarted counts from 0 again. */
+const precedes = (then: Report, now: Report) =>
+  then.nowMs < now.nowMs && then.messagesSent <= now.messagesSent && then.messagesDelivered <= now.messagesDelivered
+
+function measure(then: Report | undefined, now: Report): Traffic {
+  if (!then) return { connections: now.connections }
+  const seconds = (now.nowMs - then.nowMs) / 1000
+  const buckets = now.ackLatency.map((bucket, index) => ({ ...bucket, count: bucket.count - (then.ackLatency[index]?.count ?? 0) }))
+  return {
+    connections: now.connections, p50: percentileMs(buckets, 0.5), p99: percentileMs(buckets, 0.99),
+    sent: (now.messagesSent - then.messagesSent) / seconds, delivered: (now.messagesDelivered - then.messagesDelivered) / seconds,
+  }
+}
+
+/** Interpolates within a cumulative bucket, as `histogram_quantile` of Prometheus does. */
+function percentileMs(buckets: Report['ackLatency'], fraction: number): number | undefined {
+  const rank = fraction * (buckets.at(-1)?.count ?? 0)
+  if (rank <= 0) return undefined
+  const index = buckets.findIndex(({ count }) => count >= rank)
+  const { upToSeconds, count } = buckets[index]!
+  const [low, below] = [buckets[index - 1]?.upToSeconds ?? 0, buckets[index - 1]?.count ?? 0]
+  return 1000 * (low + (((upToSeconds ?? low) - low) * (rank - below)) / (count - below))
+}
