@@ -1,32 +1,24 @@
 // Drives a Rust client device through the `e2ee_peer` program, which `SYNOD_E2EE_PEER` names.
 
 import { spawn } from 'node:child_process'
-import { readFile, writeFile } from 'node:fs/promises'
+import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import { until } from './people.mjs'
+import { until } from './until.mjs'
 
-async function call(url, path, body) {
-  const response = await fetch(new URL(path, url), { method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) })
-  if (!response.ok) throw new Error(`${path}: ${response.status} ${await response.text()}`)
-  return response.json()
-}
-
-/** Starts a device of user `name`, registered first if `isNew`, in a conversation with `peer`. */
-export async function startRustPeer(cluster, url, name, peer, { isNew = true } = {}) {
-  const password = `${name} has a long password`
-  if (isNew) await call(url, '/v1/users', { userId: name, password })
-  const session = await call(url, '/v1/sessions', { userId: name, password, deviceName: 'a Rust device' })
+/** Starts a new device of the existing user `name`, in a conversation with `peer`. */
+export async function startRustPeer(cluster, name, peer) {
+  const session = await cluster.backend.createSession(name, { deviceName: 'a Rust device' })
   const file = join(cluster.data, `e2ee_peer-${session.deviceId}`)
   await writeFile(`${file}.json`, JSON.stringify({
-    nodes: cluster.ports.map((port) => `127.0.0.1:${port}`), ca: await readFile(join(cluster.data, 'ca.pem'), 'utf8'), peer, user: name,
+    nodes: cluster.ports.map((port) => `127.0.0.1:${port}`), ca: cluster.ca, peer, user: name,
     device: session.deviceId, access: session.accessToken, refresh: session.refreshToken, store: `${file}.db`,
   }))
   const child = spawn(process.env.SYNOD_E2EE_PEER ?? 'e2ee_peer', [`${file}.json`], { stdio: ['pipe', 'pipe', 'inherit'] })
   const output = []
   createInterface({ input: child.stdout }).on('line', (line) => output.push(JSON.parse(line)))
   const waitForOutput = async (predicate) => {
-    await until(`${name}'s device prints the expected line; output so far: ${JSON.stringify(output)}`, () => output.some(predicate))
+    await until(() => `${name}'s device prints the expected line; output so far: ${JSON.stringify(output)}`, () => output.some(predicate))
     return output.find(predicate)
   }
   return {

@@ -1,41 +1,31 @@
 // Page objects for browser tests: each `Person` is a user with a browser context. Every action
 // waits for its expected result.
 
-import { chromium } from 'playwright-core'
-import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
+import { DESKTOP } from './browser.mjs'
+import { TIMEOUT_MS, until } from './until.mjs'
 
-const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium'
 const PROGRESS = ['sent', 'delivered', 'read']
-const TIMEOUT_MS = 20_000
 /** A node's search index may lag, and the app queries only once per input. */
 const SEARCH_TIMEOUT_MS = 5_000
 
-export async function openBrowser() {
-  if (!existsSync(CHROMIUM)) throw new Error('Chromium not found: apt-get install chromium')
-  return chromium.launch({ executablePath: CHROMIUM, args: ['--no-sandbox', '--disable-gpu'] })
-}
-
-const passwordOf = (name) => `${name} has a long password`
+export const passwordOf = (name) => `${name} has a long password`
 
 /**
- * Registers a user in a new browser context. Without `udp` there is no WebTransport, so the proxy
- * can cut all traffic. With `trusts` the browser accepts the cluster's certificates and can reach
- * every node.
+ * Opens the app in a new browser context, signed out. Without `udp` there is no WebTransport, so the
+ * proxy can cut all traffic. With `trusts` the browser accepts the cluster's certificates and can
+ * reach every node. `serviceWorker` lets the app install its own. Other options go to Playwright's
+ * `newContext`, such as `permissions` and `locale`.
  */
-export async function person(browser, url, name, { udp = false, trusts = false } = {}) {
-  const context = await browser.newContext({ viewport: { width: 1100, height: 760 }, ignoreHTTPSErrors: trusts })
+export async function openApp(browser, url, name, { udp = false, trusts = false, serviceWorker = false, ...options } = {}) {
+  const context = await browser.newContext({
+    viewport: DESKTOP, reducedMotion: 'reduce', ignoreHTTPSErrors: trusts, serviceWorkers: serviceWorker ? 'allow' : 'block', ...options,
+  })
   context.setDefaultTimeout(TIMEOUT_MS)
   if (!udp) await context.addInitScript(() => { delete globalThis.WebTransport })
-  const page = await context.newPage()
-  const user = new Person(name, url, context, page)
-  await page.goto(url)
-  await page.getByRole('button', { name: 'Create an account' }).click()
-  await page.getByLabel('Name').fill(name)
-  await page.getByLabel('Password').fill(passwordOf(name))
-  await page.getByRole('button', { name: 'Create account' }).click()
-  await page.getByRole('heading', { name: `Hello, ${name}` }).waitFor()
-  return user
+  const person = new Person(name, url, context, await context.newPage())
+  await person.page.goto(url)
+  return person
 }
 
 export class Person {
@@ -51,6 +41,17 @@ export class Person {
   #listen(page) {
     page.on('pageerror', (error) => this.errors.push(String(error)))
     page.on('console', (line) => { if (/Content Security Policy|synod:/.test(line.text())) this.errors.push(line.text()) })
+  }
+
+  /** Submits the sign-in form from a script, which is cheaper than typing, and waits for the app. */
+  async signIn(password = passwordOf(this.name)) {
+    await this.page.locator('form:has([name=username])').evaluate((form, values) => {
+      for (const [name, value] of Object.entries(values)) {
+        Object.assign(form.elements[name], { value }).dispatchEvent(new Event('input', { bubbles: true }))
+      }
+      form.requestSubmit()
+    }, { username: this.name, password })
+    await this.page.locator('nav').first().waitFor({ state: 'attached' })
   }
 
   async openDirect(name, page = this.page) { await page.evaluate((hash) => { location.hash = hash }, `@${name}`) }
@@ -105,19 +106,6 @@ export class Person {
     return number
   }
 
-  /** Counts a user's published key packages. */
-  keyPackageCount(name) {
-    return this.page.evaluate(async (name) => {
-      const session = await new Promise((resolve) => {
-        indexedDB.open('synod').onsuccess = (event) => {
-          event.target.result.transaction('meta').objectStore('meta').get('session').onsuccess = (found) => resolve(found.target.result)
-        }
-      })
-      const response = await fetch(`/v1/users/${name}/key-packages`, { headers: { authorization: `Bearer ${session.access}` } })
-      return (await response.json()).keyPackages.length
-    }, name)
-  }
-
   /** Searches, retrying until the message is found. Returns the result's locator. */
   async search(words, message) {
     const [search, found] = [this.page.getByRole('searchbox'), this.page.getByRole('navigation').getByRole('button', { name: message })]
@@ -157,54 +145,6 @@ export class Person {
     }))
   }
 
-  /** Returns the HTTP status of fetching a file as this user. */
-  async fetchStatus(uri) {
-    const headers = { authorization: `Bearer ${await this.accessToken()}` }
-    return this.page.evaluate(async ([uri, headers]) => (await fetch(uri, { headers })).status, [uri, headers])
-  }
-
-  /**
-   * Sends many messages in one frame of the JSON protocol. An object gives an item's raw fields.
-   */
-  sendBulk(to, texts) {
-    return this.page.evaluate(async ({ to, texts }) => {
-      const session = await new Promise((resolve) => {
-        indexedDB.open('synod').onsuccess = (event) => {
-          event.target.result.transaction('meta').objectStore('meta').get('session').onsuccess = (found) => resolve(found.target.result)
-        }
-      })
-      const socket = new WebSocket(`${location.origin.replace('http', 'ws')}/chat?encoding=text`)
-      await new Promise((resolve) => { socket.onopen = resolve })
-      const payload = texts.map((item, at) => ({
-        receiverId: to, messageId: `bulk ${at} ${Math.random()}`, timestamp: '', ...(typeof item === 'string' ? { messageText: item } : item),
-      }))
-      await new Promise((resolve) => {
-        let stored = 0
-        socket.onmessage = (event) => {
-          stored += (JSON.parse(event.data).payload ?? []).filter((item) => item.receivedServer).length
-          if (stored >= texts.length) resolve()
-        }
-        socket.send(JSON.stringify({ token: session.access }))
-        socket.send(JSON.stringify({ connection_id: '', payload }))
-      })
-      socket.close()
-    }, { to, texts })
-  }
-
-  /** Signs the same user in on a new device. Without `udp` the proxy can cut all its traffic. */
-  async newDevice(browser, { udp = true } = {}) {
-    const context = await browser.newContext()
-    if (!udp) await context.addInitScript(() => { delete globalThis.WebTransport })
-    const page = await context.newPage()
-    const same = new Person(this.name, this.url, context, page)
-    await page.goto(this.url)
-    await page.getByLabel('Name').fill(this.name)
-    await page.getByLabel('Password').fill(passwordOf(this.name))
-    await page.getByRole('button', { name: 'Sign in' }).click()
-    await page.getByRole('heading', { name: `Hello, ${this.name}` }).waitFor()
-    return same
-  }
-
   /** Returns the transport that the app reports. */
   async transport() {
     await this.page.getByRole('button', { name: 'Settings' }).click()
@@ -229,14 +169,5 @@ export class Person {
     const page = await this.context.newPage()
     await page.goto(this.url)
     return page
-  }
-}
-
-/** Polls until a condition holds. */
-export async function until(what, condition, ms = TIMEOUT_MS) {
-  const end = Date.now() + ms
-  while (!(await condition())) {
-    if (Date.now() > end) throw new Error(`timed out waiting until: ${what}`)
-    await new Promise((resolve) => setTimeout(resolve, 50))
   }
 }

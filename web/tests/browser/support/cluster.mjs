@@ -1,0 +1,93 @@
+// A real three-node cluster on default settings, set up as an operator would. `SYNOD_BINARY` is the
+// program that runs it, on thirty ports from `SYNOD_PORT_BASE`.
+
+import { execFile, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { rmSync } from 'node:fs'
+import { mkdir, mkdtemp, readFile, rm, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { promisify } from 'node:util'
+import { createServerClient } from '@synod/sdk/server'
+import { until } from './until.mjs'
+
+const BINARY = process.env.SYNOD_BINARY ?? 'synod'
+const PORT_BASE = Number(process.env.SYNOD_PORT_BASE ?? 17_700)
+const NODES = [1, 2, 3]
+/** Allows for bootstrapping on a busy machine. */
+const STARTUP_TIMEOUT_MS = 120_000
+
+/** Starts a cluster that ends with this process. Nodes are numbered from 1. */
+export async function startCluster() {
+  const data = await mkdtemp(join(tmpdir(), 'synod-web-'))
+  const ports = NODES.map((node) => PORT_BASE + 10 * (node - 1))
+  const config = (node) => join(data, `node-${node}`, 'node.toml')
+  const plainUrl = (node) => `http://localhost:${ports[node - 1] + 3}/`
+  const env = { ...process.env, XDG_CONFIG_HOME: data, SYNOD_CTX: 'test' }
+  const synod = async (...args) => (await promisify(execFile)(BINARY, args, { env })).stdout
+  const processes = new Map()
+  let log = ''
+  process.once('exit', () => {
+    for (const child of processes.values()) child.kill('SIGKILL')
+    rmSync(data, { recursive: true, force: true, maxRetries: 5 })
+  })
+  for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(1))
+
+  async function start(node, ...args) {
+    const child = spawn(BINARY, ['start', '--config', config(node), ...args], { env })
+    processes.set(node, child)
+    for (const stream of [child.stdout, child.stderr]) stream.on('data', (chunk) => { log = (log + chunk).slice(-10_000) })
+    await until(() => `node ${node} is ready:\n${log}`, () => {
+      if (child.exitCode !== null) throw new Error(`node ${node} did not start:\n${log}`)
+      return fetch(`http://127.0.0.1:${ports[node - 1] + 3}/readyz`).then(({ ok }) => ok, () => false)
+    }, STARTUP_TIMEOUT_MS)
+  }
+  async function kill(node) {
+    const child = processes.get(node)
+    processes.delete(node)
+    if (child?.kill('SIGKILL')) await once(child, 'exit')
+  }
+  async function stop() {
+    await Promise.all(NODES.map(kill))
+    await rm(data, { recursive: true, force: true })
+  }
+  async function waitUntilHealthy() {
+    let report = ''
+    const isHealthy = () => synod('health').then(() => true, (error) => { report = error.stdout; return false })
+    await until(() => `the cluster can lose a node:\n${report}`, isHealthy, STARTUP_TIMEOUT_MS, 500)
+  }
+
+  try {
+    for (const node of NODES) {
+      const listen = ['client', 'peer', 'operations', 'plain'].map((name, at) => `${name} = "127.0.0.1:${ports[node - 1] + at}"`)
+      await mkdir(join(data, `node-${node}`))
+      await writeFile(config(node), ['data = "data"', '[listen]', ...listen].join('\n'))
+    }
+    const { client, ca: caFile, joinToken, claim } = JSON.parse(await synod('init', '--config', config(1), '--json'))
+    await start(1)
+    await synod('operator', 'claim', claim, '--name', 'test', '--addr', client, '--ca', caFile, '--ctx', 'test')
+    const apiKey = (await synod('api-key', 'create', 'test')).trim()
+    for (const node of NODES.slice(1)) await start(node, '--join', joinToken)
+    await waitUntilHealthy()
+    const ca = await readFile(caFile, 'utf8')
+    const urls = ports.map((port) => `https://127.0.0.1:${port}`)
+    return {
+      data, ports, urls, ca, apiKey, kill, stop,
+      /** The address at which a node serves its embedded page, without TLS. */
+      plainUrl,
+      /** Runs a command as an operator, and returns its output. */
+      synod,
+      /** The SDK's backend client, with an API key that has all scopes. */
+      backend: createServerClient({ url: urls, ca, apiKey }),
+      /** Restarts the nodes that were killed, and waits until the cluster can lose one again. */
+      async restartKilled() {
+        const killed = NODES.filter((node) => !processes.has(node))
+        await Promise.all(killed.map((node) => start(node)))
+        if (killed.length > 0) await waitUntilHealthy()
+      },
+    }
+  } catch (error) {
+    await stop()
+    throw error
+  }
+}

@@ -1,0 +1,185 @@
+// The harness of the browser tests. One process starts one cluster, proxy and browser, and runs
+// the scenarios of all files in `scenarios/` one after the other; see `chat.test.mjs`.
+//
+// A scenario takes the cheapest kind of user that can show its claim: `account` (REST calls only),
+// `peer` (the SDK in this process) or `join` (a browser context, by far the most expensive). The
+// harness closes them afterwards, and fails the scenario if a page logged an error. All scenarios
+// share the cluster, so each needs user names of its own and must undo changes of settings.
+
+import assert from 'node:assert/strict'
+import { createRequire } from 'node:module'
+import { after, before, describe, test } from 'node:test'
+import { openBrowser } from './browser.mjs'
+import { startCluster } from './cluster.mjs'
+import { startRustPeer } from './e2ee_peer.mjs'
+import { connectPeer } from './peer.mjs'
+import { openApp, passwordOf } from './people.mjs'
+import { startProxy } from './proxy.mjs'
+import { until } from './until.mjs'
+
+export { axe, DESKTOP, PHONE, screenshot } from './browser.mjs'
+export { passwordOf } from './people.mjs'
+export { until } from './until.mjs'
+
+const SCENARIO_TIMEOUT_MS = 120_000
+/** Messages in one frame of `sendBulk`. */
+const BULK_FRAME_MAX = 250
+/** Node.js 20 has no global WebSocket, so this is the one that the SDK uses. */
+const { WebSocket } = createRequire(new URL('../../../../sdk/', import.meta.url))('undici')
+
+/** Set while scenarios run. */
+export let cluster, proxy, browser
+const scenarios = []
+let people = []
+const cleanups = []
+
+/** Declares a scenario. Those with `killsNodes` run last, and each starts with all nodes alive. */
+export function scenario(name, run, { killsNodes = false } = {}) { scenarios.push({ name, run, killsNodes }) }
+
+/** Registers a function that runs when the current scenario ends. */
+export function onCleanup(cleanup) { cleanups.push(cleanup) }
+
+/** Creates a user, and returns the SDK's backend client acting as that user. */
+export async function account(name, fields) {
+  await cluster.backend.putUser(name, fields)
+  return cluster.backend.asUser(name)
+}
+
+/** Creates a user with a connected client in this process; see `peer.mjs`. */
+export async function peer(name) {
+  await account(name)
+  const connected = await connectPeer(cluster, name)
+  onCleanup(() => connected.client.close())
+  return connected
+}
+
+/** Starts a Rust device of an existing user, in a conversation with `other`. */
+export async function rustDevice(name, other) {
+  const device = await startRustPeer(cluster, name, other)
+  onCleanup(device.stop)
+  return device
+}
+
+/** Opens the app in a new browser context, signed out. For the options, see `openApp`. */
+export async function visit(name, { url = proxy.url, ...options } = {}) {
+  const person = await openApp(browser, url, name, options)
+  people.push(person)
+  onCleanup(() => person.context.close())
+  return person
+}
+
+/** Creates a user with the password `passwordOf(name)`, and signs it in to a new browser context. */
+export async function join(name, options) {
+  const [person] = await Promise.all([visit(name, options), account(name, { password: passwordOf(name) })])
+  await person.signIn()
+  return person
+}
+
+/** Signs a user that `join` created in to another browser context. */
+export async function newDevice({ name }, options) {
+  const person = await visit(name, options)
+  await person.signIn()
+  return person
+}
+
+/** Sends a request as a user, for routes that the backend client lacks. Returns the response. */
+export async function fetchAs(name, path, { headers, ...init } = {}) {
+  const { accessToken } = await cluster.backend.createSession(name)
+  return fetch(new URL(path, proxy.url), { ...init, headers: { authorization: `Bearer ${accessToken}`, ...headers } })
+}
+
+/** Stores many direct messages of a user, in order. An object gives a message's raw JSON fields. */
+export async function sendBulk(from, to, items) {
+  const { accessToken } = await cluster.backend.createSession(from)
+  const socket = new WebSocket(`ws://127.0.0.1:${cluster.ports[0] + 3}/chat?encoding=text`)
+  await until('the socket is open', () => socket.readyState === WebSocket.OPEN)
+  socket.send(JSON.stringify({ token: accessToken }))
+  const payload = items.map((item, at) => ({
+    receiverId: to, messageId: `bulk ${at}`, timestamp: '', ...(typeof item === 'string' ? { messageText: item } : item),
+  }))
+  let stored = 0
+  socket.onmessage = ({ data }) => { stored += (JSON.parse(data).payload ?? []).filter((item) => item.receivedServer).length }
+  for (let sent = 0; sent < payload.length; sent += BULK_FRAME_MAX) {
+    const frame = payload.slice(sent, sent + BULK_FRAME_MAX)
+    socket.send(JSON.stringify({ connection_id: '', payload: frame }))
+    await until('the messages are stored', () => stored >= sent + frame.length)
+  }
+  socket.close()
+}
+
+/**
+ * Takes all browsers offline and waits until each page notices. A message written during the
+ * disconnect might still be sent.
+ */
+export async function goOffline() {
+  for (const { context } of people) await context.setOffline(true)
+  proxy.cut()
+  for (const { page } of people) await page.getByRole('button', { name: 'Try now', includeHidden: true }).waitFor({ state: 'attached' })
+}
+
+/** Brings all browsers online. The `online` event makes each page reconnect immediately. */
+export async function goOnline() {
+  proxy.restore()
+  for (const { context } of people) await context.setOffline(false)
+}
+
+/** Runs the scenarios that `files` declare, or only those in the files named by `selected`. */
+export async function runScenarios(files, selected) {
+  for (const [subject, url] of files) {
+    await import(url)
+    for (const declared of scenarios) declared.subject ??= subject
+  }
+  assertDistinctUsers()
+  const chosen = scenarios.filter(({ subject }) => selected.length === 0 || selected.includes(subject))
+  describe('the chat page', () => {
+    before(async () => {
+      browser = await openBrowser()
+      cluster = await startCluster()
+      proxy = await startProxy(cluster.ports)
+    })
+    after(async () => {
+      await browser?.close()
+      proxy?.stop()
+      await cluster?.stop()
+    })
+    for (const { subject, name, run } of chosen.toSorted((one, other) => one.killsNodes - other.killsNodes)) {
+      test(`${subject}: ${name}`, { timeout: SCENARIO_TIMEOUT_MS }, (context) => {
+        context.after(cleanUp)
+        return runOne(run)
+      })
+    }
+  })
+}
+
+async function runOne(run) {
+  await cluster.restartKilled()
+  try {
+    await run()
+  } catch (error) {
+    for (const { name, page, errors } of people) {
+      const shown = await page.locator('body').ariaSnapshot({ timeout: 2_000 }).catch(() => 'nothing')
+      console.log(`${name}'s page shows:\n${shown.slice(-3_000)}\n${errors.join('\n')}`)
+    }
+    throw error
+  }
+  for (const { name, errors } of people) assert.deepEqual(errors, [], `${name}'s browser logged errors: ${errors}`)
+}
+
+async function cleanUp() {
+  people = []
+  proxy.restore()
+  proxy.acceptsConnections = true
+  for (const cleanup of cleanups.splice(0).reverse()) await cleanup()
+  proxy.dropConnections()
+}
+
+/** Reads the names from the source, so that a clash is also found when only one scenario runs. */
+function assertDistinctUsers() {
+  const owners = new Map()
+  for (const { name, run } of scenarios) {
+    for (const [, user] of String(run).matchAll(/(?<![.\w])(?:join|peer|account)\('([^']+)'/g)) {
+      assert.equal(owners.get(user) ?? name, name, `"${name}" needs another name for ${user}, a user of "${owners.get(user)}"`)
+      owners.set(user, name)
+    }
+  }
+}
