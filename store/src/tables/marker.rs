@@ -234,15 +234,15 @@ mod tests {
 
     #[test]
     fn marker_encoding_is_stable() {
-        assert_eq!(encode(&FJALL), "synod-tables 5 fjall plain\n");
+        assert_eq!(encode(&FJALL), "synod-tables 6 fjall plain\n");
         let encrypted = Marker { engine: Engine::Sled, encrypted: true };
-        assert_eq!(encode(&encrypted), "synod-tables 5 sled sealed\n");
+        assert_eq!(encode(&encrypted), "synod-tables 6 sled sealed\n");
         assert_eq!(decode(&encode(&encrypted)), Ok(encrypted));
     }
 
     #[test]
     fn truncated_or_newer_marker_is_rejected() {
-        for text in ["", "synod-tables 5 fjall plain", "synod-tables 5 fjall\n", "x\n", "\n"] {
+        for text in ["", "synod-tables 6 fjall plain", "synod-tables 6 fjall\n", "x\n", "\n"] {
             assert_eq!(decode(text), Err(MarkerError::Damaged), "{text:?}");
         }
         let future = decode("synod-tables 6 fjall plain zoned\n");
