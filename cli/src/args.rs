@@ -36,7 +36,7 @@ pub(crate) use bench::{
 };
 pub(crate) use cert::{CertCommand, RotateCertArgs};
 pub(crate) use chat::{
-    ChatArgs, HistoryArgs, LoginArgs, RegisterArgs, SearchArgs, SendArgs, TailArgs,
+    ChatArgs, HistoryArgs, LoginArgs, LogoutArgs, RegisterArgs, SearchArgs, SendArgs, TailArgs,
 };
 pub(crate) use config::ConfigCommand;
 pub(crate) use dead_letter::{DeadLetterCommand, DeadLetterSelector};
@@ -177,6 +177,11 @@ pub(crate) enum ChatGroup {
     Register(RegisterArgs),
     /// Log in as a user and save the session for the other commands
     Login(LoginArgs),
+    /// End this device's session and delete its messages and keys
+    ///
+    /// Refuses, with exit code 5, if the device has unsent messages or encrypted messages that are
+    /// not in the key backup.
+    Logout(LogoutArgs),
     /// Chat interactively with a user or a group
     ///
     /// Messages written while offline are sent after reconnecting. Type /help for the chat's

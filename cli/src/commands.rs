@@ -17,6 +17,7 @@ pub(crate) mod history;
 pub(crate) mod init;
 pub(crate) mod inspect;
 pub(crate) mod login;
+pub(crate) mod logout;
 pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod rebalance;

@@ -155,6 +155,21 @@ impl ClientProfile {
     pub(crate) fn store_file(&self) -> Result<PathBuf, Failure> {
         Ok(store_file(&self.session_file()?))
     }
+
+    /// Deletes the saved session, the local database and its write-ahead log.
+    pub(crate) fn remove_device_files(&self) -> Result<(), Failure> {
+        let session = self.session_file()?;
+        let store = store_file(&session);
+        for file in [store.with_extension("db-wal"), store, session] {
+            match fs::remove_file(&file) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(write_failure(&file, &error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
 }
 
 fn contexts_dir() -> Result<PathBuf, Failure> {

@@ -150,6 +150,7 @@ fn dispatch_chat(command: ChatGroup) -> CommandResult {
     match command {
         ChatGroup::Register(args) => block_on(commands::register::run(args)),
         ChatGroup::Login(args) => block_on(commands::login::run(args)),
+        ChatGroup::Logout(args) => block_on(commands::logout::run(args)),
         ChatGroup::Chat(args) => block_on(commands::chat::chat(args)),
         ChatGroup::Send(args) => block_on(commands::send::run(args)),
         ChatGroup::History(args) => block_on(commands::history::run(args)),

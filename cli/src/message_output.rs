@@ -28,7 +28,15 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
             let channel = sanitize(head.group.as_str());
             eprintln!("synod: skipped posts or changes in {channel}: use `synod history`");
         }
+        ClientEvent::NewDevices { devices, .. } => {
+            eprintln!("synod: {}", sanitize(&encryption::new_devices_text(&devices)));
+        }
+        ClientEvent::SendingPaused { users, .. } => {
+            eprintln!("synod: {}", sanitize(&encryption::paused_notice(&users)));
+        }
+        ClientEvent::BackupStopped => eprintln!("synod: {}", encryption::BACKUP_STOPPED_NOTICE),
         ClientEvent::Connected { .. }
+        | ClientEvent::MessagesRestored { .. }
         | ClientEvent::ChannelHead(_)
         | ClientEvent::CaughtUp
         | ClientEvent::Left { .. }

@@ -222,6 +222,16 @@ fn nodes_cannot_read_an_encrypted_conversation() {
     assert!(login.status.success(), "{}", stderr(&login));
     let list = users.run("bob", &["chat"], "");
     assert!(stdout(&list).trim_end().ends_with("  /encrypt"), "{}", stdout(&list));
+
+    let found = users.run("alice", &["chat", "bob"], "typo\n/edit corrected\n/search CORRECT\n");
+    assert!(stdout(&found).contains("alice → bob  corrected"), "{}", stderr(&found));
+    let refused = users.run("alice", &["logout"], "");
+    assert_eq!(refused.status.code(), Some(5), "{}", stderr(&refused));
+    assert!(stderr(&refused).contains("not backed up"), "{}", stderr(&refused));
+    for (args, input) in [(&["chat", "bob"][..], "/backup create\n"), (&["logout"][..], "")] {
+        let output = users.run("alice", args, input);
+        assert!(output.status.success(), "{args:?}: {}", stderr(&output));
+    }
 }
 
 #[test]

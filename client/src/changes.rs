@@ -1,4 +1,8 @@
-//! Edits, deletions and reactions, sent over the REST API.
+//! Edits, deletions and reactions. They are sent over the REST API, except for edits and reactions
+//! in an encrypted conversation.
+
+#[cfg(feature = "mls")]
+mod encrypted;
 
 use api_types::changes::{AppliedChange, EditMessageRequest, SetReactionRequest};
 use api_types::scalars::ChangeId;
@@ -45,10 +49,34 @@ impl Client {
     /// Applies `op` to a message. It is retried on one node after another, and takes effect once
     /// for each `change_id` of this device.
     ///
+    /// In an encrypted conversation, an edit or reaction is a message with the id `change_id`. It
+    /// goes through the outbox, so after [`RestError::Unknown`] the client keeps trying. Its change
+    /// number is 0.
+    ///
     /// # Errors
     /// A [`RestError`], with a code such as `not_allowed` or `message_deleted`. After
     /// [`RestError::Unknown`], repeating the call with the same `change_id` is safe.
     pub async fn change_message(
+        &self,
+        message: CanonicalId,
+        op: MessageOp,
+        change_id: &MessageId,
+    ) -> Result<AppliedChange, RestError> {
+        #[cfg(feature = "mls")]
+        if let Some(edit_or_reaction) = encrypted::RelationOp::new(&op) {
+            if self.needs_relation(message).await {
+                return self.send_relation(message, edit_or_reaction, change_id).await;
+            }
+            let result = self.request_change(message, op, change_id).await;
+            if self.learns_encryption(message.conversation, &result).await {
+                return self.send_relation(message, edit_or_reaction, change_id).await;
+            }
+            return result;
+        }
+        self.request_change(message, op, change_id).await
+    }
+
+    async fn request_change(
         &self,
         message: CanonicalId,
         op: MessageOp,

@@ -68,6 +68,8 @@ pub struct Client {
     /// Whether the client has a store. If so, a message is still sent after its send timeout.
     pub(crate) has_store: bool,
     pub(crate) send_timeout: Duration,
+    #[cfg(feature = "mls")]
+    pub(crate) backup: Arc<crate::backup::BackupSignals>,
 }
 
 /// The result of a submitted message. Resolves when the cluster has stored the message or the
@@ -129,6 +131,8 @@ impl Client {
         let (items, inbox) = Inbox::new(commands.downgrade(), config.auto_confirm);
         let user = credentials.user.clone();
         let mut core = Core::new(config, credentials, entropy::random_u64());
+        #[cfg(feature = "mls")]
+        let has_keys = loaded.as_ref().is_some_and(|loaded| loaded.keys.is_some());
         let (store, last_ticket) = match loaded {
             Some(loaded_store) => {
                 let last_ticket = loaded_store.state.last_ticket;
@@ -142,11 +146,24 @@ impl Client {
         let (has_store, send_timeout) = (store.is_some(), config.send_timeout);
         let task = ClientTask::new(core, connector, requests, items, credentials_tx)
             .with_store(store, last_ticket);
+        let client = Client {
+            user,
+            commands,
+            credentials: credentials_rx,
+            rest,
+            has_store,
+            send_timeout,
+            #[cfg(feature = "mls")]
+            backup: Arc::default(),
+        };
         #[cfg(feature = "mls")]
-        let task = task.with_rest_client(rest.clone());
+        let task = task.with_encryption(client.rest.clone(), client.backup.clone());
         tokio::spawn(task.run());
-        let credentials = credentials_rx;
-        (Client { user, commands, credentials, rest, has_store, send_timeout }, inbox)
+        #[cfg(feature = "mls")]
+        if has_keys {
+            crate::backup::spawn_worker(&client);
+        }
+        (client, inbox)
     }
 
     /// Returns the id of the logged-in user.
@@ -241,6 +258,9 @@ impl Client {
     /// Confirms all messages up to and including `seq` as delivered and, if `read` is set, also as
     /// read. Returns the device's cursors in the conversation. In a channel, only a confirmation
     /// with `read` is sent to the cluster.
+    ///
+    /// Messages that this device cannot decrypt stop counting as unread, but their senders see them
+    /// as delivered, not read.
     ///
     /// # Errors
     /// A [`RequestError`]. It is [`RequestError::Refused`] with the code `beyond_end` if `seq` is
@@ -447,6 +467,8 @@ impl Client {
     /// Searches for messages that contain the words of `query`, in one conversation or, if `scope`
     /// is `None`, in all. Returns at most `limit` (up to 100) messages, newest first.
     ///
+    /// The cluster cannot search encrypted conversations; [`Client::search_messages`] does.
+    ///
     /// # Errors
     /// A [`RestError`] if the request fails.
     pub async fn search(
@@ -508,6 +530,8 @@ impl Client {
     }
 
     /// Stops this client and ends its session on all nodes.
+    ///
+    /// With end-to-end encryption, first ask `sign_out_risk` whether history would be lost.
     ///
     /// # Errors
     /// A [`RestError`]. The client is stopped regardless, but the session may still be valid.

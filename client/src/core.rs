@@ -31,6 +31,7 @@ mod outbox;
 mod persistence;
 mod reads;
 mod session;
+mod unreadable;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -59,6 +60,7 @@ use outbox::Outbox;
 use persistence::Persistence;
 use reads::HistoryReads;
 use session::Session;
+use unreadable::EncryptionBoundaries;
 
 /// The state of one client.
 #[derive(Debug)]
@@ -84,6 +86,7 @@ pub(crate) struct Core {
     history_check: HistoryCheck,
     persistence: Persistence,
     encryption: EncryptionState,
+    boundaries: EncryptionBoundaries,
     /// The latest resume token, sent in the next `Hello`. If empty, it asks the node for one.
     resume_token: String,
     /// The users whose presence is watched. `None` until the application sets a list.
@@ -122,6 +125,7 @@ impl Core {
             history_check: HistoryCheck::default(),
             persistence: Persistence::default(),
             encryption: EncryptionState::default(),
+            boundaries: EncryptionBoundaries::default(),
             resume_token: String::new(),
             watched: None,
             jitter: Jitter::new(seed),

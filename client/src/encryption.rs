@@ -10,9 +10,11 @@ use proto::frame::SendTarget;
 use tokio::sync::oneshot;
 
 use crate::client::Client;
+use crate::keys::Keyring;
 use crate::rest::encode_segment;
-use crate::task::{Command, KeysCommand};
-use crate::{EncryptError, Recipient, RequestError, RestError};
+use crate::store::Record;
+use crate::task::{Command, KeysAccess, KeysCommand};
+use crate::{ClientEvent, EncryptError, Recipient, RequestError, RestError};
 
 impl Client {
     /// Returns whether the conversation is end-to-end encrypted, or `None` if this device does not
@@ -109,12 +111,42 @@ impl Client {
     /// # Errors
     /// [`RequestError::Stopped`] if the client has stopped.
     pub async fn safety_number(&self, other: &UserId) -> Result<Option<String>, RequestError> {
+        self.member_safety_number(&Recipient::User(other.clone()), other).await
+    }
+
+    /// Runs `operation` on the device's keys. Returns `None` if the client has none. A change is
+    /// durable after the next [`Client::commit`].
+    pub(crate) async fn with_keys<T: Send + 'static>(
+        &self,
+        operation: impl FnOnce(&mut Keyring) -> T + Send + 'static,
+    ) -> Result<Option<T>, RequestError> {
         let (reply, result) = oneshot::channel();
-        let conversation = ConversationId::direct(&self.user, other);
-        let other_user = other.clone();
-        let command = Command::Keys(KeysCommand::SafetyNumber { conversation, other_user, reply });
+        let access = move |keys: Option<&mut Keyring>| {
+            // The caller may have stopped waiting.
+            let _ = reply.send(keys.map(operation));
+        };
+        let command = Command::Keys(KeysCommand::Access(KeysAccess(Box::new(access))));
         self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
         result.await.map_err(|_| RequestError::Stopped)
+    }
+
+    /// Waits until `records` and all changes to the keys are durable. The inbox then gets `events`.
+    /// The client must have a store.
+    pub(crate) async fn commit(
+        &self,
+        records: Vec<Record>,
+        events: Vec<ClientEvent>,
+    ) -> Result<(), RequestError> {
+        let (durable, is_durable) = oneshot::channel();
+        let command = Command::Keys(KeysCommand::Commit { records, events, durable });
+        self.commands.send(command).await.map_err(|_| RequestError::Stopped)?;
+        is_durable.await.map_err(|_| RequestError::Stopped)
+    }
+
+    /// Whether the device's keys show that the conversation is encrypted. Does not ask the cluster.
+    pub(crate) async fn is_known_encrypted(&self, conversation: ConversationId) -> bool {
+        let known = self.with_keys(move |keys| keys.is_encrypted(conversation)).await;
+        matches!(known, Ok(Some(Some(true))))
     }
 
     /// Joins the MLS groups of the encrypted conversations in a conversation list, so that this

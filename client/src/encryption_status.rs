@@ -3,11 +3,14 @@
 //! A decrypted message has its plaintext in the body like any other; [`EncryptionStatus::of`] tells
 //! them apart. The status is encoded in the body's `sealed` field, which no longer holds ciphertext
 //! after processing: it is empty for a decrypted message, and one byte gives the reason for a
-//! failure. [`sanitize_frame`] prevents a node from forging either.
+//! failure. A processed handshake lists the devices that it added in the body's `custom` field.
+//! [`sanitize_frame`] prevents a node from forging any of these.
 
 use bytes::Bytes;
+use chat::{DeviceId, UserId};
 use proto::frame::ServerFrame;
 use proto::frames::{self, sealed::Content};
+use serde::{Deserialize, Serialize};
 
 /// Whether a message was end-to-end encrypted, and whether this device could decrypt it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,14 +21,18 @@ pub enum EncryptionStatus {
     /// Encrypted for the members by the device named as its sender, and decrypted here. The body
     /// holds the plaintext.
     Decrypted,
-    /// An MLS handshake, which changes the conversation's keys. It has no content to display.
+    /// An MLS handshake, which changes the conversation's keys. It has no content to display, apart
+    /// from its [new devices](NewDevice::announced_by).
     Handshake,
+    /// An encrypted edit of an earlier message, or a reaction to it. The client applies it to that
+    /// message, so it must not be displayed or counted as unread.
+    Relation,
     /// This device cannot show the message, for the given reason. The body is empty.
     Unreadable(UnreadableReason),
 }
 
 /// Why this device cannot read a message. Except for [`NotAttempted`](Self::NotAttempted), the
-/// reason is permanent.
+/// reason is permanent, unless the key backup has the message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnreadableReason {
     /// The message was sent before this device joined the MLS group.
@@ -46,12 +53,34 @@ pub enum UnreadableReason {
     NotAttempted,
 }
 
+/// A device that has joined an encrypted conversation and can read its later messages.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewDevice {
+    /// The user that the device claims to belong to. Only a safety number proves it.
+    pub user: UserId,
+    /// The device.
+    pub device: DeviceId,
+}
+
+impl NewDevice {
+    /// Returns the devices that a delivered or stored handshake added. Empty for any other message.
+    pub fn announced_by(message: &frames::Message) -> Vec<NewDevice> {
+        match (EncryptionStatus::of(message), &message.body) {
+            (EncryptionStatus::Handshake, Some(body)) => {
+                serde_json::from_str(&body.custom).unwrap_or_default()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
 impl EncryptionStatus {
     /// Returns the status of a message that the client delivered or stored.
     pub fn of(message: &frames::Message) -> EncryptionStatus {
-        let sealed = message.body.as_ref().and_then(|body| body.sealed.as_ref());
-        let Some(sealed) = sealed else { return EncryptionStatus::Plaintext };
+        let Some(body) = &message.body else { return EncryptionStatus::Plaintext };
+        let Some(sealed) = &body.sealed else { return EncryptionStatus::Plaintext };
         match &sealed.content {
+            None if body.relation.is_some() => EncryptionStatus::Relation,
             None => EncryptionStatus::Decrypted,
             Some(Content::Handshake(_)) => EncryptionStatus::Handshake,
             Some(Content::Message(bytes)) => EncryptionStatus::Unreadable(match bytes.as_ref() {
@@ -64,6 +93,11 @@ impl EncryptionStatus {
             }),
         }
     }
+}
+
+/// Whether the message was deleted for everyone.
+pub(crate) fn is_deleted(message: &frames::Message) -> bool {
+    message.state.as_ref().is_some_and(|state| state.deleted)
 }
 
 fn reason_code(reason: UnreadableReason) -> &'static [u8] {
@@ -87,6 +121,15 @@ pub(crate) fn unreadable_body(epoch: u64, reason: UnreadableReason) -> frames::M
     )
 }
 
+/// Validates a decrypted body. Encrypted content nested inside it is ignored, and so is the system
+/// flag, which the cluster could not check.
+#[cfg(feature = "mls")]
+pub(crate) fn validate_plaintext(body: frames::MessageBody) -> Option<frames::MessageBody> {
+    let body = frames::MessageBody { sealed: None, system: false, ..body };
+    let (body, relation) = proto::frame::split_relation(body).ok()?;
+    Some(frames::MessageBody { relation, ..frames::MessageBody::from(body) })
+}
+
 /// Marks a plaintext body as decrypted.
 pub(crate) fn decrypted_body(epoch: u64, body: frames::MessageBody) -> frames::MessageBody {
     with_status(body, epoch, None)
@@ -94,9 +137,13 @@ pub(crate) fn decrypted_body(epoch: u64, body: frames::MessageBody) -> frames::M
 
 /// Returns the body of a processed handshake, without the MLS messages, which are no longer needed.
 #[cfg(feature = "mls")]
-pub(crate) fn processed_handshake_body(epoch: u64) -> frames::MessageBody {
+pub(crate) fn processed_handshake_body(epoch: u64, added: &[NewDevice]) -> frames::MessageBody {
     let what = Content::Handshake(frames::Handshake::default());
-    with_status(frames::MessageBody::default(), epoch, Some(what))
+    let custom = match added {
+        [] => String::new(),
+        _ => serde_json::to_string(added).expect("ids are valid JSON"),
+    };
+    with_status(frames::MessageBody { custom, ..frames::MessageBody::default() }, epoch, Some(what))
 }
 
 fn with_status(
@@ -104,7 +151,7 @@ fn with_status(
     epoch: u64,
     content: Option<Content>,
 ) -> frames::MessageBody {
-    frames::MessageBody { sealed: Some(frames::Sealed { epoch, content }), ..body }
+    frames::MessageBody { sealed: Some(frames::Sealed { epoch, content, silent: false }), ..body }
 }
 
 /// Ranks how far this device has processed a message. Of two copies the store retains the body with
@@ -113,7 +160,8 @@ pub(crate) fn processing_rank(message: &frames::Message) -> u8 {
     let sealed = message.body.as_ref().and_then(|body| body.sealed.as_ref());
     let processed = Some(Content::Handshake(frames::Handshake::default()));
     match EncryptionStatus::of(message) {
-        EncryptionStatus::Decrypted => 2,
+        EncryptionStatus::Decrypted | EncryptionStatus::Relation => 2,
+        EncryptionStatus::Handshake if !NewDevice::announced_by(message).is_empty() => 2,
         EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
         | EncryptionStatus::Plaintext => 0,
         EncryptionStatus::Unreadable(_) => 1,

@@ -1,4 +1,5 @@
-//! The client's source of randomness and wall-clock time, for message ids and backoff jitter.
+//! The client's source of randomness and wall-clock time, for message ids, backoff jitter and
+//! the key backup.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -7,7 +8,7 @@ pub(crate) fn random_u64() -> u64 {
 }
 
 #[expect(clippy::disallowed_methods, reason = "this is the client's source of randomness")]
-fn random_bytes<const N: usize>() -> [u8; N] {
+pub(crate) fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).expect("the operating system provides random bytes");
     bytes
@@ -24,6 +25,14 @@ pub fn new_message_id() -> chat::MessageId {
     let random = u128::from_le_bytes(random_bytes());
     chat::MessageId::parse(&format!("{:032x}", uuid_v7(since.as_millis(), random)))
         .expect("hexadecimal digits are a valid message id")
+}
+
+/// Returns the wall-clock time in milliseconds since the Unix epoch.
+#[cfg(feature = "mls")]
+#[expect(clippy::disallowed_methods, reason = "this is the client's source of wall-clock time")]
+pub(crate) fn unix_time_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Lays out 48 bits of time, 4 of version, 12 random bits, 2 of variant and 62 random bits.

@@ -68,7 +68,7 @@ impl Inbox {
                 let is_excluded = self.unconfirmed_conversations.contains(&conversation);
                 (!is_excluded).then_some(ReturnedItem::Message(conversation, Seq(message.seq)))
             }
-            ClientEvent::Change(change) => {
+            ClientEvent::Change(change) if change.number > 0 => {
                 Some(ReturnedItem::Change(id(&change.conversation), change.number))
             }
             _ => None,

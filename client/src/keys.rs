@@ -15,7 +15,9 @@
 //!    even after a crash.
 //! 4. A message that cannot be decrypted is marked as unreadable and blocks nothing.
 //! 5. After an invalid handshake the device replaces the MLS group with a new one (decision 55).
+//! 6. Nothing is encrypted while a verified contact has a leaf whose key is not verified.
 
+mod contacts;
 mod device;
 mod digests;
 #[cfg(feature = "fuzzing")]
@@ -28,14 +30,20 @@ mod metadata;
 mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{Body, ChangeNumber, ConversationId, Handshake, MessageId, Timestamp, UserId};
+use chat::{
+    Body, ChangeNumber, ConversationId, EncryptedPayload, Handshake, MessageId, Timestamp, UserId,
+};
 
 use proto::frame::SendTarget;
+use proto::frames;
 
-use crate::UnreadableReason;
+use crate::backup::StoredBackup;
+use crate::{NewDevice, UnreadableReason, relations};
+use contacts::Contacts;
 use device::LocalDevice;
 use group_state::MlsGroupState;
 use key_store::SecretMap;
@@ -86,6 +94,7 @@ pub(crate) struct SecretChange {
 /// All MLS state of one device.
 pub(crate) struct Keyring {
     device: LocalDevice,
+    contacts: Contacts,
     groups: BTreeMap<ConversationId, MlsGroupState>,
     /// Conversations whose secrets may have changed since the last [`Keyring::take_changes`].
     dirty: BTreeSet<ConversationId>,
@@ -126,6 +135,7 @@ impl Keyring {
         let unsent_handshakes = groups.iter().filter(|(_, group)| group.has_pending_handshake());
         let unsent_handshakes = unsent_handshakes.map(|(id, _)| *id).collect();
         Ok(Keyring {
+            contacts: Contacts::restore(&device.key_store)?,
             device,
             groups,
             dirty: BTreeSet::new(),
@@ -223,6 +233,7 @@ impl Keyring {
                     |work: &PendingKeyWork| !work.users_to_add.is_empty() && !work.given_up;
                 !self.pending_work.get(&id).is_some_and(is_adding_members)
                     && group.non_member_leaves(&self.device).is_empty()
+                    && self.changed_contacts(id).is_empty()
             }
             MembershipState::Unknown | MembershipState::NotJoined => false,
         })
@@ -282,6 +293,10 @@ impl Keyring {
             None => self.dirty.insert(id),
         };
         if group.membership() != MembershipState::Joined {
+            if relations::outgoing_relation(&body).is_some() {
+                group.request_encryption();
+                return Err(KeysError::failed("an edit or reaction waits for the group's keys"));
+            }
             group.set_entry(&name, Some(PLAINTEXT_MARKER.to_vec()));
             return Ok(body);
         }
@@ -303,15 +318,18 @@ impl Keyring {
         Ok(())
     }
 
-    /// Drops the ciphertext of a completed send and returns its epoch, if it was encrypted.
-    pub(crate) fn finish_send(&mut self, id: ConversationId, ticket: u64) -> Option<u64> {
+    /// Drops the ciphertext of a completed send and returns it, if the message was encrypted.
+    pub(crate) fn finish_send(
+        &mut self,
+        id: ConversationId,
+        ticket: u64,
+    ) -> Option<Arc<EncryptedPayload>> {
         let group = self.groups.get_mut(&id)?;
         let name = ciphertext_entry_name(ticket);
         let cached = group.entry(&name)?;
         group.set_entry(&name, None);
         self.dirty.insert(id);
-        let body = proto::frame::decode_body(Bytes::from(cached)).ok()?;
-        body.encrypted.map(|sealed| sealed.epoch.0)
+        proto::frame::decode_body(Bytes::from(cached)).ok()?.encrypted
     }
 
     /// Decrypts an incoming message.
@@ -322,7 +340,7 @@ impl Keyring {
         message_id: &str,
         epoch: u64,
         ciphertext: &[u8],
-    ) -> Result<Body, UnreadableReason> {
+    ) -> Result<frames::MessageBody, UnreadableReason> {
         let group = self.group_mut(id).map_err(|_| UnreadableReason::AuthenticationFailed)?;
         let decrypted = group.decrypt(sender, message_id, epoch, ciphertext);
         if group.membership() != MembershipState::Joined {
@@ -355,6 +373,26 @@ impl Keyring {
             self.pending_work.entry(id).or_default().defer(now);
         }
         result
+    }
+
+    /// Returns the devices that handshakes have added to the conversation since the last call.
+    pub(crate) fn take_new_devices(&mut self, id: ConversationId) -> Vec<NewDevice> {
+        self.group_mut(id).map(MlsGroupState::take_new_devices).unwrap_or_default()
+    }
+
+    /// Returns what the device knows about the user's key backup.
+    pub(crate) fn backup(&self) -> StoredBackup {
+        let stored = self.device.key_store.entry(BACKUP_ENTRY);
+        stored.and_then(|stored| serde_json::from_slice(&stored).ok()).unwrap_or_default()
+    }
+
+    /// Replaces the state of the key backup. Under another key, all contacts are uploaded again.
+    pub(crate) fn set_backup(&mut self, backup: &StoredBackup) {
+        if self.backup().key != backup.key {
+            self.reset_contact_uploads();
+        }
+        let stored = serde_json::to_vec(backup).expect("the state is valid JSON");
+        self.device.key_store.put_entry(BACKUP_ENTRY, stored);
     }
 
     /// Notes that `users` were added to or removed from a group by change number `change`.
@@ -475,6 +513,9 @@ pub(crate) enum HandshakeRefusal {
     /// This device is not allowed to make the change.
     Permanent,
 }
+
+/// The entry of the device's key store that holds its [`StoredBackup`].
+const BACKUP_ENTRY: &str = "backup";
 
 /// Stored instead of a ciphertext for a message that was sent as plaintext.
 const PLAINTEXT_MARKER: &[u8] = b"";

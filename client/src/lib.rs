@@ -19,6 +19,8 @@
 //! performs the actions that it returns.
 
 mod admin;
+#[cfg(feature = "mls")]
+mod backup;
 mod changes;
 mod client;
 mod config;
@@ -36,16 +38,23 @@ mod inbox;
 mod keys;
 mod message;
 mod persistence;
+mod relations;
 mod rest;
+mod search;
 pub mod store;
 mod task;
+mod timeline;
 mod token_callback;
+#[cfg(feature = "mls")]
+mod verification;
 
 pub use admin::AdminClient;
+#[cfg(feature = "mls")]
+pub use backup::{BackupError, BackupState, BackupStatus, RecoveryKey, RestoreReport, SignOutRisk};
 pub use client::{Client, SendFuture, login, register};
 pub use config::{Config, Credentials, DEFAULT_REQUEST_TIMEOUT, DEFAULT_SEND_TIMEOUT, Transport};
 pub use connector::{Connector, dial};
-pub use encryption_status::{EncryptionStatus, UnreadableReason};
+pub use encryption_status::{EncryptionStatus, NewDevice, UnreadableReason};
 pub use entropy::new_message_id;
 pub use error::{Certainty, EncryptError, RequestError, RestError, Retry, SendError};
 pub use inbox::Inbox;
@@ -54,4 +63,7 @@ pub use message::{
     OutgoingMessage, Recipient, SendReceipt,
 };
 pub use persistence::StartError;
+pub use search::{SearchHit, SearchResults};
 pub use token_callback::{TokenCallback, login_with_token};
+#[cfg(feature = "mls")]
+pub use verification::{Verification, VerifyError};

@@ -1,8 +1,12 @@
 //! The values that an application passes to the client and receives from it.
 
-use chat::{Body, ConversationId, GroupId, MessageId, Order, Seq, Timestamp, UserId};
+use chat::{
+    Body, ConversationId, GroupId, MessageId, Order, Seq, Timestamp, UnreadableRanges, UserId,
+};
 use proto::frame::SendTarget;
 use proto::frames;
+
+use crate::NewDevice;
 
 /// The destination of a message, which identifies a conversation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -114,12 +118,42 @@ pub enum ClientEvent {
         conversation: ConversationId,
         /// Every other member has received this user's messages up to this seq.
         delivered: Seq,
-        /// Every other member has read this user's messages up to this seq.
+        /// Every other member has read this user's messages up to this seq, except those in
+        /// `unreadable`.
         read: Seq,
+        /// Messages that a member could not decrypt. They are delivered, not read.
+        unreadable: UnreadableRanges,
     },
     /// An edit, a deletion, a reaction, or a change to the group. Changes arrive exactly once, in
     /// order within their conversation, and after the messages that preceded them.
+    ///
+    /// An encrypted edit or reaction has the number 0 and needs no confirmation: it directly
+    /// precedes the message that carries it, and is repeated if that message is.
     Change(frames::Change),
+    /// A handshake, possibly this device's own, added devices to an encrypted conversation. The
+    /// application should announce them. The stored handshake [lists them](NewDevice::announced_by)
+    /// too.
+    NewDevices {
+        /// The conversation that the devices can now read.
+        conversation: ConversationId,
+        /// The devices.
+        devices: Vec<NewDevice>,
+    },
+    /// Messages wait in the outbox because verified contacts have devices that are not verified.
+    /// Verifying them again, or removing their verification, resumes sending.
+    SendingPaused {
+        /// The conversation whose messages wait.
+        conversation: ConversationId,
+        /// The contacts whose devices changed.
+        users: Vec<UserId>,
+    },
+    /// Stored messages that were unreadable have been filled from the key backup.
+    MessagesRestored {
+        /// The conversation to read from the store again.
+        conversation: ConversationId,
+    },
+    /// Another device replaced or deleted the key backup, so this device no longer uploads to it.
+    BackupStopped,
     /// The whole text so far of a message that is still being written. It is not stored, and some
     /// may be skipped. The message with this sender and id replaces it. Drop it if that message has
     /// already arrived, or after 30 s without an update.
@@ -242,6 +276,8 @@ pub struct MessagePage {
     pub messages: Vec<frames::Message>,
     /// The conversation's latest seq as seen by this read.
     pub last_seq: Seq,
+    /// The messages up to and including this seq have expired.
+    pub expired: Seq,
 }
 
 /// The ids of a group that was created or joined.

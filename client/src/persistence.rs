@@ -16,7 +16,9 @@ use crate::store::{
     StoredState,
 };
 use crate::task::StoreQuery;
-use crate::{Config, Credentials, Inbox, OutgoingMessage, RequestError, RestError, SendError};
+use crate::{
+    Config, Credentials, Inbox, OutgoingMessage, RequestError, RestError, SendError, timeline,
+};
 
 /// A client with a store could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -152,15 +154,19 @@ impl Client {
     }
 
     /// Returns the conversations in the device's store, most recently active first. Works offline.
+    /// The last message is never an encrypted edit or reaction.
     ///
     /// # Errors
     /// The same as for [`Client::pending_sends`].
     pub async fn stored_conversations(&self) -> Result<Vec<StoredConversation>, RequestError> {
-        self.query_store(|store| store.conversations()).await
+        self.query_store(timeline::conversations).await
     }
 
     /// Returns the newest `limit` messages of a conversation from the device's store, in ascending
     /// order. With `before`, only messages with a lower seq are considered. Works offline.
+    ///
+    /// Encrypted edits and reactions are applied to their targets. The messages that carry them
+    /// stay in the page, without text, and do not count towards `limit`.
     ///
     /// # Errors
     /// The same as for [`Client::pending_sends`].
@@ -170,10 +176,10 @@ impl Client {
         before: Option<Seq>,
         limit: usize,
     ) -> Result<StoredPage, RequestError> {
-        self.query_store(move |store| store.history(conversation, before, limit)).await
+        self.query_store(move |store| timeline::page(store, conversation, before, limit)).await
     }
 
-    async fn query_store<T: Send + 'static>(
+    pub(crate) async fn query_store<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut dyn Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, RequestError> {

@@ -13,7 +13,10 @@
 //!    with a specific error.
 //! 3. A message that conflicts with a stored one (a different chain value at the same seq) is not
 //!    written but reported, so two histories are never mixed.
+//! 4. Once a message is deleted or has expired, the plaintext of its encrypted edits and reactions
+//!    is dropped.
 
+pub(crate) mod index;
 mod memory;
 mod merge;
 #[cfg(feature = "sqlite")]
@@ -21,7 +24,7 @@ mod sqlite;
 
 use std::net::SocketAddr;
 
-use chat::{ConversationId, DeviceId, Order, Seq, UserId};
+use chat::{CanonicalId, ConversationId, DeviceId, Order, Seq, UnreadableRanges, UserId};
 use proto::frame::SendRequest;
 use proto::frames::{self, Problem};
 
@@ -56,6 +59,28 @@ pub enum CommitMode {
     Buffered,
     /// The commit and all earlier ones survive a power loss (fsync).
     Durable,
+}
+
+/// What the key backup has to do for an encrypted message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupMark {
+    /// The device cannot decrypt the message, so it looks for the message's entry.
+    Missing = 0,
+    /// The device has the plaintext and has not uploaded it.
+    Due = 1,
+    /// The backup has the plaintext.
+    Uploaded = 2,
+    /// The message or its target was deleted, so its entry must be deleted.
+    Deleted = 3,
+    /// All messages up to this one have expired, so their entries must be deleted.
+    Expired = 4,
+}
+
+impl BackupMark {
+    /// Whether the mark remains when the message is no longer stored.
+    pub fn outlives_message(self) -> bool {
+        matches!(self, BackupMark::Deleted | BackupMark::Expired)
+    }
 }
 
 /// One update to a store. See [`Store::commit`].
@@ -150,9 +175,29 @@ pub enum Record {
         conversation: ConversationId,
         /// Every other member has received them up to this seq.
         delivered: Seq,
-        /// Every other member has read them up to this seq.
+        /// Every other member has read them up to this seq, except those in `unreadable`.
         read: Seq,
+        /// The messages that a member could not decrypt.
+        unreadable: UnreadableRanges,
     },
+    /// Fills a [missing](BackupMark::Missing) message from the key backup, if its sender and message
+    /// id match the entry. Never creates a message.
+    Restored {
+        /// The message.
+        id: CanonicalId,
+        /// The decrypted entry.
+        entry: Box<frames::BackedUpMessage>,
+    },
+    /// Notes that the key backup has done what a mark asked for: a due message becomes uploaded, and
+    /// the mark of a deletion or expiry is removed. Does nothing if the mark has changed since.
+    BackupSynced {
+        /// The message.
+        id: CanonicalId,
+        /// The mark that was handled.
+        mark: BackupMark,
+    },
+    /// Makes all uploaded messages due again, because the key backup was replaced or deleted.
+    BackupReset,
     /// Sets the resume token for the next connection.
     ResumeToken(String),
     /// Replaces the node addresses that the cluster announced, most recent first.
@@ -203,6 +248,14 @@ pub struct OutboxMessage {
     pub request: SendRequest,
 }
 
+impl OutboxMessage {
+    /// Returns the relation, if the message is an encrypted edit or reaction. Such a message is not
+    /// displayed as a message of its own.
+    pub fn relation(&self) -> Option<frames::Relation> {
+        crate::relations::outgoing_relation(&self.request.body)
+    }
+}
+
 /// This device's order counter and cursors in one conversation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ConversationProgress {
@@ -222,6 +275,8 @@ pub struct ConversationProgress {
     pub changes_confirmed: u64,
     /// The latest delivery status of this user's messages, as `(delivered, read)`.
     pub status: (Seq, Seq),
+    /// The messages that a member could not decrypt, whatever `status` says.
+    pub unreadable: UnreadableRanges,
 }
 
 /// The latest stored message of a conversation that has a chain value. The client compares it with
@@ -243,11 +298,15 @@ pub struct StoredConversation {
     pub conversation: ConversationId,
     /// The latest stored message, if any.
     pub last_message: Option<frames::Message>,
+    /// The highest stored seq, or 0. It may be that of an encrypted edit or reaction.
+    pub last_seq: Seq,
     /// This device's cursors, as the application has advanced them.
     pub cursors: Cursors,
     /// How far all other members have received and read this user's messages, as
     /// `(delivered, read)`.
     pub status: (Seq, Seq),
+    /// The messages that a member could not decrypt, whatever `status` says.
+    pub unreadable: UnreadableRanges,
     /// The number of outbox messages for this conversation.
     pub pending: usize,
 }
@@ -349,7 +408,8 @@ pub trait Store: Send + 'static {
     fn chain_heads(&mut self) -> Result<Vec<ChainHead>, StoreError>;
 
     /// Returns the latest `limit` messages of a conversation, in ascending order. With `before`,
-    /// considers only lower seqs.
+    /// considers only lower seqs. Encrypted edits and reactions are returned as they were sent, and
+    /// are not applied to their targets.
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read.
@@ -359,6 +419,24 @@ pub trait Store: Send + 'static {
         before: Option<Seq>,
         limit: usize,
     ) -> Result<StoredPage, StoreError>;
+
+    /// Returns the encrypted edits and reactions that name a message from `first` to `last` as their
+    /// target, in ascending order.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the store cannot be read.
+    fn relations(
+        &mut self,
+        conversation: ConversationId,
+        first: Seq,
+        last: Seq,
+    ) -> Result<Vec<frames::Message>, StoreError>;
+
+    /// Returns the first `limit` messages that have this mark, in ascending order of their ids.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the store cannot be read.
+    fn marked(&mut self, mark: BackupMark, limit: usize) -> Result<Vec<CanonicalId>, StoreError>;
 
     /// Returns all stored conversations, the one with the most recent message first.
     ///
@@ -400,6 +478,7 @@ pub(crate) fn empty_progress(conversation: ConversationId) -> ConversationProgre
         changes_local: 0,
         changes_confirmed: 0,
         status: (Seq(0), Seq(0)),
+        unreadable: UnreadableRanges::default(),
     }
 }
 
@@ -415,7 +494,9 @@ fn apply_progress_record(progress: &mut ConversationProgress, record: &Record) {
         Record::OrderCounter { next, highest, .. } => {
             (progress.next_order, progress.highest_order) = (*next, *highest);
         }
-        Record::DeliveryStatus { delivered, read, .. } => progress.status = (*delivered, *read),
+        Record::DeliveryStatus { delivered, read, unreadable, .. } => {
+            (progress.status, progress.unreadable) = ((*delivered, *read), unreadable.clone());
+        }
         _ => {}
     }
 }

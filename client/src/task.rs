@@ -16,7 +16,7 @@ use chat::{ConversationId, UserId};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use proto::frame::SendRequest;
+use proto::frame::{ClientFrame, SendRequest, encode_client_frame};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use transport::{CloseReason, DialError, FramedConnection, Retry, TransportError};
@@ -34,7 +34,7 @@ use crate::store::{Store, StoreError};
 use connections::{ConnectionEvent, ConnectionPool};
 use keys::KeyRequestSet;
 #[cfg(feature = "mls")]
-pub(crate) use keys::KeysCommand;
+pub(crate) use keys::{KeysAccess, KeysCommand};
 pub(crate) use store_writer::StoreQuery;
 use store_writer::{StoreWriter, WriteBatch};
 
@@ -144,12 +144,14 @@ impl ClientTask {
         self
     }
 
-    /// Sets the REST client for key requests.
+    /// Sets the REST client for key requests, and the signals that wake the key backup.
     #[cfg(feature = "mls")]
-    pub(crate) fn with_rest_client(
+    pub(crate) fn with_encryption(
         mut self,
         rest: Option<Arc<crate::rest::RestClient>>,
+        backup: Arc<crate::backup::BackupSignals>,
     ) -> ClientTask {
+        self.store_writer.backup = backup;
         self.key_requests.rest = rest;
         self
     }
@@ -331,6 +333,11 @@ impl ClientTask {
                     self.dials.push(Box::pin(async move { (id, dial.await) }));
                 }
                 Action::Write(id, frame) => self.connections.write(id, frame),
+                Action::ConfirmRead(id, mut confirm) => {
+                    let user = self.core.credentials().user.clone();
+                    self.store_writer.narrow_unreadable(user, &mut confirm).await;
+                    self.connections.write(id, encode_client_frame(ClientFrame::Confirm(confirm)));
+                }
                 Action::Close(id) => self.connections.close(id),
                 Action::Complete(mut settled) => {
                     if let Completion::Page(_, Ok(page)) = &mut settled {

@@ -159,6 +159,23 @@ impl Store for FullDiskStore {
         self.0.history(conversation, before, limit)
     }
 
+    fn relations(
+        &mut self,
+        conversation: ConversationId,
+        first: Seq,
+        last: Seq,
+    ) -> Result<Vec<proto::frames::Message>, StoreError> {
+        self.0.relations(conversation, first, last)
+    }
+
+    fn marked(
+        &mut self,
+        mark: client::store::BackupMark,
+        limit: usize,
+    ) -> Result<Vec<chat::CanonicalId>, StoreError> {
+        self.0.marked(mark, limit)
+    }
+
     fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {
         self.0.conversations()
     }

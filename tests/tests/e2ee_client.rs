@@ -8,8 +8,9 @@ use std::time::Duration;
 use chat::{DeviceId, GroupId, Seq, UserId};
 use client::store::{SqliteStore, Store as _, StoreOwner};
 use client::{
-    ChannelHead, Client, ClientEvent, Config, Consistency, Credentials, EncryptError,
-    EncryptionStatus, HistoryQuery, Inbox, OutgoingMessage, Recipient,
+    BackupError, BackupState, ChannelHead, Client, ClientEvent, Config, Consistency, Credentials,
+    EncryptError, EncryptionStatus, HistoryQuery, Inbox, NewDevice, OutgoingMessage, Recipient,
+    RecoveryKey, Verification, VerifyError,
 };
 use serde_json::json;
 use store::{DataCipher, FsDisk, Journal, JournalConfig, NodeKey, SystemEntropy, journal};
@@ -88,6 +89,27 @@ impl E2eeDevice {
                 return head;
             }
         }
+    }
+
+    async fn wait_for_event(&mut self, is_wanted: impl Fn(&ClientEvent) -> bool) {
+        while !is_wanted(&with_timeout(self.inbox.next()).await.expect("the client is running")) {}
+    }
+
+    /// Returns the stored texts that the device can read, with their reactions.
+    async fn timeline(&self, to: &Recipient) -> Vec<String> {
+        let conversation = to.conversation(self.client.user());
+        let page = self.client.stored_history(conversation, None, 100).await.expect("stored");
+        let mut texts = Vec::new();
+        for message in page.messages {
+            if EncryptionStatus::of(&message) == EncryptionStatus::Decrypted {
+                let mut text = message.body.unwrap_or_default().text;
+                for reaction in message.state.unwrap_or_default().reactions {
+                    text.push_str(&reaction.text);
+                }
+                texts.push(text);
+            }
+        }
+        texts
     }
 
     async fn send_text(&self, to: Recipient, text: &str) {
@@ -447,4 +469,106 @@ async fn killed_device_sends_and_receives_encrypted_messages_once_in_order() {
     assert!(enqueued.iter().all(|text| own.contains(text)), "every enqueued message was sent");
     ben_device.wait_for_text(own.last().expect("anna sent a message")).await;
     assert_eq!(ben_device.decrypted, own, "ben decrypted the same messages");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn recovery_key_restores_edits_and_reactions_but_no_deleted_message() {
+    let nodes = SharedCluster::acquire().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = nodes.create_user(1, "keep-anna").await;
+    let ben = nodes.create_user(2, "keep-ben").await;
+    let open = |account: &ExternalClient, name: &str| {
+        E2eeDevice::open(&nodes, 0, account, &dir.path().join(name))
+    };
+    let (phone, mut ben_device) = (open(&anna, "phone.db"), open(&ben, "ben.db"));
+    wait_for_key_packages(&ben, 1).await;
+    let to = Recipient::User(user_id("keep-ben"));
+    with_timeout(phone.client.encrypt(to.clone())).await.expect("encrypted");
+    let kept = phone.client.send(to.clone(), "helo").await.expect("sent").canonical_id();
+    let regretted = phone.client.send(to.clone(), "oops").await.expect("sent").canonical_id();
+    phone.client.edit(kept, "hello").await.expect("edited");
+    ben_device.wait_for_event(|it| matches!(it, ClientEvent::Change(it) if it.number == 0)).await;
+    let refused = ben_device.client.edit(kept, "mine").await.expect_err("anna sent it");
+    assert_eq!(refused.code(), Some(proto::ProblemCode::NotAllowed));
+    ben_device.client.react(kept, "+1").await.expect("reacted");
+    with_timeout(async {
+        while phone.timeline(&to).await != ["hello+1", "oops"] {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    })
+    .await;
+    let risk = phone.client.sign_out_risk().await.expect("known");
+    assert!(risk.is_last_device && risk.loses_history(), "{risk:?}");
+    let key = phone.client.create_backup().await.expect("created");
+    assert_eq!(phone.client.create_backup().await, Err(BackupError::AlreadyExists));
+    phone.client.flush_backup().await.expect("uploaded");
+    assert!(!phone.client.sign_out_risk().await.expect("known").loses_history());
+    phone.client.stop().await;
+
+    let mut laptop = open(&anna.new_device("laptop").await, "laptop.db");
+    laptop.client.delete(regretted).await.expect("deleted");
+    let wrong: RecoveryKey = "0".repeat(32).parse().expect("well formed");
+    assert_eq!(laptop.client.restore_backup(&wrong).await, Err(BackupError::WrongKey));
+    let report = with_timeout(laptop.client.restore_backup(&key)).await.expect("restored");
+    assert_eq!((report.restored, report.damaged), (3, 0));
+    assert_eq!(laptop.timeline(&to).await, ["hello+1"]);
+    let found = laptop.client.search_messages("HELLO", None, 10).await.expect("searched");
+    assert_eq!(found.hits.iter().map(|hit| hit.id).collect::<Vec<_>>(), [kept]);
+    let status = laptop.client.backup_status().await.expect("known");
+    assert_eq!((status.state, status.entries, status.pending), (BackupState::Active, 3, 0));
+
+    let tablet = open(&anna.new_device("tablet").await, "tablet.db");
+    tablet.client.replace_backup().await.expect("replaced");
+    laptop.send_text(to, "for the old backup").await;
+    laptop.wait_for_event(|event| *event == ClientEvent::BackupStopped).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_device_is_announced_pauses_sending_and_does_not_read_what_it_cannot_decrypt() {
+    let nodes = SharedCluster::acquire().await;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let anna = nodes.create_user(1, "pause-anna").await;
+    let ben = nodes.create_user(2, "pause-ben").await;
+    let open = |account: &ExternalClient, name: &str| {
+        E2eeDevice::open(&nodes, 1, account, &dir.path().join(name))
+    };
+    let (mut anna_device, _ben_device) = (open(&anna, "anna.db"), open(&ben, "ben.db"));
+    wait_for_key_packages(&ben, 1).await;
+    let (client, ben_id) = (anna_device.client.clone(), user_id("pause-ben"));
+    let to = Recipient::User(ben_id.clone());
+    with_timeout(client.encrypt(to.clone())).await.expect("encrypted");
+    let early = client.send(to.clone(), "before the tablet").await.expect("sent");
+    let number = async || client.safety_number(&ben_id).await.expect("running").expect("has keys");
+    let old_number = number().await;
+    client.verify(&to, &ben_id, &old_number).await.expect("current");
+
+    let mut tablet = open(&ben.new_device("tablet").await, "tablet.db");
+    tablet.client.conversations(100).await.expect("listed");
+    anna_device.wait_for_event(|event| matches!(event, ClientEvent::NewDevices { .. })).await;
+    let stored = client.stored_history(early.conversation, None, 100).await.expect("stored");
+    let announced: Vec<NewDevice> =
+        stored.messages.iter().flat_map(NewDevice::announced_by).collect();
+    let device = tablet.client.credentials().device;
+    assert_eq!(announced, [NewDevice { user: ben_id.clone(), device }]);
+    let waiting = client.enqueue(OutgoingMessage::text(to.clone(), "waits")).await.expect("queued");
+    anna_device.wait_for_event(|event| matches!(event, ClientEvent::SendingPaused { .. })).await;
+    assert_eq!(client.verification(&to, &ben_id).await, Ok(Verification::Changed));
+    assert_eq!(client.verify(&to, &ben_id, &old_number).await, Err(VerifyError::NotCurrent));
+    assert_eq!(client.pending_sends().await.expect("stored").len(), 1);
+    client.verify(&to, &ben_id, &number().await).await.expect("current");
+    let late = with_timeout(waiting).await.expect("sent");
+
+    tablet
+        .wait_for_event(|it| matches!(it, ClientEvent::Message(it) if it.seq == late.seq.0))
+        .await;
+    tablet.client.confirm(late.conversation, late.seq, true).await.expect("confirmed");
+    let is_read = |event: &ClientEvent| match event {
+        ClientEvent::DeliveryStatus { read, unreadable, .. } if *read >= late.seq => {
+            assert!(unreadable.contains(early.seq), "{unreadable:?}");
+            assert!(!unreadable.contains(late.seq), "{unreadable:?}");
+            true
+        }
+        _ => false,
+    };
+    anna_device.wait_for_event(is_read).await;
 }

@@ -1,5 +1,5 @@
-//! Arguments of the terminal client's commands: `register`, `login`, `chat`, `send`, `history`,
-//! `search` and `tail`.
+//! Arguments of the terminal client's commands: `register`, `login`, `logout`, `chat`, `send`,
+//! `history`, `search` and `tail`.
 
 use std::path::PathBuf;
 
@@ -36,6 +36,15 @@ pub(crate) struct LoginArgs {
     /// Print the result as JSON
     #[arg(long)]
     pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogoutArgs {
+    #[command(flatten)]
+    pub(crate) client: ClientArgs,
+    /// Sign out even if messages are lost
+    #[arg(long)]
+    pub(crate) force: bool,
 }
 
 #[derive(Debug, Args)]

@@ -179,6 +179,7 @@ pub(super) const EXAMPLES: &[Example] = &[
         "synod register carol --password-file password.txt",
     ),
     ("Log in as carol", "synod login carol --password-file password.txt --device laptop"),
+    ("Sign out, unless that would lose messages", "synod logout"),
     ("Chat with bob", "synod chat bob"),
     ("List your conversations", "synod chat"),
     ("Send a message to bob", "synod send bob \"Lunch at noon?\""),

@@ -6,6 +6,7 @@
 //! The UI always displays what is in the device's local store, so the conversation list, history
 //! and outbox are available offline.
 
+mod actions;
 mod editor;
 mod input;
 mod interactive;
@@ -53,7 +54,7 @@ pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
 }
 
 /// Opens the local store and starts a client that resumes from it.
-fn start_client(profile: &ClientProfile) -> Result<(Client, Inbox), Failure> {
+pub(super) fn start_client(profile: &ClientProfile) -> Result<(Client, Inbox), Failure> {
     let (session, file) = (profile.load_session()?, profile.store_file()?);
     let owner = StoreOwner { user: session.user.clone(), device: session.device };
     let store = open_store(&file, &owner)?;

@@ -1,13 +1,17 @@
 //! The terminal client's side of end-to-end encryption: enabling it, showing safety numbers, and
-//! the placeholders for messages that cannot be decrypted. The `client` crate decides what is
-//! encrypted and for which devices.
+//! the texts for notices and for messages that cannot be decrypted. The `client` crate decides what
+//! is encrypted and for which devices.
 
 use std::time::Duration;
 
-use client::{Client, EncryptError, EncryptionStatus, Recipient, UnreadableReason};
+use chat::UserId;
+use client::{
+    BackupError, Client, EncryptError, EncryptionStatus, NewDevice, Recipient, UnreadableReason,
+    Verification,
+};
 use proto::frames::Message;
 
-use crate::exit::{Exit, Failure, request_failure};
+use crate::exit::{Exit, Failure, call_failure, request_failure};
 
 /// How long to wait for each step of enabling encryption. If the key change takes longer, it
 /// continues in the background.
@@ -22,15 +26,48 @@ pub(crate) const NO_KEYS_PLACEHOLDER: &str = "(encrypted: read it with `synod ch
 /// The placeholder for a message sent before this device had the keys. The user's other devices may
 /// be able to read it.
 pub(crate) const BEFORE_JOINING_PLACEHOLDER: &str = "(encrypted before this device had the keys)";
+/// Shown when the backup that this device used is gone.
+pub(crate) const BACKUP_STOPPED_NOTICE: &str =
+    "another device replaced or deleted the key backup: use /backup restore KEY or /backup create";
 
-/// Returns the text to show for a message, or `None` for a key change. `untried` is the placeholder
-/// for a message that the client has not tried to decrypt.
+/// Returns the announcement of devices that have joined a conversation.
+pub(crate) fn new_devices_text(devices: &[NewDevice]) -> String {
+    let names: Vec<String> =
+        devices.iter().map(|new| format!("{} ({})", new.user, new.device)).collect();
+    format!("new device of {}: it can read messages from here on", names.join(", "))
+}
+
+/// Returns the notice that messages wait because these verified contacts have new devices.
+pub(crate) fn paused_notice(users: &[UserId]) -> String {
+    let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
+    format!(
+        "sending is paused, because the devices of {} have changed: compare /safety and /verify \
+         again, or /unverify",
+        names.join(", ")
+    )
+}
+
+pub(crate) fn backup_failure(error: BackupError) -> Failure {
+    match &error {
+        BackupError::Rest(error) => call_failure(error),
+        BackupError::Request(error) => request_failure(error),
+        BackupError::InvalidKey => Failure::usage(error),
+        BackupError::NotFound => Failure::new(Exit::NotFound, error),
+        BackupError::WrongKey => Failure::new(Exit::NotAllowed, error),
+        BackupError::NoKeys | BackupError::AlreadyExists | BackupError::Replaced => {
+            Failure::new(Exit::Rejected, error)
+        }
+    }
+}
+
+/// Returns the text to show for a message, or `None` for a key change, an edit or a reaction.
+/// `untried` is the placeholder for a message that the client has not tried to decrypt.
 pub(crate) fn display_text(message: &Message, untried: &str) -> Option<String> {
     let text = match EncryptionStatus::of(message) {
         EncryptionStatus::Plaintext | EncryptionStatus::Decrypted => {
             return Some(message.body.as_ref().map(|body| body.text.clone()).unwrap_or_default());
         }
-        EncryptionStatus::Handshake => return None,
+        EncryptionStatus::Handshake | EncryptionStatus::Relation => return None,
         EncryptionStatus::Unreadable(UnreadableReason::NotAttempted) => untried,
         EncryptionStatus::Unreadable(UnreadableReason::BeforeJoining) => BEFORE_JOINING_PLACEHOLDER,
         EncryptionStatus::Unreadable(UnreadableReason::KeysUnavailable) => {
@@ -79,17 +116,23 @@ fn encrypt_failure(error: EncryptError) -> Failure {
     }
 }
 
-/// Returns the safety number of a direct conversation, with instructions for comparing it.
-pub(crate) async fn safety_number(client: &Client, to: &Recipient) -> Result<String, Failure> {
-    let Recipient::User(other) = to else {
-        let advice = "a safety number belongs to two users: request it in a direct conversation";
-        return Err(Failure::usage(advice));
-    };
+/// Returns the safety number to compare with a member of the conversation, with instructions.
+pub(crate) async fn safety_number(
+    client: &Client,
+    to: &Recipient,
+    other: &UserId,
+) -> Result<String, Failure> {
     let is_encrypted = client.is_encrypted(to).await.map_err(|error| request_failure(&error))?;
-    let number = client.safety_number(other).await.map_err(|error| request_failure(&error))?;
+    let number =
+        client.member_safety_number(to, other).await.map_err(|error| request_failure(&error))?;
     match (number, is_encrypted) {
         (Some(number), _) => {
-            let instruction = "Compare it in person or on the phone";
+            let state = client.verification(to, other).await;
+            let instruction = match state.map_err(|error| request_failure(&error))? {
+                Verification::Verified => "You have verified it",
+                Verification::Changed => "It has changed since you verified it: compare it again",
+                Verification::Unverified => "Compare it in person or on the phone, then /verify it",
+            };
             Ok(format!(
                 "{number}  if {other} sees the same number, the conversation is private. \
                  {instruction}"
@@ -99,9 +142,9 @@ pub(crate) async fn safety_number(client: &Client, to: &Recipient) -> Result<Str
             Exit::Rejected,
             "this conversation is not encrypted: enable encryption with /encrypt",
         )),
-        (None, _) => {
-            Err(Failure::unavailable("this device is still receiving the keys: try again"))
-        }
+        (None, _) => Err(Failure::unavailable(format!(
+            "{other} has no device here, or this device is still receiving the keys: try again"
+        ))),
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn run(args: SearchArgs) -> CommandResult {
         );
     }
     if !page.left_out.is_empty() {
-        eprintln!("synod: encrypted conversations cannot be searched: read them with `synod chat`");
+        eprintln!("synod: encrypted conversations were not searched: use /search in `synod chat`");
     }
     for message in page.messages.iter().flat_map(|batch| &batch.payload) {
         let (at, sender) = (&*message.server_timestamp, &*message.sender_id);

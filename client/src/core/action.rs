@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use proto::frames;
 
 use super::ConnectionId;
 use crate::{Credentials, Cursors, MessagePage, RequestError, SendError, SendReceipt};
@@ -26,6 +27,9 @@ pub(crate) enum Action {
     Dial(ConnectionId, SocketAddr),
     /// Write an encoded frame.
     Write(ConnectionId, Bytes),
+    /// Write a read confirmation whose one unreadable range has all messages that may be encrypted.
+    /// First remove from that range the messages that the store shows to be readable.
+    ConfirmRead(ConnectionId, frames::Confirm),
     /// Close a connection, or cancel its dial. The core will not use it again.
     Close(ConnectionId),
     /// Report the result of a request to the application.

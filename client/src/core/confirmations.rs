@@ -135,6 +135,11 @@ impl ConfirmationTracker {
             .unwrap_or_default()
     }
 
+    /// Returns the read cursor that the cluster has acknowledged.
+    pub(super) fn acknowledged_read(&self, conversation: ConversationId) -> Seq {
+        self.conversations.get(&conversation).map(|state| state.confirmed.read).unwrap_or_default()
+    }
+
     /// Returns the next confirmation to send and marks it as in flight.
     pub(super) fn poll_request(&mut self) -> Option<(ConversationId, Confirmation)> {
         while let Some(id) = self.dirty.pop_first() {

@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::{ConversationId, DeviceId, Seq};
+use chat::{ConversationId, DeviceId, Seq, UnreadableRanges};
 use proto::frames::{self, Consistency, read_history};
 
 use super::backoff::Jitter;
 use super::limits::{GAP_GRACE, GAP_MESSAGES_MAX, GAPS_MAX, OWN_SEQS_MAX, PAGE_MESSAGES};
 use crate::ClientEvent;
+use crate::store::ConversationProgress;
 
 #[derive(Debug)]
 pub(super) struct DeliveryTracker {
@@ -42,6 +43,8 @@ struct ReceiveState {
     gap: Option<Gap>,
     /// The last delivery status that was reported, as (delivered, read).
     status: (u64, u64),
+    /// The messages that the last delivery status reported as unreadable.
+    unreadable: UnreadableRanges,
 }
 
 #[derive(Debug)]
@@ -65,8 +68,10 @@ impl DeliveryTracker {
     }
 
     /// Restores the delivery cursor and the last delivery status of a previous run.
-    pub(super) fn restore(&mut self, id: ConversationId, delivered: Seq, status: (Seq, Seq)) {
-        let state = self.conversations.entry(id).or_default();
+    pub(super) fn restore(&mut self, stored: &ConversationProgress) {
+        let (delivered, status) = (stored.local.delivered, stored.status);
+        let state = self.conversations.entry(stored.conversation).or_default();
+        state.unreadable = stored.unreadable.clone();
         // If nothing was processed yet, the node decides where delivery starts.
         state.received = (delivered.0 > 0).then_some(delivered.0);
         state.last_delivered = delivered.0;
@@ -194,12 +199,22 @@ impl DeliveryTracker {
         incoming: &mut VecDeque<ClientEvent>,
     ) {
         let Ok(conversation) = ConversationId::from_bytes(&status.conversation) else { return };
-        let reported = &mut self.conversations.entry(conversation).or_default().status;
-        let latest = (reported.0.max(status.delivered), reported.1.max(status.read));
-        if latest != *reported {
-            *reported = latest;
+        let state = self.conversations.entry(conversation).or_default();
+        let latest = (state.status.0.max(status.delivered), state.status.1.max(status.read));
+        let ranges = status.unreadable.iter().map(|range| (Seq(range.first), Seq(range.last)));
+        let unreadable = match status.read < state.status.1 {
+            true => state.unreadable.clone(),
+            false => UnreadableRanges::covering(ranges),
+        };
+        if latest != state.status || unreadable != state.unreadable {
+            (state.status, state.unreadable) = (latest, unreadable.clone());
             let (delivered, read) = (Seq(latest.0), Seq(latest.1));
-            incoming.push_back(ClientEvent::DeliveryStatus { conversation, delivered, read });
+            incoming.push_back(ClientEvent::DeliveryStatus {
+                conversation,
+                delivered,
+                read,
+                unreadable,
+            });
         }
     }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chat::{ConversationId, Seq, Timestamp, UserId};
+use chat::{CanonicalId, ConversationId, Seq, Timestamp, UserId};
 use proto::ProblemCode;
 use proto::frame::{SendRequest, SendTarget, ServerFrame};
 use proto::frames::{self, Problem, change_kind, sealed::Content};
@@ -16,7 +16,9 @@ use super::{Action, Completion, Core, Ticket};
 use crate::encryption_status::{self, EncryptionStatus};
 use crate::keys::{DeviceIdentity, HandshakeRefusal, KeyRequest, KeyResponse, Keyring, KeysError};
 use crate::store::Record;
-use crate::{ClientEvent, EncryptError, SendError, SendReceipt, UnreadableReason};
+use crate::{
+    ClientEvent, EncryptError, NewDevice, SendError, SendReceipt, UnreadableReason, relations,
+};
 
 /// The first ticket for handshakes. They have no waiting caller and are not in the store's outbox.
 const HANDSHAKE_TICKET_BASE: Ticket = 1 << 62;
@@ -46,8 +48,13 @@ pub(super) struct EncryptionState {
     waiters: BTreeMap<Ticket, ConversationId>,
     /// How many items at the front of the incoming queue have been processed.
     processed: usize,
-    /// Incoming messages that were decrypted before, and whose plaintext is in the store.
-    already_decrypted: Vec<(ConversationId, Seq)>,
+    /// Incoming messages whose plaintext may be in the store: they were decrypted before, or they
+    /// cannot be decrypted and may have been restored from the key backup.
+    undecrypted: Vec<CanonicalId>,
+    /// Edits and reactions that were just received or sent, and have no change event yet.
+    new_relations: Vec<CanonicalId>,
+    /// The contacts that each paused send queue was reported to be waiting for.
+    paused: BTreeMap<ConversationId, Vec<UserId>>,
 }
 
 /// Whether the ticket belongs to an MLS handshake, not to an application message.
@@ -59,6 +66,11 @@ impl EncryptionState {
     /// Whether application messages can be sent to the conversation now.
     pub(super) fn can_send(&self, conversation: ConversationId) -> bool {
         self.keys.as_ref().is_none_or(|keys| keys.can_send(conversation))
+    }
+
+    /// Whether the keys show that the conversation is encrypted.
+    pub(super) fn is_encrypted(&self, conversation: ConversationId) -> bool {
+        self.keys.as_ref().and_then(|keys| keys.is_encrypted(conversation)) == Some(true)
     }
 
     /// Notes that the first item of the incoming queue was removed.
@@ -140,13 +152,34 @@ impl Core {
         self.encryption.keys.as_ref().map_or(Some(false), |keys| keys.is_encrypted(conversation))
     }
 
-    /// Returns the safety number that two users compare to verify each other's devices.
-    pub(crate) fn safety_number(
-        &self,
-        conversation: ConversationId,
-        other: &UserId,
-    ) -> Option<String> {
-        self.encryption.keys.as_ref()?.safety_number(conversation, other)
+    /// Returns the device's keys, if it has any. Follow a change with [`Core::commit`].
+    pub(crate) fn keys_mut(&mut self) -> Option<&mut Keyring> {
+        self.encryption.keys.as_mut()
+    }
+
+    /// Makes `records` and all changes to the keys durable, then emits `events`.
+    pub(crate) fn commit(&mut self, now: Duration, records: Vec<Record>, events: Vec<ClientEvent>) {
+        records.into_iter().for_each(|record| self.record(record));
+        self.incoming.extend(events);
+        self.persistence.needs_sync = true;
+        self.flush(now);
+    }
+
+    /// Emits an event for each send queue that has started to wait for a contact's verification.
+    pub(super) fn report_paused_queues(&mut self) {
+        let Some(keys) = &self.encryption.keys else { return };
+        let reported = std::mem::take(&mut self.encryption.paused);
+        for &conversation in self.outbox.awaiting_keys() {
+            let users = keys.changed_contacts(conversation);
+            if users.is_empty() {
+                continue;
+            }
+            if reported.get(&conversation) != Some(&users) {
+                let users = users.clone();
+                self.incoming.push_back(ClientEvent::SendingPaused { conversation, users });
+            }
+            self.encryption.paused.insert(conversation, users);
+        }
     }
 
     /// Adds the devices of `users` to the MLS group, if this device is in it.
@@ -193,8 +226,7 @@ impl Core {
     /// order. Later ones are not decrypted yet, and the cluster does not redeliver confirmed
     /// messages.
     pub(super) fn clamp_to_decrypted(&self, conversation: ConversationId, seq: Seq) -> Seq {
-        let keys = self.encryption.keys.as_ref();
-        if keys.and_then(|keys| keys.is_encrypted(conversation)) != Some(true) {
+        if !self.encryption.is_encrypted(conversation) {
             return seq;
         }
         match self.delivery.received(conversation) {
@@ -346,7 +378,9 @@ impl Core {
         match result {
             Ok(receipt) => {
                 self.with_keys(|keys| keys.on_handshake_accepted(conversation, receipt.seq.0));
-                let message = self.own_handshake_message(receipt);
+                let devices = self.keys_mut().map(|keys| keys.take_new_devices(conversation));
+                let message = self.own_handshake_message(receipt, &devices.unwrap_or_default());
+                self.incoming.extend(announcement(conversation, &message));
                 self.record(Record::Message(Box::new(message)));
             }
             Err(SendError::Refused(problem)) => {
@@ -366,7 +400,7 @@ impl Core {
     }
 
     /// Builds the placeholder that represents this device's handshake in the stored history.
-    fn own_handshake_message(&self, receipt: &SendReceipt) -> frames::Message {
+    fn own_handshake_message(&self, receipt: &SendReceipt, added: &[NewDevice]) -> frames::Message {
         let credentials = self.session.credentials();
         let to = self.encryption.keys.as_ref().map(|keys| keys.recipient(receipt.conversation));
         let (receiver, group) = match to {
@@ -384,19 +418,19 @@ impl Core {
             order: receipt.order.0,
             message_id: receipt.message_id.as_str().to_owned(),
             at_ms: receipt.at.0,
-            body: Some(encryption_status::processed_handshake_body(0)),
+            body: Some(encryption_status::processed_handshake_body(0, added)),
             ..frames::Message::default()
         }
     }
 
     /// Drops the cached ciphertext of a completed send and returns its MLS epoch, if it was
     /// encrypted.
-    pub(super) fn take_send_epoch(
-        &mut self,
-        ticket: Ticket,
-        conversation: ConversationId,
-    ) -> Option<u64> {
-        self.encryption.keys.as_mut()?.finish_send(conversation, ticket)
+    pub(super) fn take_send_epoch(&mut self, ticket: Ticket, receipt: &SendReceipt) -> Option<u64> {
+        let payload = self.encryption.keys.as_mut()?.finish_send(receipt.conversation, ticket)?;
+        if payload.silent {
+            self.encryption.new_relations.push(receipt.canonical_id());
+        }
+        Some(payload.epoch.0)
     }
 
     /// Strips decryption markers, which only this device may set, from a node's frame. Also hides
@@ -416,42 +450,75 @@ impl Core {
     pub(super) fn decrypt_incoming(&mut self, now: Duration) {
         let first = std::mem::replace(&mut self.encryption.processed, self.incoming.len());
         let Some(keys) = &mut self.encryption.keys else { return };
+        let mut announcements = Vec::new();
         for item in self.incoming.range_mut(first.min(self.incoming.len())..) {
-            match item {
-                ClientEvent::Message(message) => match decrypt_message(keys, now, message) {
-                    DecryptOutcome::Plaintext => {}
-                    DecryptOutcome::NewBody(body) => {
-                        message.body = Some(*body);
-                        self.persistence.records.push(Record::Message(Box::new(message.clone())));
-                    }
-                    DecryptOutcome::AlreadyDecrypted(conversation) => {
-                        self.encryption.already_decrypted.push((conversation, Seq(message.seq)));
-                    }
-                },
-                ClientEvent::Change(change) => process_change(keys, change),
+            if let ClientEvent::Change(change) = item {
+                process_change(keys, change);
+            }
+            let ClientEvent::Message(message) = item else { continue };
+            let Some(id) = canonical_id(message) else { continue };
+            match decrypt_message(keys, now, message) {
+                DecryptOutcome::Plaintext => continue,
+                DecryptOutcome::NewBody(body) => {
+                    message.body = Some(*body);
+                    self.persistence.records.push(Record::Message(Box::new(message.clone())));
+                    announcements.extend(announcement(id.conversation, message));
+                }
+                DecryptOutcome::AlreadyDecrypted => {}
+            }
+            match EncryptionStatus::of(message) {
+                EncryptionStatus::Unreadable(_) => self.encryption.undecrypted.push(id),
+                EncryptionStatus::Relation => {
+                    relations::hide_text(message);
+                    self.encryption.new_relations.push(id);
+                }
                 _ => {}
             }
         }
+        self.incoming.extend(announcements);
     }
 
-    /// Returns the incoming messages that a previous run decrypted. The driver reads their
-    /// plaintext from the store.
-    pub(crate) fn take_already_decrypted(&mut self) -> Vec<(ConversationId, Seq)> {
-        std::mem::take(&mut self.encryption.already_decrypted)
+    /// Returns the incoming messages that were not decrypted. The driver looks for their plaintext
+    /// in the store.
+    pub(crate) fn take_undecrypted(&mut self) -> Vec<CanonicalId> {
+        std::mem::take(&mut self.encryption.undecrypted)
+    }
+
+    /// Returns the new edits and reactions. The driver checks each against its stored target, and
+    /// passes the valid ones to [`Core::emit_relation_change`].
+    pub(crate) fn take_new_relations(&mut self) -> Vec<CanonicalId> {
+        std::mem::take(&mut self.encryption.new_relations)
+    }
+
+    /// Emits the change that a relation makes. It precedes the relation's message, so that the
+    /// application has seen it when it confirms that message.
+    pub(crate) fn emit_relation_change(&mut self, relation: CanonicalId, change: frames::Change) {
+        let position = self.incoming.iter().rposition(
+            |item| matches!(item, ClientEvent::Message(it) if canonical_id(it) == Some(relation)),
+        );
+        let position = position.unwrap_or(self.incoming.len());
+        self.incoming.insert(position, ClientEvent::Change(change));
+        // Each frame's items were processed when it arrived, and this change is not from a node.
+        self.encryption.processed = self.incoming.len();
     }
 
     /// Replaces the bodies of undecrypted incoming messages with their stored versions.
     pub(crate) fn restore_plaintext(&mut self, stored: &[frames::Message]) {
         for item in &mut self.incoming {
             let ClientEvent::Message(message) = item else { continue };
-            if EncryptionStatus::of(message)
-                == EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
-            {
+            if matches!(EncryptionStatus::of(message), EncryptionStatus::Unreadable(_)) {
                 let same = |candidate: &&frames::Message| {
-                    candidate.conversation == message.conversation && candidate.seq == message.seq
+                    candidate.conversation == message.conversation
+                        && candidate.seq == message.seq
+                        && candidate.sender == message.sender
+                        && candidate.message_id == message.message_id
                 };
                 if let Some(stored) = stored.iter().find(same) {
                     message.body.clone_from(&stored.body);
+                }
+                if EncryptionStatus::of(message) == EncryptionStatus::Relation {
+                    relations::hide_text(message);
+                    self.encryption.new_relations.extend(canonical_id(message));
                 }
             }
         }
@@ -475,7 +542,18 @@ enum DecryptOutcome {
     /// The plaintext, or a marker for a handshake or an unreadable message.
     NewBody(Box<frames::MessageBody>),
     /// The message was processed before, and the result is in the store.
-    AlreadyDecrypted(ConversationId),
+    AlreadyDecrypted,
+}
+
+fn canonical_id(message: &frames::Message) -> Option<CanonicalId> {
+    let conversation = ConversationId::from_bytes(&message.conversation).ok()?;
+    Some(CanonicalId { conversation, seq: Seq(message.seq) })
+}
+
+/// Returns the event for a processed handshake that added devices.
+fn announcement(conversation: ConversationId, message: &frames::Message) -> Option<ClientEvent> {
+    let devices = NewDevice::announced_by(message);
+    (!devices.is_empty()).then_some(ClientEvent::NewDevices { conversation, devices })
 }
 
 fn decrypt_message(keys: &mut Keyring, now: Duration, message: &frames::Message) -> DecryptOutcome {
@@ -490,7 +568,7 @@ fn decrypt_message(keys: &mut Keyring, now: Duration, message: &frames::Message)
         };
     };
     if !keys.mark_processed(id, message.seq) {
-        return DecryptOutcome::AlreadyDecrypted(id);
+        return DecryptOutcome::AlreadyDecrypted;
     }
     let epoch = sealed.epoch;
     let ciphertext = match &sealed.content {
@@ -512,7 +590,8 @@ fn decrypt_message(keys: &mut Keyring, now: Duration, message: &frames::Message)
                 }
             }
             return DecryptOutcome::NewBody(
-                encryption_status::processed_handshake_body(epoch).into(),
+                encryption_status::processed_handshake_body(epoch, &keys.take_new_devices(id))
+                    .into(),
             );
         }
         Some(Content::Message(bytes)) => bytes,
@@ -529,14 +608,13 @@ fn decrypt_message(keys: &mut Keyring, now: Duration, message: &frames::Message)
         .ok_or(UnreadableReason::AuthenticationFailed)
         .and_then(|sender| keys.decrypt(id, &sender, &message.message_id, epoch, ciphertext));
     DecryptOutcome::NewBody(match decrypted {
-        Ok(body) => encryption_status::decrypted_body(epoch, body.into()).into(),
+        Ok(body) => encryption_status::decrypted_body(epoch, body).into(),
         Err(reason) => encryption_status::unreadable_body(epoch, reason).into(),
     })
 }
 
 fn is_unexpected_plaintext(keys: &Keyring, id: ConversationId, message: &frames::Message) -> bool {
-    let is_deleted = message.state.as_ref().is_some_and(|state| state.deleted);
-    !is_deleted
+    !encryption_status::is_deleted(message)
         && EncryptionStatus::of(message) == EncryptionStatus::Plaintext
         && keys.is_encrypted_at(id, message.seq)
 }
@@ -550,12 +628,16 @@ fn hide_unexpected_plaintext(keys: &Keyring, message: &mut frames::Message) {
 }
 
 /// Passes a membership change to the keys, and strips the plaintext from an edit of an encrypted
-/// message.
+/// message or a reaction to it, which only a dishonest node delivers.
 fn process_change(keys: &mut Keyring, change: &mut frames::Change) {
     let Ok(id) = ConversationId::from_bytes(&change.conversation) else { return };
     let (users, are_members) = match change.kind.as_mut().and_then(|what| what.kind.as_mut()) {
         Some(change_kind::Kind::Edited(edited)) if keys.is_encrypted_at(id, edited.seq) => {
             edited.text = None;
+            return;
+        }
+        Some(change_kind::Kind::Reacted(reacted)) if keys.is_encrypted_at(id, reacted.seq) => {
+            change.kind = None;
             return;
         }
         Some(change_kind::Kind::Added(added)) => (added.members.as_slice(), true),

@@ -303,6 +303,7 @@ impl Core {
     }
 
     fn on_deliver(&mut self, now: Duration, deliver: frames::Deliver) {
+        self.boundaries.observe(&deliver.messages);
         let mut own = BTreeSet::new();
         for message in deliver.messages {
             own.extend(self.delivery.on_message(now, message, &mut self.incoming));
@@ -377,7 +378,7 @@ impl Core {
         }
         match &completion {
             Some(Completion::Sent(ticket, Ok(receipt))) => {
-                let epoch = self.take_send_epoch(*ticket, receipt.conversation);
+                let epoch = self.take_send_epoch(*ticket, receipt);
                 self.refetch_if_before_head(receipt);
                 let receipt = Box::new(receipt.clone());
                 self.record(Record::Sent { ticket: *ticket, receipt, epoch });
@@ -415,6 +416,7 @@ impl Core {
             return self.close_unauthenticated(now, id, problem.detail.clone());
         }
         self.record_expired(&page.conversation, page.expired);
+        self.boundaries.observe(&page.messages);
         match kind {
             RequestKind::CheckHistory(request_id) => {
                 let diverged = self.history_check.on_response(now, request_id, &page);
@@ -508,6 +510,7 @@ impl Core {
             self.persistence.needs_sync |= self.persistence.enabled && request.order.is_some();
             self.write(id, ClientFrame::Send(request.into()));
         }
+        self.report_paused_queues();
         if self.try_start_confirm_round(now) {
             self.flush_confirmations(now, id);
         }
@@ -528,7 +531,12 @@ impl Core {
     fn flush_confirmations(&mut self, now: Duration, id: ConnectionId) {
         while let Some((conversation, confirmation)) = self.confirmations.poll_request() {
             let tag = self.track_request(now, id, RequestKind::Confirm(conversation));
-            self.write(id, confirm_frame(tag, conversation, confirmation.seq, confirmation.read));
+            let confirm = self.confirm_frame(tag, conversation, confirmation);
+            if self.persistence.enabled && !confirm.unreadable.is_empty() {
+                self.actions.push_back(Action::ConfirmRead(id, confirm));
+            } else {
+                self.write(id, ClientFrame::Confirm(confirm));
+            }
         }
         while let Some((conversation, change)) = self.changes.poll_request() {
             let tag = self.track_request(now, id, RequestKind::ConfirmChanges(conversation));
@@ -536,6 +544,22 @@ impl Core {
             let frame = frames::ConfirmChanges { tag, conversation, change };
             self.write(id, ClientFrame::ConfirmChanges(frame));
         }
+    }
+
+    /// Builds a confirmation that reports every newly read message that may be encrypted as
+    /// unreadable.
+    fn confirm_frame(
+        &self,
+        tag: u64,
+        conversation: ConversationId,
+        Confirmation { seq, read }: Confirmation,
+    ) -> frames::Confirm {
+        let is_encrypted = self.encryption.is_encrypted(conversation);
+        let acknowledged = self.confirmations.acknowledged_read(conversation);
+        let range = self.boundaries.encrypted_range(conversation, is_encrypted, acknowledged, seq);
+        let unreadable = range.filter(|_| read).into_iter().collect();
+        let conversation = bytes::Bytes::copy_from_slice(conversation.as_bytes());
+        frames::Confirm { tag, conversation, seq: seq.0, read, unreadable }
     }
 
     fn track_request(&mut self, now: Duration, id: ConnectionId, kind: RequestKind) -> u64 {
@@ -557,9 +581,4 @@ impl Core {
 fn is_auth_problem(problem: &Problem) -> bool {
     let code = problem.known_code();
     matches!(code, Some(ProblemCode::Unauthenticated | ProblemCode::SessionEnded))
-}
-
-fn confirm_frame(tag: u64, conversation: ConversationId, seq: Seq, read: bool) -> ClientFrame {
-    let conversation = bytes::Bytes::copy_from_slice(conversation.as_bytes());
-    ClientFrame::Confirm(frames::Confirm { tag, conversation, seq: seq.0, read })
 }

@@ -39,7 +39,7 @@ impl Core {
         self.outbox.restore(state.outbox, &state.conversations);
         for stored in state.conversations {
             self.confirmations.restore(stored.conversation, stored.local, stored.confirmed);
-            self.delivery.restore(stored.conversation, stored.local.delivered, stored.status);
+            self.delivery.restore(&stored);
             self.changes.restore(
                 stored.conversation,
                 stored.changes_local,
@@ -107,6 +107,7 @@ impl Core {
         self.delivery.reset(conversation);
         self.confirmations.reset(conversation);
         self.changes.reset(conversation);
+        self.boundaries.reset(conversation);
         self.outbox.reset_numbering(conversation);
         self.history_check.refill(conversation);
         self.discard_keys(conversation);
@@ -177,6 +178,7 @@ impl Core {
             self.incoming.push_back(ClientEvent::StoreFailed { reason });
         }
         self.stop();
-        self.actions.retain(|action| !matches!(action, Action::Write(..)));
+        self.actions
+            .retain(|action| !matches!(action, Action::Write(..) | Action::ConfirmRead(..)));
     }
 }

@@ -72,7 +72,11 @@ impl HistoryReads {
                 return None;
             }
             Some(problem) => Err(RequestError::Refused(problem)),
-            None => Ok(MessagePage { messages: page.messages, last_seq: Seq(page.last_seq) }),
+            None => Ok(MessagePage {
+                messages: page.messages,
+                last_seq: Seq(page.last_seq),
+                expired: Seq(page.expired),
+            }),
         };
         self.pending.remove(&ticket);
         Some(Completion::Page(ticket, result))

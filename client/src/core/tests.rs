@@ -136,6 +136,9 @@ impl Harness {
                     let frame = decode_client_frame(bytes).expect("a frame");
                     self.written.entry(id).or_default().push_back(frame);
                 }
+                Action::ConfirmRead(id, confirm) => {
+                    self.written.entry(id).or_default().push_back(ClientFrame::Confirm(confirm));
+                }
                 Action::Close(id) => self.closed.push(id),
                 Action::Complete(Completion::Sent(ticket, result)) => {
                     let before = self.sent.insert(ticket, result);

@@ -13,7 +13,9 @@ use chat::{
     MlsContent, UserId,
 };
 use openmls::prelude::{KeyPackage, LeafNodeIndex};
+use prost::Message as _;
 use proto::frame::SendTarget;
+use proto::frames;
 
 use super::device::LocalDevice;
 use super::group::{CommitBundle, DecryptedMessage, OpenMlsGroup, PAST_EPOCHS};
@@ -22,7 +24,7 @@ use super::metadata::{
     GroupMetadata, HandshakeKind, MembershipState, PendingHandshake, RetiredGroup,
 };
 use super::{DeviceIdentity, KeysError, digests};
-use crate::UnreadableReason;
+use crate::{NewDevice, UnreadableReason, encryption_status, relations};
 
 /// Up to this many members, every commit first checks which devices are still signed in. That costs
 /// one request per member.
@@ -30,6 +32,9 @@ const SMALL_GROUP_MEMBERS_MAX: usize = 32;
 
 const METADATA_ENTRY: &str = "note";
 const PENDING_HANDSHAKE_ENTRY: &str = "step";
+/// The signature keys, in hexadecimal and separated by spaces, of the last tree that this device
+/// knew. It survives leaving and resetting the group.
+const KNOWN_KEYS_ENTRY: &str = "known";
 /// Prefix of the key store entries that map a device's identity to the signature key in its
 /// published key package.
 const PUBLISHED_PREFIX: &str = "published/";
@@ -63,7 +68,34 @@ impl MlsGroupState {
             // A superseded handshake is not resent after a restart, so no response will arrive.
             state.metadata.pending_handshake = None;
         }
+        if state.key_store.entry(KNOWN_KEYS_ENTRY).is_none() {
+            // An earlier release joined the group without recording its keys.
+            state.record_tree();
+        }
         Ok(state)
+    }
+
+    /// Records the keys of the current tree, and queues the devices that the previous one lacked for
+    /// announcement. Every known tree has this device's key, so it is never among them.
+    fn record_tree(&mut self) {
+        let devices = self.devices();
+        if devices.is_empty() {
+            return;
+        }
+        let keys: Vec<String> = devices.iter().map(|(_, key)| hex::encode(key)).collect();
+        if let Some(known) = self.key_store.entry(KNOWN_KEYS_ENTRY) {
+            let known: BTreeSet<&[u8]> = known.split(|byte| *byte == b' ').collect();
+            for ((DeviceIdentity { user, device }, _), key) in devices.into_iter().zip(&keys) {
+                if !known.contains(key.as_bytes()) {
+                    self.metadata.unannounced.push(NewDevice { user, device });
+                }
+            }
+        }
+        self.key_store.put_entry(KNOWN_KEYS_ENTRY, keys.join(" ").into_bytes());
+    }
+
+    pub(super) fn take_new_devices(&mut self) -> Vec<NewDevice> {
+        std::mem::take(&mut self.metadata.unannounced)
     }
 
     /// Marks the encrypted message at `seq` as processed. Returns false if it had been processed
@@ -380,7 +412,7 @@ impl MlsGroupState {
         let message_id = digests::derive_message_id(&group_info);
         let change = ChangeNumber(self.metadata.last_change);
         let content = MlsContent::Handshake(Handshake { commit, welcome, group_info, change });
-        let sealed = EncryptedPayload { epoch: Epoch(epoch), content };
+        let sealed = EncryptedPayload { epoch: Epoch(epoch), content, silent: false };
         let body = Body { encrypted: Some(sealed.into()), ..Body::default() };
         self.key_store.put_entry(PENDING_HANDSHAKE_ENTRY, proto::frame::encode_body(body).to_vec());
         self.metadata.pending_handshake =
@@ -403,6 +435,7 @@ impl MlsGroupState {
         }
         self.metadata.reset_in = None;
         self.drop_retired(epoch);
+        self.record_tree();
         Ok(())
     }
 
@@ -506,6 +539,7 @@ impl MlsGroupState {
         self.drop_retired(next);
         let applied = self.apply_handshake(device, epoch, handshake);
         self.metadata.reset_in = matches!(applied, Err(KeysError::InvalidInput(_))).then_some(next);
+        self.record_tree();
         applied
     }
 
@@ -610,12 +644,13 @@ impl MlsGroupState {
             attachment_uris: assets.map(str::to_owned).collect(),
             ..Body::default()
         };
-        let content = proto::frame::encode_body(body);
+        let content = relations::outgoing_content(body);
+        let (silent, content) = (content.relation.is_some(), content.encode_to_vec());
         let group = self.group.as_mut().expect("a member device has a group");
         let epoch = Epoch(group.epoch());
         let aad = message_id.as_str().as_bytes();
         let message = group.encrypt(&self.key_store, device, aad, &content)?;
-        let sealed = EncryptedPayload { epoch, content: MlsContent::Message(message) };
+        let sealed = EncryptedPayload { epoch, content: MlsContent::Message(message), silent };
         let attachment = !plaintext.attachment_uris.is_empty();
         Ok(Body { attachment, encrypted: Some(sealed.into()), ..plaintext })
     }
@@ -628,7 +663,7 @@ impl MlsGroupState {
         message_id: &str,
         epoch: u64,
         ciphertext: &[u8],
-    ) -> Result<Body, UnreadableReason> {
+    ) -> Result<frames::MessageBody, UnreadableReason> {
         self.resolve_pending_handshake(epoch, false)
             .map_err(|_| UnreadableReason::AuthenticationFailed)?;
         let has_epoch = |old: &RetiredGroup| (old.since..=old.until).contains(&epoch);
@@ -641,11 +676,9 @@ impl MlsGroupState {
         if decrypted.sender != *sender || decrypted.aad != message_id.as_bytes() {
             return Err(UnreadableReason::AuthenticationFailed);
         }
-        let body = proto::frame::decode_body(Bytes::from(decrypted.content));
-        // Encrypted content nested inside the decrypted body is ignored, and so is the system flag,
-        // which the cluster could not check.
-        body.map(|body| Body { encrypted: None, system: false, ..body })
-            .map_err(|_| UnreadableReason::AuthenticationFailed)
+        let body = frames::MessageBody::decode(Bytes::from(decrypted.content)).ok();
+        body.and_then(encryption_status::validate_plaintext)
+            .ok_or(UnreadableReason::AuthenticationFailed)
     }
 
     fn decrypt_with_retired(

@@ -6,6 +6,8 @@ use chat::{GroupId, UserId};
 use proto::frame::SendTarget;
 use serde::{Deserialize, Serialize};
 
+use crate::NewDevice;
+
 /// Whether the conversation is encrypted, and whether this device is in its MLS group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum MembershipState {
@@ -98,6 +100,8 @@ pub(super) struct GroupMetadata {
     pub(super) encryption_requested: bool,
     #[serde(rename = "peer")]
     pub(super) recipient: Option<StoredRecipient>,
+    /// Devices that were added to the group and are not listed in a stored handshake yet.
+    pub(super) unannounced: Vec<NewDevice>,
 }
 
 /// The user or group id by which the conversation is addressed.

@@ -4,6 +4,7 @@
 
 mod random;
 mod simulation;
+mod verification;
 
 use super::*;
 use simulation::{Simulation, Tampering};

@@ -1,15 +1,17 @@
 //! In-memory [`Store`] implementation.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use chat::{ConversationId, Seq};
+use chat::{CanonicalId, ConversationId, Seq};
 use proto::frames::{self, Problem};
 
+use super::index::{self, MessageTable};
 use super::{
-    ChainHead, CommitMode, ConversationProgress, MESSAGES_PER_CONVERSATION_MAX, OutboxMessage,
-    REFUSED_MESSAGES_MAX, Record, RefusedMessage, Store, StoreError, StoreOwner,
+    BackupMark, ChainHead, CommitMode, ConversationProgress, MESSAGES_PER_CONVERSATION_MAX,
+    OutboxMessage, REFUSED_MESSAGES_MAX, Record, RefusedMessage, Store, StoreError, StoreOwner,
     StoredConversation, StoredPage, StoredState, merge,
 };
 
@@ -28,6 +30,8 @@ struct MemoryState {
     refused: VecDeque<(OutboxMessage, Problem)>,
     progress: BTreeMap<ConversationId, ConversationProgress>,
     messages: BTreeMap<(ConversationId, u64), frames::Message>,
+    /// The backup mark of each encrypted message and, for a relation, its target.
+    rows: BTreeMap<CanonicalId, (BackupMark, Option<Seq>)>,
     /// The number of the last change applied in each conversation.
     last_change: BTreeMap<ConversationId, u64>,
     secrets: BTreeMap<(Option<ConversationId>, Vec<u8>), Vec<u8>>,
@@ -118,15 +122,34 @@ impl Store for MemoryStore {
         Ok(StoredPage { complete: super::is_complete(&messages, before, delivered), messages })
     }
 
+    fn relations(
+        &mut self,
+        conversation: ConversationId,
+        first: Seq,
+        last: Seq,
+    ) -> Result<Vec<frames::Message>, StoreError> {
+        let Ok(found) = self.state().related(conversation, first, last);
+        Ok(found)
+    }
+
+    fn marked(&mut self, mark: BackupMark, limit: usize) -> Result<Vec<CanonicalId>, StoreError> {
+        let state = self.state();
+        let rows = state.rows.iter().filter(|(_, row)| row.0 == mark);
+        Ok(rows.map(|(id, _)| *id).take(limit).collect())
+    }
+
     fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {
         let state = self.state();
         let all = state.progress.values().map(|progress| {
             let conversation = progress.conversation;
             let mut messages = state.messages.range((conversation, 0)..=(conversation, u64::MAX));
             let is_pending = |send: &&OutboxMessage| send.conversation == conversation;
+            let last_message = messages.next_back().map(|(_, message)| message.clone());
             StoredConversation {
                 conversation,
-                last_message: messages.next_back().map(|(_, message)| message.clone()),
+                last_seq: Seq(last_message.as_ref().map_or(0, |message| message.seq)),
+                last_message,
+                unreadable: progress.unreadable.clone(),
                 cursors: progress.local,
                 status: progress.status,
                 pending: state.outbox.values().filter(is_pending).count(),
@@ -189,7 +212,16 @@ impl MemoryState {
                 }
                 self.progress_mut(*conversation);
             }
-            Record::Expired { conversation, up_to } => self.delete_up_to(*conversation, up_to.0),
+            Record::Expired { conversation, up_to } => {
+                let last = CanonicalId { conversation: *conversation, seq: *up_to };
+                let Ok(()) = index::expire(self, last);
+                self.delete_up_to(*conversation, up_to.0);
+            }
+            Record::Restored { id, entry } => {
+                let Ok(()) = index::restore(self, *id, entry);
+            }
+            Record::BackupSynced { id, mark } => self.on_backup_synced(*id, *mark),
+            Record::BackupReset => self.reset_backup(),
             Record::ResumeToken(token) => self.resume_token.clone_from(token),
             Record::Nodes(nodes) => self.nodes.clone_from(nodes),
             Record::Secret { conversation: scope, name, value: Some(value) } => {
@@ -215,26 +247,44 @@ impl MemoryState {
 
     fn store_message(&mut self, message: &frames::Message) -> Option<ConversationId> {
         let conversation = ConversationId::from_bytes(&message.conversation).ok()?;
-        let key = (conversation, message.seq);
-        let merged = match self.messages.get(&key) {
+        let old = self.messages.get(&(conversation, message.seq)).cloned();
+        let merged = match &old {
             None => message.clone(),
             Some(stored) => match merge::merge_copies(stored.clone(), message) {
                 Some(merged) => merged,
                 None => return Some(conversation),
             },
         };
-        self.messages.insert(key, merged);
-        self.progress_mut(conversation);
-        if let Some(old) = message.seq.checked_sub(MESSAGES_PER_CONVERSATION_MAX) {
-            self.delete_up_to(conversation, old);
-        }
+        let id = CanonicalId { conversation, seq: Seq(message.seq) };
+        let Ok(()) = index::write(self, id, old.as_ref(), merged);
         None
+    }
+
+    fn on_backup_synced(&mut self, id: CanonicalId, mark: BackupMark) {
+        let Some(row) = self.rows.get_mut(&id).filter(|row| row.0 == mark) else { return };
+        if mark == BackupMark::Due {
+            row.0 = BackupMark::Uploaded;
+        } else if mark.outlives_message() {
+            self.rows.remove(&id);
+        }
+    }
+
+    fn reset_backup(&mut self) {
+        for row in self.rows.values_mut().filter(|row| row.0 == BackupMark::Uploaded) {
+            row.0 = BackupMark::Due;
+        }
     }
 
     fn delete_up_to(&mut self, conversation: ConversationId, seq: u64) {
         let old = self.messages.range((conversation, 0)..=(conversation, seq));
         let old: Vec<_> = old.map(|(key, _)| *key).collect();
-        old.iter().for_each(|key| drop(self.messages.remove(key)));
+        for key in old {
+            self.messages.remove(&key);
+            let id = CanonicalId { conversation, seq: Seq(key.1) };
+            if self.rows.get(&id).is_some_and(|row| !row.0.outlives_message()) {
+                self.rows.remove(&id);
+            }
+        }
     }
 
     fn apply_change(&mut self, change: &frames::Change) {
@@ -244,9 +294,57 @@ impl MemoryState {
             return;
         }
         *applied = change.number;
-        let message = merge::target_seq(change).map(|seq| (conversation, seq));
-        if let Some(message) = message.and_then(|key| self.messages.get_mut(&key)) {
-            merge::apply_change(message, change);
+        if let Some(seq) = merge::target_seq(change) {
+            let id = CanonicalId { conversation, seq: Seq(seq) };
+            let Ok(()) = index::apply_change(self, id, change);
         }
+    }
+}
+
+impl MessageTable for MemoryState {
+    type Error = Infallible;
+
+    fn message(&self, id: CanonicalId) -> Result<Option<frames::Message>, Infallible> {
+        Ok(self.messages.get(&(id.conversation, id.seq.0)).cloned())
+    }
+
+    fn put(&mut self, id: CanonicalId, message: frames::Message) -> Result<(), Infallible> {
+        self.messages.insert((id.conversation, id.seq.0), message);
+        self.progress_mut(id.conversation);
+        if let Some(old) = id.seq.0.checked_sub(MESSAGES_PER_CONVERSATION_MAX) {
+            self.delete_up_to(id.conversation, old);
+        }
+        Ok(())
+    }
+
+    fn related(
+        &self,
+        conversation: ConversationId,
+        first: Seq,
+        last: Seq,
+    ) -> Result<Vec<frames::Message>, Infallible> {
+        let id = |seq| CanonicalId { conversation, seq };
+        // A relation follows its target.
+        let rows = self.rows.range(id(first)..=id(Seq(u64::MAX)));
+        let rows = rows.filter(|(_, row)| row.1.is_some_and(|seq| (first..=last).contains(&seq)));
+        let found = rows.filter_map(|(id, _)| self.messages.get(&(conversation, id.seq.0)));
+        Ok(found.cloned().collect())
+    }
+
+    fn set_row(
+        &mut self,
+        id: CanonicalId,
+        row: Option<(BackupMark, Option<Seq>)>,
+    ) -> Result<(), Infallible> {
+        match row {
+            Some(row) => self.rows.insert(id, row),
+            None => self.rows.remove(&id),
+        };
+        Ok(())
+    }
+
+    fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, Infallible> {
+        let first = CanonicalId { seq: Seq(0), ..last };
+        Ok(self.rows.extract_if(first..=last, |_, _| true).count() > 0)
     }
 }

@@ -6,7 +6,7 @@ use proto::frame::SendTarget;
 use proto::frames::{self, MessageState, change_kind::Kind};
 
 use super::{OutboxMessage, StoreOwner};
-use crate::{EncryptionStatus, SendReceipt, encryption_status};
+use crate::{EncryptionStatus, SendReceipt, encryption_status, relations};
 
 /// Builds the history entry for an acknowledged outbox message. Its chain value stays empty until a
 /// node delivers the message.
@@ -22,7 +22,7 @@ pub(super) fn sent_message(
         SendTarget::Conversation(_) => (String::new(), String::new()),
     };
     let DeviceId(device) = owner.device;
-    let body = frames::Send::from(send.request).body.unwrap_or_default();
+    let body = relations::outgoing_content(send.request.body);
     let body = match epoch {
         Some(epoch) => encryption_status::decrypted_body(epoch, body),
         None => body,
@@ -59,8 +59,10 @@ pub(super) fn merge_copies(
         (true, false) => (received.clone(), stored),
     };
     // A message can be decrypted only once, and nodes have only the ciphertext. Retain the
-    // decrypted body unless the message was deleted.
-    let is_deleted = newer.state.as_ref().is_some_and(|state| state.deleted);
+    // decrypted body unless the message was deleted. A handshake cannot be deleted, so a node
+    // cannot remove the announcement of a device that way.
+    let is_deleted = encryption_status::is_deleted(&newer)
+        && EncryptionStatus::of(&older) != EncryptionStatus::Handshake;
     if !is_deleted
         && encryption_status::processing_rank(&older) > encryption_status::processing_rank(&newer)
     {
@@ -95,7 +97,8 @@ pub(super) fn target_seq(change: &frames::Change) -> Option<u64> {
 /// Applies an edit, deletion or reaction. A change that the message already reflects has no effect.
 pub(super) fn apply_change(message: &mut frames::Message, change: &frames::Change) {
     let Some(what) = change.kind.as_ref().and_then(|what| what.kind.as_ref()) else { return };
-    let is_encrypted = EncryptionStatus::of(message) != EncryptionStatus::Plaintext;
+    let status = EncryptionStatus::of(message);
+    let is_encrypted = status != EncryptionStatus::Plaintext;
     let state = message.state.get_or_insert_with(MessageState::default);
     match what {
         // Timestamps are monotonic within a conversation, so an earlier edit is stale.
@@ -112,6 +115,7 @@ pub(super) fn apply_change(message: &mut frames::Message, change: &frames::Chang
             }
             message.salt.clear();
         }
+        Kind::Deleted(_) if status == EncryptionStatus::Handshake => {}
         Kind::Deleted(_) => {
             state.deleted = true;
             state.reactions.clear();

@@ -13,18 +13,19 @@ use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
 
-use chat::{ConversationId, Seq};
+use chat::{CanonicalId, ConversationId, Seq};
+use proto::frames;
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
 use super::{
-    ChainHead, CommitMode, OutboxMessage, Record, RefusedMessage, STORED_MESSAGES_MAX, Store,
-    StoreError, StoreOwner, StoredConversation, StoredPage, StoredState,
+    BackupMark, ChainHead, CommitMode, OutboxMessage, Record, RefusedMessage, STORED_MESSAGES_MAX,
+    Store, StoreError, StoreOwner, StoredConversation, StoredPage, StoredState,
 };
 
 /// The `application_id` that marks a file as a store of this client: "Synd".
 const APPLICATION_ID: u32 = 0x5379_6e64;
 /// Stored as `user_version`. Later releases migrate from it.
-const SCHEMA_VERSION: u32 = 3;
+const SCHEMA_VERSION: u32 = 4;
 /// Messages written between checks of the size limit. Each check scans an index.
 const MESSAGES_PER_EVICTION_CHECK: u64 = 1000;
 
@@ -153,6 +154,10 @@ impl SqliteStore {
         if version < 3 {
             transaction.execute_batch(include_str!("sqlite/nodes.sql")).map_err(store_error)?;
         }
+        if version < 4 {
+            transaction.execute_batch(include_str!("sqlite/index.sql")).map_err(store_error)?;
+            write::build_index(&transaction)?;
+        }
         transaction.pragma_update(None, "user_version", SCHEMA_VERSION).map_err(store_error)?;
         transaction.commit().map_err(store_error)?;
         // A new file is durable only after its directory has been fsynced.
@@ -235,6 +240,19 @@ impl Store for SqliteStore {
         let messages = read::history(&self.connection, conversation, before, limit)?;
         let delivered = read::delivery_cursor(&self.connection, conversation)?;
         Ok(StoredPage { complete: super::is_complete(&messages, before, delivered), messages })
+    }
+
+    fn relations(
+        &mut self,
+        conversation: ConversationId,
+        first: Seq,
+        last: Seq,
+    ) -> Result<Vec<frames::Message>, StoreError> {
+        read::relations(&self.connection, conversation, first, last)
+    }
+
+    fn marked(&mut self, mark: BackupMark, limit: usize) -> Result<Vec<CanonicalId>, StoreError> {
+        read::marked(&self.connection, mark, limit)
     }
 
     fn conversations(&mut self) -> Result<Vec<StoredConversation>, StoreError> {

@@ -1,6 +1,8 @@
 //! Store tests. The same contract tests run against both implementations; the SQLite store also has
 //! tests for locking, versions and ownership.
 
+mod encrypted;
+
 use bytes::Bytes;
 use chat::{Body, MessageId, Timestamp};
 use proto::frame::SendTarget;
@@ -192,7 +194,7 @@ fn decrypted_content_survives_redelivery_and_plaintext_edits() {
         let conversation = direct_with("ben");
         let encrypted = |seq| {
             let what = frames::sealed::Content::Message(Bytes::from_static(b"not to be read"));
-            let encrypted = frames::Sealed { epoch: 1, content: Some(what) };
+            let encrypted = frames::Sealed { epoch: 1, content: Some(what), silent: false };
             let body = frames::MessageBody { sealed: Some(encrypted), ..Default::default() };
             frames::Message { body: Some(body), ..message(seq, &format!("chain {seq}")) }
         };
@@ -302,6 +304,7 @@ fn cursors_resume_token_and_nodes_are_restored_by_load() {
         let conversation = direct_with("ben");
         let local = Cursors { delivered: Seq(7), read: Seq(5) };
         let confirmed = Cursors { delivered: Seq(6), read: Seq(5) };
+        let unreadable = UnreadableRanges::covering([(Seq(1), Seq(1))]);
         let address = |port: u16| SocketAddr::from(([127, 0, 0, 1], port));
         commit_durably(
             store,
@@ -311,7 +314,12 @@ fn cursors_resume_token_and_nodes_are_restored_by_load() {
                 Record::Nodes(vec![address(3), address(2)]),
                 Record::Cursors { conversation, local, confirmed },
                 Record::ChangeCursor { conversation, local: 3, confirmed: 2 },
-                Record::DeliveryStatus { conversation, delivered: Seq(4), read: Seq(1) },
+                Record::DeliveryStatus {
+                    conversation,
+                    delivered: Seq(4),
+                    read: Seq(1),
+                    unreadable: unreadable.clone(),
+                },
             ],
         );
         let stored = store.load(&anna()).expect("permitted");
@@ -321,6 +329,7 @@ fn cursors_resume_token_and_nodes_are_restored_by_load() {
             changes_local: 3,
             changes_confirmed: 2,
             status: (Seq(4), Seq(1)),
+            unreadable,
             ..empty_progress(conversation)
         };
         assert_eq!((stored.resume_token.as_str(), stored.conversations), ("token", vec![expected]));
@@ -412,11 +421,11 @@ mod file {
         let dir = tempfile::tempdir().expect("temporary directory is created");
         let path = dir.path().join("later.db");
         let mut later = SqliteStore::open(&path).expect("a new store is created");
-        later.connection().pragma_update(None, "user_version", 4).expect("write succeeds");
+        later.connection().pragma_update(None, "user_version", 5).expect("write succeeds");
         drop(later);
         let refused = SqliteStore::open(&path).expect_err("the schema is too new");
         assert!(
-            matches!(refused, StoreError::UnsupportedVersion { found: 4, supported: 3 }),
+            matches!(refused, StoreError::UnsupportedVersion { found: 5, supported: 4 }),
             "{refused}"
         );
         let text = dir.path().join("letter.txt");
@@ -436,14 +445,19 @@ mod file {
         let path = dir.path().join("a.db");
         let mut store = SqliteStore::open(&path).expect("a new store is created");
         store.load(&anna()).expect("a new store has no owner");
-        commit_durably(&mut store, &[message_record(1)]);
+        let body = Some(encryption_status::decrypted_body(1, frames::MessageBody::default()));
+        let decrypted = frames::Message { body, ..message(1, "one") };
+        commit_durably(&mut store, &[Record::Message(Box::new(decrypted))]);
         let tables = store.connection();
-        let downgrade = "DROP TABLE secret; DROP TABLE node; PRAGMA user_version = 1";
+        let downgrade = "DROP TABLE secret; DROP TABLE node; DROP TRIGGER message_deleted;
+                         DROP TABLE message_index; ALTER TABLE lane DROP COLUMN status_unreadable;
+                         PRAGMA user_version = 1";
         tables.execute_batch(downgrade).expect("write succeeds");
         drop(store);
         let mut store = SqliteStore::open(&path).expect("the old schema is migrated");
         assert!(store.load(&anna()).expect("permitted").secrets.is_empty());
         assert_eq!(history(&mut store).messages.len(), 1);
+        assert_eq!(store.marked(BackupMark::Due, 10).expect("read succeeds").len(), 1);
     }
 
     #[test]

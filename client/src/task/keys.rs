@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use chat::{ConversationId, Seq, UserId};
+use chat::{CanonicalId, ConversationId, Seq, UserId};
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, pending};
 use futures::stream::FuturesUnordered;
@@ -13,9 +13,10 @@ use tokio::sync::oneshot;
 
 use super::{ClientTask, PendingReply};
 use crate::encryption_status::EncryptionStatus;
-use crate::keys::{KeyRequest, KeyResponse};
+use crate::keys::{KeyRequest, KeyResponse, Keyring};
 use crate::rest::RestClient;
-use crate::{Credentials, EncryptError, UnreadableReason};
+use crate::store::Record;
+use crate::{ClientEvent, Credentials, EncryptError, UnreadableReason, relations, timeline};
 
 /// An encryption-related request from the application.
 #[derive(Debug)]
@@ -36,12 +37,21 @@ pub(crate) enum KeysCommand {
         to: SendTarget,
         reply: oneshot::Sender<Option<bool>>,
     },
-    /// Computes the safety number to compare with another user.
-    SafetyNumber {
-        conversation: ConversationId,
-        other_user: UserId,
-        reply: oneshot::Sender<Option<String>>,
-    },
+    /// Reads or changes the device's keys.
+    Access(KeysAccess),
+    /// Makes `records` and all changes to the keys durable, signals `durable` and emits `events`.
+    Commit { records: Vec<Record>, events: Vec<ClientEvent>, durable: oneshot::Sender<()> },
+}
+
+/// An operation on the device's keys, if it has any. The closure sends the result to the caller.
+pub(crate) struct KeysAccess(pub(crate) AccessFn);
+
+type AccessFn = Box<dyn FnOnce(Option<&mut Keyring>) + Send>;
+
+impl std::fmt::Debug for KeysAccess {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("KeysAccess")
+    }
 }
 
 /// A request id with its response.
@@ -98,39 +108,54 @@ impl ClientTask {
                 // A send error means that the caller has stopped waiting.
                 let _ = reply.send(self.core.is_encrypted(now, conversation, &to));
             }
-            KeysCommand::SafetyNumber { conversation, other_user, reply } => {
-                let _ = reply.send(self.core.safety_number(conversation, &other_user));
+            KeysCommand::Access(access) => access.0(self.core.keys_mut()),
+            KeysCommand::Commit { records, events, durable } => {
+                self.core.commit(now, records, events);
+                self.store_writer.notify_when_durable(durable);
             }
         }
     }
 
-    /// Restores the stored plaintext of redelivered messages that are about to go to the
-    /// application.
+    /// Completes the events that are about to go to the application: restores the stored plaintext
+    /// of messages that were not decrypted, and adds the changes that edits and reactions make.
     pub(super) async fn restore_decrypted_events(&mut self) {
-        let already_processed = self.core.take_already_decrypted();
         let mut stored = Vec::new();
-        for (conversation, seq) in already_processed {
-            stored.extend(self.store_writer.message(conversation, seq).await);
+        for id in self.core.take_undecrypted() {
+            stored.extend(self.store_writer.message(id).await);
         }
         if !stored.is_empty() {
             self.core.restore_plaintext(&stored);
+            self.store_writer.backup.on_messages_read(&stored);
+        }
+        for id in self.core.take_new_relations() {
+            let change = self.store_writer.run_blocking(move |store| timeline::change(store, id));
+            if let Ok(Some(change)) = change.await {
+                self.core.emit_relation_change(id, change);
+            }
         }
     }
 
-    /// Replaces the ciphertext in a page of history with the stored bodies, where there are any.
+    /// Replaces the ciphertext in a page of history with the stored bodies, where there are any, and
+    /// applies the stored edits and reactions.
     pub(super) async fn restore_decrypted_page(&mut self, messages: &mut [frames::Message]) {
-        for message in messages {
-            if EncryptionStatus::of(message)
-                != EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
-            {
-                continue;
-            }
-            let Ok(conversation) = ConversationId::from_bytes(&message.conversation) else {
-                continue;
-            };
-            if let Some(stored) = self.store_writer.message(conversation, Seq(message.seq)).await {
+        let (Some(first), Some(last)) = (messages.first(), messages.last()) else { return };
+        let Ok(conversation) = ConversationId::from_bytes(&first.conversation) else { return };
+        let (first, last) = (Seq(first.seq), Seq(last.seq));
+        for message in messages.iter_mut() {
+            let is_unprocessed = matches!(
+                EncryptionStatus::of(message),
+                EncryptionStatus::Handshake
+                    | EncryptionStatus::Unreadable(UnreadableReason::NotAttempted)
+            );
+            let id = CanonicalId { conversation, seq: Seq(message.seq) };
+            if is_unprocessed && let Some(stored) = self.store_writer.message(id).await {
                 message.body = stored.body;
             }
         }
+        self.store_writer.backup.on_messages_read(messages);
+        let found =
+            self.store_writer.run_blocking(move |store| store.relations(conversation, first, last));
+        // A client without a store has no relations.
+        relations::fold(messages, &found.await.unwrap_or_default());
     }
 }

@@ -4,13 +4,13 @@
 //! actions run and before its events reach the application. Store calls run on Tokio's blocking
 //! pool.
 
-use chat::ConversationId;
-use proto::frame::ServerFrame;
+use chat::{ConversationId, Seq, UserId};
+use proto::frame::{ServerFrame, unreadable_to_wire};
 use proto::frames;
 use tokio::sync::oneshot;
 
-use crate::ClientEvent;
 use crate::store::{ChainHead, CommitMode, Record, Store, StoreError};
+use crate::{ClientEvent, timeline};
 
 /// A read to run against the store. The closure sends the result to the caller.
 pub(crate) struct StoreQuery(pub(crate) QueryFn);
@@ -43,6 +43,8 @@ pub(super) struct StoreWriter {
     queries: Vec<StoreQuery>,
     /// Callers that wait for their message to become durable.
     durability_waiters: Vec<oneshot::Sender<()>>,
+    #[cfg(feature = "mls")]
+    pub(super) backup: std::sync::Arc<crate::backup::BackupSignals>,
 }
 
 impl StoreWriter {
@@ -80,11 +82,17 @@ impl StoreWriter {
 
     /// Buffers a delivery status event before it goes to the application. Ignores other events.
     pub(super) fn record_event(&mut self, event: &ClientEvent) {
-        if let (true, ClientEvent::DeliveryStatus { conversation, delivered, read }) =
+        if let (true, ClientEvent::DeliveryStatus { conversation, delivered, read, unreadable }) =
             (self.enabled, event)
         {
             let (conversation, delivered, read) = (*conversation, *delivered, *read);
-            self.received.push(Record::DeliveryStatus { conversation, delivered, read });
+            let unreadable = unreadable.clone();
+            self.received.push(Record::DeliveryStatus {
+                conversation,
+                delivered,
+                read,
+                unreadable,
+            });
         }
     }
 
@@ -112,6 +120,8 @@ impl StoreWriter {
         // Received records go first, because the core's records may reset their conversation.
         let mut records = std::mem::take(&mut self.received);
         records.extend(batch.records);
+        #[cfg(feature = "mls")]
+        self.backup.on_records(&records);
         let durable = batch.durable && (self.has_unsynced_commits || !records.is_empty());
         let queries = std::mem::take(&mut self.queries);
         let mut conflicts = Vec::new();
@@ -143,22 +153,29 @@ impl StoreWriter {
 
     /// Returns the stored message at `seq`, if any.
     #[cfg(feature = "mls")]
-    pub(super) async fn message(
-        &mut self,
-        conversation: ConversationId,
-        seq: chat::Seq,
-    ) -> Option<frames::Message> {
-        let before = Some(seq.next());
-        let page = self.run_blocking(move |store| store.history(conversation, before, 1)).await;
+    pub(super) async fn message(&mut self, id: chat::CanonicalId) -> Option<frames::Message> {
         // Ignore read errors: a broken store also fails the next write, which stops the client.
-        page.ok()?.messages.pop().filter(|stored| stored.seq == seq.0)
+        self.run_blocking(move |store| timeline::message(store, id)).await.ok()?
+    }
+
+    /// Removes the messages that `user` can read from the unreadable range of a confirmation. If the
+    /// store cannot be read, the whole range remains.
+    pub(super) async fn narrow_unreadable(&mut self, user: UserId, confirm: &mut frames::Confirm) {
+        let Ok(conversation) = ConversationId::from_bytes(&confirm.conversation) else { return };
+        let Some(range) = confirm.unreadable.first() else { return };
+        let range = (Seq(range.first), Seq(range.last));
+        let narrowed =
+            self.run_blocking(move |store| timeline::unreadable(store, conversation, &user, range));
+        if let Ok(ranges) = narrowed.await {
+            confirm.unreadable = unreadable_to_wire(&ranges);
+        }
     }
 
     pub(super) async fn chain_heads(&mut self) -> Result<Vec<ChainHead>, StoreError> {
         self.run_blocking(|store| store.chain_heads()).await
     }
 
-    async fn run_blocking<T: Send + 'static>(
+    pub(super) async fn run_blocking<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut dyn Store) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {

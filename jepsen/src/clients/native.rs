@@ -194,7 +194,7 @@ impl NativeClient {
                     self.received[chat_index].fetch_max(seq, Ordering::Relaxed);
                 }
             }
-            ClientEvent::DeliveryStatus { conversation, delivered, read } => {
+            ClientEvent::DeliveryStatus { conversation, delivered, read, .. } => {
                 let Some(chat) = shared.chat_index(conversation.as_bytes()) else { return };
                 let conv = shared.conv_refs[chat];
                 let record_status = |seq, read| {
@@ -214,16 +214,17 @@ impl NativeClient {
             | ClientEvent::Left { .. }
             | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
+            | ClientEvent::NewDevices { .. }
+            | ClientEvent::SendingPaused { .. }
+            | ClientEvent::MessagesRestored { .. }
+            | ClientEvent::BackupStopped
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::HistoryRewritten { .. }
             | ClientEvent::StoreFailed { .. } => {}
             ClientEvent::CaughtUp => {
-                shared.recorder.record_observation(
-                    node,
-                    self.transport,
-                    OpValue::CaughtUp { device, connection, is_final: false },
-                );
+                let value = OpValue::CaughtUp { device, connection, is_final: false };
+                shared.recorder.record_observation(node, self.transport, value);
             }
             ClientEvent::Connected { node } => {
                 let node = u8::try_from(node).unwrap_or(0);

@@ -199,6 +199,7 @@ impl SharedState {
         let hash = match EncryptionStatus::of(message) {
             EncryptionStatus::Plaintext
             | EncryptionStatus::Decrypted
+            | EncryptionStatus::Relation
             | EncryptionStatus::Handshake => payload_hash(&message.message_id, text),
             // Use a hash that matches no send, so that the checker reports the message.
             EncryptionStatus::Unreadable(

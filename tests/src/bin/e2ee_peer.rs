@@ -1,18 +1,50 @@
 //! A client with end-to-end encryption, run as its own process, that acts as the chat partner in
 //! browser tests.
 //!
-//! `e2ee_peer FILE` sends each line of standard input to the peer. `/encrypt` enables encryption
-//! for the conversation and `/number` prints its safety number. Received messages are printed to
-//! standard output as JSON, with their encryption state. FILE is a [`DeviceConfig`] in JSON.
+//! `e2ee_peer FILE` sends each line of standard input to the peer, and prints `{"sent", "seq"}`.
+//! FILE is a [`DeviceConfig`] in JSON. Commands run one after another, in the direct conversation
+//! with the peer, and each prints one line of JSON, or `{"command", "error"}` if it fails:
+//!
+//! | Command | Output |
+//! | --- | --- |
+//! | `/encrypt` | `{"encrypted"}` |
+//! | `/number` | `{"number"}`: the safety number, or null |
+//! | `/verify [NUMBER]` | `{"verified": true}`; by default with the current number |
+//! | `/unverify` | `{"verified": false}` |
+//! | `/queue TEXT` | `{"queued"}`: sends without waiting, for example while sending is paused |
+//! | `/edit SEQ TEXT` | `{"edited": SEQ}` |
+//! | `/react SEQ [REACTION]` | `{"reacted": SEQ}` |
+//! | `/delete SEQ` | `{"deleted": SEQ}` |
+//! | `/read SEQ` | `{"read": SEQ}`: marks the messages up to SEQ as read |
+//! | `/search WORDS` | `{"found": [{"seq", "text"}]}`, newest first |
+//! | `/backup` | `{"recoveryKey"}`, after creating or replacing the backup and uploading to it |
+//! | `/flush` | `{"flushed": true}`, after uploading what is due |
+//! | `/restore KEY` | `{"restored", "damaged"}` |
+//! | `/timeline` | `{"timeline": [...]}`, read from the cluster and the store |
+//!
+//! A timeline item is `{"seq", "sender", "text", "encryption", "edited", "deleted", "reactions":
+//! {USER: REACTION}}`, or `{"seq", "newDevices": [{"user", "device"}]}` for an announcement.
+//!
+//! Events are printed as they arrive: `{"received", "sender", "seq", "encryption"}`, `{"change":
+//! "edited" | "reacted" | "deleted", "by", "seq", "text"}`, `{"newDevices"}`, `{"paused": [USER]}`,
+//! `{"status": {"delivered", "read", "unreadable": [[FIRST, LAST]]}}` and `{"backupStopped": true}`.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use client::{ClientEvent, EncryptionStatus, Inbox, Recipient};
+use chat::{CanonicalId, Seq, UserId};
+use client::{
+    Client, ClientEvent, Consistency, EncryptionStatus, HistoryQuery, Inbox, NewDevice,
+    OutgoingMessage, Recipient, RecoveryKey,
+};
+use proto::frames::{Change, Message, change_kind::Kind};
 use serde_json::{Value, json};
 use tests::DeviceConfig;
 
 /// Input lines buffered before reading from standard input blocks.
 const INPUT_QUEUE_MAX: usize = 64;
+/// The largest page of history or search results.
+const PAGE_MESSAGES: u32 = 100;
 
 type BoxError = Box<dyn std::error::Error>;
 
@@ -34,8 +66,7 @@ async fn main() -> ExitCode {
 async fn run(file: &str) -> Result<(), BoxError> {
     let device = DeviceConfig::load(file)?;
     let (client, inbox) = device.connect()?;
-    let peer = device.peer;
-    tokio::spawn(print_received(inbox));
+    tokio::spawn(print_events(inbox));
     let (line_tx, mut line_rx) = tokio::sync::mpsc::channel(INPUT_QUEUE_MAX);
     // This thread exits when standard input is closed.
     tokio::task::spawn_blocking(move || {
@@ -46,35 +77,162 @@ async fn run(file: &str) -> Result<(), BoxError> {
         }
     });
     while let Some(line) = line_rx.recv().await {
-        let to = Recipient::User(peer.clone());
-        match line.as_str() {
-            "/encrypt" => match client.encrypt(to).await {
-                Ok(()) => print_json(&json!({ "encrypted": true })),
-                Err(error) => {
-                    print_json(&json!({ "encrypted": false, "error": error.to_string() }))
-                }
-            },
-            "/number" => print_json(&json!({ "number": client.safety_number(&peer).await? })),
-            message => match client.send(to, message).await {
-                Ok(receipt) => print_json(&json!({ "sent": message, "seq": receipt.seq.0 })),
-                Err(error) => print_json(&json!({ "sent": message, "error": error.to_string() })),
-            },
-        }
+        let output = run_line(&client, &device.peer, &line).await;
+        let failed = |error: BoxError| json!({ "command": line, "error": error.to_string() });
+        print_json(&output.unwrap_or_else(failed));
     }
     client.stop().await;
     Ok(())
 }
 
-async fn print_received(mut inbox: Inbox) {
-    while let Some(item) = inbox.next().await {
-        if let ClientEvent::Message(message) = item {
-            let encryption = format!("{:?}", EncryptionStatus::of(&message));
-            let text = message.body.map(|body| body.text).unwrap_or_default();
-            print_json(
-                &json!({ "received": text, "sender": message.sender, "seq": message.seq, "encryption": encryption }),
-            );
+async fn run_line(client: &Client, peer: &UserId, line: &str) -> Result<Value, BoxError> {
+    let to = Recipient::User(peer.clone());
+    let (command, argument) = line.split_once(' ').unwrap_or((line, ""));
+    Ok(match command {
+        "/encrypt" => match client.encrypt(to).await {
+            Ok(()) => json!({ "encrypted": true }),
+            Err(error) => json!({ "encrypted": false, "error": error.to_string() }),
+        },
+        "/number" => json!({ "number": client.safety_number(peer).await? }),
+        "/verify" => {
+            let current = client.safety_number(peer).await?.unwrap_or_default();
+            let number = if argument.is_empty() { current.as_str() } else { argument };
+            client.verify(&to, peer, number).await?;
+            json!({ "verified": true })
+        }
+        "/unverify" => {
+            client.unverify(peer).await?;
+            json!({ "verified": false })
+        }
+        "/queue" => {
+            drop(client.enqueue(OutgoingMessage::text(to, argument)).await?);
+            json!({ "queued": argument })
+        }
+        "/edit" | "/react" | "/delete" | "/read" => {
+            run_message_command(client, &to, command, argument).await?
+        }
+        "/search" => {
+            let hits = client.search_messages(argument, Some(to), PAGE_MESSAGES).await?.hits;
+            let found = hits.iter().map(|hit| json!({ "seq": hit.id.seq.0, "text": hit.text }));
+            json!({ "found": found.collect::<Vec<_>>() })
+        }
+        "/backup" => {
+            let key = client.replace_backup().await?;
+            client.flush_backup().await?;
+            json!({ "recoveryKey": key.to_string() })
+        }
+        "/flush" => {
+            client.flush_backup().await?;
+            json!({ "flushed": true })
+        }
+        "/restore" => {
+            let key: RecoveryKey = argument.parse()?;
+            let report = client.restore_backup(&key).await?;
+            json!({ "restored": report.restored, "damaged": report.damaged })
+        }
+        "/timeline" => json!({ "timeline": timeline(client, to).await? }),
+        _ => match client.send(to, line).await {
+            Ok(receipt) => json!({ "sent": line, "seq": receipt.seq.0 }),
+            Err(error) => json!({ "sent": line, "error": error.to_string() }),
+        },
+    })
+}
+
+/// Runs a command whose argument starts with a seq.
+async fn run_message_command(
+    client: &Client,
+    to: &Recipient,
+    command: &str,
+    argument: &str,
+) -> Result<Value, BoxError> {
+    let (seq, text) = argument.split_once(' ').unwrap_or((argument, ""));
+    let seq: u64 = seq.parse()?;
+    let id = CanonicalId { conversation: to.conversation(client.user()), seq: Seq(seq) };
+    Ok(match command {
+        "/edit" => client.edit(id, text).await.map(|_| json!({ "edited": seq }))?,
+        "/react" => client.react(id, text).await.map(|_| json!({ "reacted": seq }))?,
+        "/delete" => client.delete(id).await.map(|_| json!({ "deleted": seq }))?,
+        _ => client.confirm(id.conversation, id.seq, true).await.map(|_| json!({ "read": seq }))?,
+    })
+}
+
+/// Stores the newest page of the cluster's history, and returns everything that is stored.
+async fn timeline(client: &Client, to: Recipient) -> Result<Vec<Value>, BoxError> {
+    let conversation = to.conversation(client.user());
+    let query = HistoryQuery {
+        conversation: to,
+        after: Seq(0),
+        before: Some(Seq(u64::MAX)),
+        limit: PAGE_MESSAGES,
+        consistency: Consistency::Linearizable,
+    };
+    client.history(query).await?;
+    let page = client.stored_history(conversation, None, usize::MAX).await?;
+    Ok(page.messages.into_iter().filter_map(timeline_item).collect())
+}
+
+fn timeline_item(message: Message) -> Option<Value> {
+    let (status, added) = (EncryptionStatus::of(&message), NewDevice::announced_by(&message));
+    if matches!(status, EncryptionStatus::Handshake | EncryptionStatus::Relation) {
+        let announcement = json!({ "seq": message.seq, "newDevices": devices_json(&added) });
+        return (!added.is_empty()).then_some(announcement);
+    }
+    let (body, state) = (message.body.unwrap_or_default(), message.state.unwrap_or_default());
+    let reactions: BTreeMap<String, String> =
+        state.reactions.into_iter().map(|reaction| (reaction.user, reaction.text)).collect();
+    Some(json!({
+        "seq": message.seq, "sender": message.sender, "text": body.text,
+        "encryption": format!("{status:?}"), "edited": state.edits > 0, "deleted": state.deleted,
+        "reactions": reactions,
+    }))
+}
+
+fn devices_json(devices: &[NewDevice]) -> Vec<Value> {
+    let describe =
+        |new: &NewDevice| json!({ "user": new.user.as_str(), "device": new.device.to_string() });
+    devices.iter().map(describe).collect()
+}
+
+async fn print_events(mut inbox: Inbox) {
+    while let Some(event) = inbox.next().await {
+        if let Some(output) = event_json(event) {
+            print_json(&output);
         }
     }
+}
+
+fn event_json(event: ClientEvent) -> Option<Value> {
+    match event {
+        ClientEvent::Message(message) => {
+            let status = EncryptionStatus::of(&message);
+            let text = message.body.map(|body| body.text).unwrap_or_default();
+            let output = json!({
+                "received": text, "sender": message.sender, "seq": message.seq,
+                "encryption": format!("{status:?}"),
+            });
+            (status != EncryptionStatus::Relation).then_some(output)
+        }
+        ClientEvent::Change(change) => change_json(change),
+        ClientEvent::NewDevices { devices, .. } => {
+            Some(json!({ "newDevices": devices_json(&devices) }))
+        }
+        ClientEvent::SendingPaused { users, .. } => Some(json!({ "paused": users })),
+        ClientEvent::DeliveryStatus { delivered, read, unreadable, .. } => Some(json!({
+            "status": { "delivered": delivered.0, "read": read.0, "unreadable": unreadable },
+        })),
+        ClientEvent::BackupStopped => Some(json!({ "backupStopped": true })),
+        _ => None,
+    }
+}
+
+fn change_json(change: Change) -> Option<Value> {
+    let (kind, seq, text) = match change.kind?.kind? {
+        Kind::Edited(edited) => ("edited", edited.seq, edited.text),
+        Kind::Reacted(reacted) => ("reacted", reacted.seq, Some(reacted.reaction)),
+        Kind::Deleted(seq) => ("deleted", seq, None),
+        _ => return None,
+    };
+    Some(json!({ "change": kind, "by": change.by, "seq": seq, "text": text }))
 }
 
 /// Prints one line of JSON and flushes it.

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use api_types::conversations::ConversationPage;
 use api_types::groups::{Group, GroupKind};
-use chat::{ConversationId, Seq, UserId};
+use chat::{ConversationId, Seq, UnreadableRanges, UserId};
 use client::{
     Client, ClientEvent, Consistency, HistoryQuery, Inbox, MessagePage, OutgoingMessage, Recipient,
     RequestError, RestError, SendError,
@@ -17,6 +17,7 @@ use proto::frames::Message;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
+    actions::{self, NO_CONVERSATION},
     editor::LineEditor,
     keys::{self, Key},
     list,
@@ -41,26 +42,32 @@ const WATCHED_MAX: usize = 500;
 const RELOAD_DELAY: Duration = Duration::from_millis(20);
 /// How often the store is reloaded while a send or the encryption state is pending.
 const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Shown while a command runs in the background.
+const WORKING_NOTICE: &str = "working…";
 /// Output of `/help`. Any input that is not a command is sent as a message.
-const HELP: [&str; 8] = [
+const HELP: [&str; 13] = [
     "/to NAME         open the conversation with a user or group",
     "/list            list your conversations",
     "/members         list the members of this conversation",
     "/more, PageUp    show older messages; PageDown shows newer ones",
+    "/edit TEXT       replace the text of your last message",
+    "/react [EMOJI]   react to the last message, or remove your reaction",
+    "/search WORDS    search this conversation or, in the list, all of them",
     "/encrypt         turn on end-to-end encryption here; this cannot be undone",
-    "/safety          show the safety number, to compare with the other user",
+    "/safety [NAME]   show the safety number, to compare with the other user",
+    "/verify [NAME] NUMBER, /unverify [NAME]   pause sending if they add a device",
+    "/backup [create | restore KEY | replace | delete]   back up encrypted history",
     "/quit, Ctrl-D    quit; unsent messages are kept and sent next time",
     "//…              send a message that starts with /",
 ];
-
-/// Shown when a command needs an open conversation.
-const NO_CONVERSATION: &str = "no conversation is open: use /to NAME first";
 
 enum ClusterResponse {
     List(Result<ConversationPage, RestError>),
     /// A history page of the named conversation. The client has already stored its messages.
     Page(String, Result<MessagePage, RequestError>),
     Group(Result<Group, RestError>),
+    /// The output of a command that ran in the background.
+    Notice(Vec<String>),
 }
 
 struct ChatApp<'a> {
@@ -68,6 +75,8 @@ struct ChatApp<'a> {
     ui: UiState,
     /// For each conversation, up to which seq all other members have received and read messages.
     receipts: BTreeMap<ConversationId, (Seq, Seq)>,
+    /// For each conversation, the messages that a member could not decrypt.
+    unreadable: BTreeMap<ConversationId, UnreadableRanges>,
     /// The seq up to which a read receipt was sent for the open conversation.
     confirmed_read: Seq,
     requests: FuturesUnordered<LocalBoxFuture<'a, ClusterResponse>>,
@@ -135,6 +144,7 @@ impl<'a> ChatApp<'a> {
             client,
             ui,
             receipts: stored.iter().map(|stored| (stored.conversation, stored.status)).collect(),
+            unreadable: stored.into_iter().map(|it| (it.conversation, it.unreadable)).collect(),
             confirmed_read: Seq(0),
             requests: FuturesUnordered::new(),
             reload_at: None,
@@ -165,6 +175,7 @@ impl<'a> ChatApp<'a> {
             entries: Vec::new(),
             page_stack: Vec::new(),
             is_encrypted: false,
+            paused_notice: None,
         });
         self.confirmed_read = Seq(0);
         self.watch_presence().await;
@@ -235,6 +246,11 @@ impl<'a> ChatApp<'a> {
                 self.ui.notice = vec![problem.detail];
             }
             ClusterResponse::Group(Ok(group)) => self.set_members(&group).await,
+            // Appended, so that it does not replace a recovery key that is being shown.
+            ClusterResponse::Notice(lines) => {
+                self.ui.notice.retain(|line| line != WORKING_NOTICE);
+                self.ui.notice.extend(lines);
+            }
             // Failed requests are repeated after the next reconnect.
             ClusterResponse::List(_) | ClusterResponse::Page(..) | ClusterResponse::Group(_) => {}
         }
@@ -266,7 +282,8 @@ impl<'a> ChatApp<'a> {
         }
         match incoming {
             ClientEvent::Message(message) => self.on_message(&message),
-            ClientEvent::DeliveryStatus { conversation, delivered, read } => {
+            ClientEvent::DeliveryStatus { conversation, delivered, read, unreadable } => {
+                self.unreadable.insert(conversation, unreadable);
                 self.receipts.insert(conversation, (delivered, read));
             }
             ClientEvent::Presence { user, online, last_seen, allowed } => {
@@ -302,7 +319,14 @@ impl<'a> ChatApp<'a> {
             // Send the read receipt again: in an encrypted conversation, only messages that arrived
             // in order were confirmed.
             ClientEvent::CaughtUp => self.confirmed_read = Seq(0),
+            ClientEvent::BackupStopped => {
+                self.ui.notice.push(encryption::BACKUP_STOPPED_NOTICE.to_owned());
+            }
+            // The reload shows these.
             ClientEvent::Change(_)
+            | ClientEvent::NewDevices { .. }
+            | ClientEvent::SendingPaused { .. }
+            | ClientEvent::MessagesRestored { .. }
             | ClientEvent::ChannelHead(_)
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
@@ -359,9 +383,14 @@ impl<'a> ChatApp<'a> {
         let is_stored = |id: &str| page.messages.iter().any(|stored| stored.message_id == id);
         pending.retain(|send| !is_stored(send.request.message_id.as_str()));
         let receipts = self.receipts.get(&conversation).copied().unwrap_or_default();
+        let unreadable = self.unreadable.get(&conversation).cloned().unwrap_or_default();
+        let changed = client.changed_contacts(&chat_pane.to).await.unwrap_or_default();
+        chat_pane.paused_notice =
+            (!changed.is_empty()).then(|| encryption::paused_notice(&changed));
         let (messages, is_older_page) = (page.messages, page_end.is_some());
         chat_pane.entries =
-            LocalHistory { messages, pending, refused, receipts, is_older_page }.entries(own_user);
+            LocalHistory { messages, pending, refused, receipts, unreadable, is_older_page }
+                .entries(own_user);
         if !is_older_page && last > self.confirmed_read {
             self.confirmed_read = last;
             let client = client.clone();
@@ -426,7 +455,12 @@ impl<'a> ChatApp<'a> {
             ("list", _) => self.show_list().await,
             ("members", _) => self.ui.notice = vec![self.members_text()],
             ("encrypt", _) => self.ui.notice = vec![self.encrypt().await],
-            ("safety", _) => self.ui.notice = vec![self.safety_number_text().await],
+            // This one needs no request to the cluster.
+            ("safety", _) => {
+                let notice = self.run_action(line).await;
+                self.ui.notice = notice;
+            }
+            _ if actions::is_command(line) => self.start_action(line),
             ("help", _) => self.ui.notice = HELP.map(str::to_owned).into(),
             _ => self.ui.notice = vec![format!("unknown command /{command}: type /help")],
         }
@@ -442,10 +476,28 @@ impl<'a> ChatApp<'a> {
         result.unwrap_or_else(|failure| failure.message)
     }
 
-    async fn safety_number_text(&self) -> String {
-        let Pane::Chat(chat_pane) = &self.ui.pane else { return NO_CONVERSATION.to_owned() };
-        let result = encryption::safety_number(self.client, &chat_pane.to).await;
-        result.unwrap_or_else(|failure| failure.message)
+    /// Returns a future for the output or error of a command, in the conversation that is open now.
+    fn run_action(&self, line: &str) -> LocalBoxFuture<'a, Vec<String>> {
+        let to = match &self.ui.pane {
+            Pane::Chat(chat_pane) => Some(chat_pane.to.clone()),
+            Pane::List(_) => None,
+        };
+        let (client, line) = (self.client, line.to_owned());
+        Box::pin(async move {
+            let result = actions::run(client, to.as_ref(), &line).await;
+            result.unwrap_or_else(|failure| vec![failure.message])
+        })
+    }
+
+    /// Runs a command in the background, so that messages keep arriving meanwhile.
+    fn start_action(&mut self, line: &str) {
+        if self.requests.len() >= REQUESTS_MAX {
+            self.ui.notice = vec!["too many requests are pending: try again".to_owned()];
+            return;
+        }
+        self.ui.notice = vec![WORKING_NOTICE.to_owned()];
+        let action = self.run_action(line);
+        self.requests.push(Box::pin(async move { ClusterResponse::Notice(action.await) }));
     }
 
     fn members_text(&self) -> String {

@@ -1,6 +1,6 @@
 //! `synod chat` without a terminal.
 //!
-//! Each line of stdin is sent as a message, except for the commands `/encrypt` and `/safety`.
+//! Each line of stdin is sent as a message, except for `/encrypt` and the commands of [`actions`].
 //! Incoming messages are printed as by `synod tail`. The command exits once stdin has ended and
 //! every message is acknowledged.
 
@@ -9,12 +9,14 @@ use std::{pin::pin, time::Duration};
 use chat::ConversationId;
 use client::{Client, ClientEvent, Inbox, OutgoingMessage, Recipient, SendError, SendFuture};
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use super::actions;
 use super::input::{self, LineReader};
 use crate::commands::encryption;
 use crate::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
 use crate::message_output::print_event;
+use crate::style::sanitize;
 
 /// How long to wait without any acknowledgement, while no more input is being read.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,11 +48,8 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> Com
                         let output = encryption::enable(client, &to).await?;
                         outln!("{output}");
                     }
-                    Some(Ok(line)) if line == "/safety" => {
-                        match encryption::safety_number(client, &to).await {
-                            Ok(output) => outln!("{output}"),
-                            Err(failure) => report_error(&mut first_error, failure),
-                        }
+                    Some(Ok(line)) if line.strip_prefix('/').is_some_and(actions::is_command) => {
+                        run_command(client, &mut inbox, &to, &line[1..], &mut first_error).await?;
                     }
                     Some(Ok(line)) => {
                         let message = OutgoingMessage::text(to.clone(), unescape(&line));
@@ -68,13 +67,7 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> Com
                 }
                 last_progress = Instant::now();
             }
-            incoming = inbox.next() => match incoming {
-                Some(incoming) if belongs_to(conversation, &incoming) => {
-                    print_event(incoming, false)?;
-                }
-                Some(_) => {}
-                None => return Err(send_failure(&SendError::Stopped)),
-            },
+            incoming = inbox.next() => print_incoming(conversation, incoming)?,
             // Unacknowledged messages stay in the outbox.
             _ = &mut interrupted => return Ok(Exit::Ok),
             _ = poll_timer.tick(), if !is_reading => {
@@ -96,11 +89,62 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> Com
     }
 }
 
-/// Unescapes a line: an extra leading `/` sends a command's name as text.
+/// Runs a command and prints its output. Incoming messages are printed meanwhile, because a full
+/// inbox would block the command's requests.
+async fn run_command(
+    client: &Client,
+    inbox: &mut Inbox,
+    to: &Recipient,
+    line: &str,
+    first_error: &mut Option<Exit>,
+) -> Result<(), Failure> {
+    let mut command = Box::pin(async {
+        if line.starts_with("edit") || line.starts_with("react") {
+            wait_for_outbox(client).await?;
+        }
+        actions::run(client, Some(to), line).await
+    });
+    let result = loop {
+        tokio::select! {
+            result = &mut command => break result,
+            incoming = inbox.next() => print_incoming(to.conversation(client.user()), incoming)?,
+        }
+    };
+    match result {
+        Ok(lines) => {
+            for line in lines {
+                outln!("{}", sanitize(&line));
+            }
+        }
+        Err(failure) => report_error(first_error, failure),
+    }
+    Ok(())
+}
+
+/// Waits until the earlier lines are acknowledged, so that a command finds the last message.
+async fn wait_for_outbox(client: &Client) -> Result<(), Failure> {
+    let deadline = Instant::now() + ACK_TIMEOUT;
+    while !client.pending_sends().await.map_err(|error| request_failure(&error))?.is_empty() {
+        if Instant::now() > deadline {
+            return Err(Failure::unavailable("nothing was changed: earlier messages are not sent"));
+        }
+        sleep(OUTBOX_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn print_incoming(conversation: ConversationId, event: Option<ClientEvent>) -> Result<(), Failure> {
+    let event = event.ok_or_else(|| send_failure(&SendError::Stopped))?;
+    if belongs_to(conversation, &event) {
+        print_event(event, false)?;
+    }
+    Ok(())
+}
+
+/// Unescapes a line: an extra leading `/` sends a command as text.
 fn unescape(line: &str) -> &str {
-    match line {
-        "//encrypt" => "/encrypt",
-        "//safety" => "/safety",
+    match line.strip_prefix("//") {
+        Some(command) if command == "encrypt" || actions::is_command(command) => &line[1..],
         _ => line,
     }
 }
@@ -125,6 +169,8 @@ fn belongs_to(conversation: ConversationId, incoming: &ClientEvent) -> bool {
         ClientEvent::Message(message) => &message.conversation,
         ClientEvent::Change(change) => &change.conversation,
         ClientEvent::ChannelHead(head) => return head.conversation == conversation,
+        ClientEvent::NewDevices { conversation: id, .. }
+        | ClientEvent::SendingPaused { conversation: id, .. } => return *id == conversation,
         _ => return true,
     };
     id.as_ref() == conversation.as_bytes()

@@ -99,11 +99,11 @@ pub(super) fn from_cluster(
 fn local_preview(item: &Conversation, stored: &[StoredConversation]) -> Option<String> {
     let is_match =
         |stored: &&StoredConversation| item.conversation_id.0 == stored.conversation.to_string();
-    let last = stored.iter().find(is_match)?.last_message.as_ref()?;
-    if item.last_message.as_ref()?.sequence != last.seq {
+    let stored = stored.iter().find(is_match)?;
+    if item.last_message.as_ref()?.sequence != stored.last_seq.0 {
         return None;
     }
-    transcript::display_text(last)
+    transcript::display_text(stored.last_message.as_ref()?)
 }
 
 /// Builds the list from the local store.
@@ -232,7 +232,9 @@ mod tests {
             conversation,
             last_message: Some(Message { seq: 7, body: Some(body), ..Message::default() }),
             cursors: client::Cursors::default(),
+            last_seq: chat::Seq(7),
             status: Default::default(),
+            unreadable: Default::default(),
             pending: 0,
         };
         let last = |sequence: u64| {

@@ -1,8 +1,9 @@
 //! Turns the locally stored messages of a conversation into the entries that the UI displays.
 
-use chat::{MessageId, Seq, UserId};
+use chat::{MessageId, Seq, UnreadableRanges, UserId};
 use client::store::{OutboxMessage, RefusedMessage};
-use proto::frames::Message;
+use client::{EncryptionStatus, NewDevice};
+use proto::frames::{Message, RelationKind};
 
 use crate::commands::encryption;
 
@@ -17,6 +18,8 @@ pub(super) struct LocalHistory {
     pub(super) refused: Vec<RefusedMessage>,
     /// Up to which seq all other members have received and read messages.
     pub(super) receipts: (Seq, Seq),
+    /// The messages that a member could not decrypt, and has therefore not read.
+    pub(super) unreadable: UnreadableRanges,
     /// The user has paged back, so the newest messages are not included.
     pub(super) is_older_page: bool,
 }
@@ -87,26 +90,37 @@ impl LocalHistory {
         let (delivered, read) = self.receipts;
         let seq = Seq(message.seq);
         let status = match seq {
-            seq if seq <= read => SendStatus::Read,
+            seq if seq <= read && !self.unreadable.contains(seq) => SendStatus::Read,
             seq if seq <= delivered => SendStatus::Delivered,
             _ => SendStatus::Sent,
+        };
+        let added = NewDevice::announced_by(message);
+        let text = match added.is_empty() {
+            true => display_text(message)?,
+            false => format!("({})", encryption::new_devices_text(&added)),
         };
         Some(TranscriptEntry {
             seq: Some(seq),
             at_ms: message.at_ms,
             sender: message.sender.clone(),
-            text: display_text(message)?,
-            status: (message.sender == own_user.as_str()).then_some(status),
+            text,
+            status: (message.sender == own_user.as_str() && added.is_empty()).then_some(status),
         })
     }
 }
 
 fn outgoing_entry(own_user: &UserId, send: &OutboxMessage, status: SendStatus) -> TranscriptEntry {
+    let text = &send.request.body.text;
+    let text = match send.relation().map(|relation| relation.kind()) {
+        None => text.clone(),
+        Some(RelationKind::Edit) => format!("(edit) {text}"),
+        Some(_) => format!("(reaction) {text}"),
+    };
     TranscriptEntry {
         seq: None,
         at_ms: created_at_ms(&send.request.message_id),
         sender: own_user.to_string(),
-        text: send.request.body.text.clone(),
+        text,
         status: Some(status),
     }
 }
@@ -120,6 +134,9 @@ fn created_at_ms(id: &MessageId) -> u64 {
 /// Returns a message's current text with its attachments, edit marker and reactions, or `None` if
 /// it has nothing to display.
 pub(super) fn display_text(message: &Message) -> Option<String> {
+    if EncryptionStatus::of(message) == EncryptionStatus::Relation {
+        return None;
+    }
     if message.state.as_ref().is_some_and(|state| state.deleted) {
         return Some("(deleted)".to_owned());
     }
@@ -192,7 +209,7 @@ mod tests {
             pending: vec![send(50, "five"), send(51, "six")],
             refused: vec![refusal(25, "never")],
             receipts: (Seq(2), Seq(1)),
-            is_older_page: false,
+            ..LocalHistory::default()
         };
         let failed = SendStatus::Failed("too large".to_owned());
         let expected = [
@@ -205,6 +222,18 @@ mod tests {
             ("six", Some(SendStatus::Pending)),
         ];
         assert_eq!(displayed(&history), expected.map(|(text, state)| (text.to_owned(), state)));
+    }
+
+    #[test]
+    fn message_that_a_member_could_not_decrypt_is_delivered_but_not_read() {
+        let history = LocalHistory {
+            messages: vec![message(1, "alice", "one"), message(2, "alice", "two")],
+            receipts: (Seq(2), Seq(2)),
+            unreadable: UnreadableRanges::covering([(Seq(1), Seq(1))]),
+            ..LocalHistory::default()
+        };
+        let statuses: Vec<_> = displayed(&history).into_iter().map(|(_, status)| status).collect();
+        assert_eq!(statuses, [Some(SendStatus::Delivered), Some(SendStatus::Read)]);
     }
 
     #[test]

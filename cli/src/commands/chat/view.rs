@@ -59,6 +59,8 @@ pub(super) struct ChatPane {
     pub(super) page_stack: Vec<Seq>,
     /// The conversation is end-to-end encrypted.
     pub(super) is_encrypted: bool,
+    /// Why nothing is sent, while a verified contact has an unverified device.
+    pub(super) paused_notice: Option<String>,
 }
 
 /// Renders the UI and places the cursor in the input row.
@@ -112,7 +114,12 @@ pub(super) fn oldest_visible_seq(ui: &UiState, (width, height): (usize, usize)) 
 }
 
 fn notice_rows(ui: &UiState, width: usize) -> Vec<Vec<Span>> {
-    let lines = ui.notice.iter().flat_map(|line| wrap(line, width.saturating_sub(2)));
+    let paused = match &ui.pane {
+        Pane::Chat(chat_pane) => chat_pane.paused_notice.as_ref(),
+        Pane::List(_) => None,
+    };
+    let lines =
+        paused.into_iter().chain(&ui.notice).flat_map(|line| wrap(line, width.saturating_sub(2)));
     lines.map(|line| vec![(TextStyle::Accent, line)]).collect()
 }
 
@@ -293,6 +300,7 @@ pub(super) mod tests {
 
     fn ui_with(entries: Vec<TranscriptEntry>) -> UiState {
         let chat_pane = ChatPane {
+            paused_notice: None,
             to: Recipient::User(UserId::parse("bob").expect("a valid ID")),
             id: "bob".to_owned(),
             members: Vec::new(),

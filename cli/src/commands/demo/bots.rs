@@ -228,6 +228,10 @@ async fn receive_loop(shared: Arc<SharedBotState>, bot: BotIndex, mut inbox: Inb
             | ClientEvent::Left { .. }
             | ClientEvent::NewGroup { .. }
             | ClientEvent::Presence { .. }
+            | ClientEvent::NewDevices { .. }
+            | ClientEvent::SendingPaused { .. }
+            | ClientEvent::MessagesRestored { .. }
+            | ClientEvent::BackupStopped
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::HistoryRewritten { .. }

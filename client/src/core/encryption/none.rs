@@ -8,8 +8,8 @@ use proto::frame::{SendRequest, SendTarget, ServerFrame};
 use proto::frames::{HistoryPage, Problem};
 
 use super::{Completion, Core, Ticket};
-use crate::encryption_status;
 use crate::store::Record;
+use crate::{SendReceipt, encryption_status};
 
 #[derive(Debug, Default)]
 pub(super) struct EncryptionState {}
@@ -21,6 +21,10 @@ pub(super) fn is_handshake(_: Ticket) -> bool {
 impl EncryptionState {
     pub(super) fn can_send(&self, _: ConversationId) -> bool {
         true
+    }
+
+    pub(super) fn is_encrypted(&self, _: ConversationId) -> bool {
+        false
     }
 
     pub(super) fn on_incoming_popped(&mut self) {}
@@ -49,6 +53,8 @@ impl Core {
 
     pub(super) fn drive_keys(&mut self, _: Duration) {}
 
+    pub(super) fn report_paused_queues(&mut self) {}
+
     pub(super) fn encrypt_request(
         &mut self,
         _: Duration,
@@ -66,7 +72,7 @@ impl Core {
         false
     }
 
-    pub(super) fn take_send_epoch(&mut self, _: Ticket, _: ConversationId) -> Option<u64> {
+    pub(super) fn take_send_epoch(&mut self, _: Ticket, _: &SendReceipt) -> Option<u64> {
         None
     }
 

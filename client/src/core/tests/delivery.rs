@@ -236,7 +236,12 @@ fn delivery_status_is_monotonic() {
     let conversation = Bytes::copy_from_slice(with_bob().as_bytes());
     let status = |delivered, read| {
         let conversation = conversation.clone();
-        ServerFrame::Status(frames::Status { conversation, delivered, read })
+        ServerFrame::Status(frames::Status {
+            conversation,
+            delivered,
+            read,
+            unreadable: Vec::new(),
+        })
     };
     for (delivered, read) in [(3, 1), (2, 1), (3, 1), (4, 0)] {
         harness.receive(conn, status(delivered, read));
@@ -250,6 +255,39 @@ fn delivery_status_is_monotonic() {
         })
         .collect();
     assert_eq!(reported, [(3, 1), (4, 1)]);
+}
+
+#[test]
+fn unreadable_ranges_of_a_status_replace_earlier_ones_unless_stale() {
+    let (mut harness, conn) = Harness::connected(1);
+    for (read, last) in [(5, 2), (5, 3), (4, 1)] {
+        let conversation = Bytes::copy_from_slice(with_bob().as_bytes());
+        let unreadable = vec![frames::SeqRange { first: 1, last }];
+        let status = frames::Status { conversation, delivered: 5, read, unreadable };
+        harness.receive(conn, ServerFrame::Status(status));
+    }
+    let reported = harness.incoming().into_iter().filter_map(|item| match item {
+        ClientEvent::DeliveryStatus { unreadable, .. } => Some(unreadable.contains(Seq(3))),
+        _ => None,
+    });
+    assert_eq!(reported.collect::<Vec<_>>(), [false, true]);
+}
+
+#[test]
+fn client_without_keys_reports_encrypted_messages_as_unreadable() {
+    let (mut harness, conn) = Harness::connected(1);
+    let content = Some(frames::sealed::Content::Message(Bytes::from_static(b"private")));
+    let sealed = Some(frames::Sealed { epoch: 1, content, silent: false });
+    let body = Some(frames::MessageBody { sealed, ..Default::default() });
+    let encrypted = |seq| frames::Message { body: body.clone(), ..message(seq) };
+    let messages = vec![message(1), encrypted(2), encrypted(3)];
+    harness.receive(conn, ServerFrame::Deliver(frames::Deliver { messages, catching_up: false }));
+    for seq in [2, 3] {
+        confirm(&mut harness, None, seq, true);
+        let sent = take_confirmations(&mut harness, conn).remove(0);
+        assert_eq!(sent.unreadable, [frames::SeqRange { first: seq, last: seq }]);
+        harness.receive(conn, acknowledgement(&sent));
+    }
 }
 
 fn take_confirmations(harness: &mut Harness, conn: ConnectionId) -> Vec<frames::Confirm> {
@@ -351,7 +389,7 @@ fn encrypted_messages_are_not_confirmed_before_delivery() {
     harness.core.install_keys(crate::keys::Keyring::restore(own, []).expect("a new device"));
     let sealed = |seq| {
         let what = frames::sealed::Content::Message(Bytes::from_static(b"private"));
-        let sealed = Some(frames::Sealed { epoch: 1, content: Some(what) });
+        let sealed = Some(frames::Sealed { epoch: 1, content: Some(what), silent: false });
         let body = Some(frames::MessageBody { sealed, ..Default::default() });
         frames::Message { body, ..message(seq) }
     };

@@ -198,12 +198,15 @@ impl<'a> Simulation<'a> {
         }
         loop {
             for item in self.harness.core.unrecorded_incoming() {
-                if let ClientEvent::DeliveryStatus { conversation, delivered, read } = item {
+                if let ClientEvent::DeliveryStatus { conversation, delivered, read, unreadable } =
+                    item
+                {
                     let (conversation, delivered, read) = (*conversation, *delivered, *read);
                     self.received_records.push(Record::DeliveryStatus {
                         conversation,
                         delivered,
                         read,
+                        unreadable: unreadable.clone(),
                     });
                 }
             }

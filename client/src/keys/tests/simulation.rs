@@ -352,8 +352,10 @@ impl Simulation {
                 self.epoch += 1;
                 self.oldest_epoch = self.oldest_epoch.max(self.epoch.saturating_sub(3)).max(1);
                 let what = MlsContent::Handshake(handshake);
-                body.encrypted =
-                    Some(chat::EncryptedPayload { epoch: sealed.epoch, content: what }.into());
+                body.encrypted = Some(
+                    chat::EncryptedPayload { epoch: sealed.epoch, content: what, silent: false }
+                        .into(),
+                );
             }
             MlsContent::Message(_) if self.oldest_epoch > self.epoch => {
                 return SubmitOutcome::RekeyDue;
@@ -490,6 +492,24 @@ impl Simulation {
 
     pub(super) fn safety_number(&self, index: usize, other: &str) -> Option<String> {
         self.devices[index].keys.safety_number(self.id, &user(other))
+    }
+
+    pub(super) fn verify(&mut self, index: usize, other: &str, number: &str) -> bool {
+        let is_current = self.devices[index].keys.verify(self.id, &user(other), number, 1);
+        self.persist(index);
+        is_current
+    }
+
+    pub(super) fn unverify(&mut self, index: usize, other: &str) {
+        self.devices[index].keys.unverify(&user(other), 1);
+        self.persist(index);
+    }
+
+    /// Returns the users of the devices that the device has not announced yet.
+    pub(super) fn take_new_devices(&mut self, index: usize) -> Vec<String> {
+        let added = self.devices[index].keys.take_new_devices(self.id);
+        self.persist(index);
+        added.iter().map(|device| device.user.to_string()).collect()
     }
 
     /// The device sends its next handshake, and the log stores it altered.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use chat::{ConversationId, DeviceId, Order, Seq, UserId};
+use chat::{CanonicalId, ConversationId, DeviceId, Order, Seq, UserId};
 use proto::frame::{
     ClientFrame, SendRequest, ServerFrame, decode_client_frame, decode_server_frame,
 };
@@ -13,8 +13,8 @@ use rusqlite::{Connection, OptionalExtension as _, Params, Row, params};
 use super::store_error;
 use crate::Cursors;
 use crate::store::{
-    ChainHead, ConversationProgress, OutboxMessage, RefusedMessage, StoreError, StoreOwner,
-    StoredConversation, StoredSecret, StoredState,
+    BackupMark, ChainHead, ConversationProgress, OutboxMessage, RefusedMessage, StoreError,
+    StoreOwner, StoredConversation, StoredSecret, StoredState,
 };
 
 pub(super) fn owner(connection: &Connection) -> Result<Option<StoreOwner>, StoreError> {
@@ -73,10 +73,12 @@ fn secrets(connection: &Connection) -> Result<Vec<StoredSecret>, StoreError> {
 pub(super) fn progress(connection: &Connection) -> Result<Vec<ConversationProgress>, StoreError> {
     let sql = "SELECT conversation, next_order, delivered, read, delivered_confirmed,
                read_confirmed, changes, changes_confirmed, status_delivered, status_read,
-               highest_order FROM lane";
+               highest_order, status_unreadable FROM lane";
     query_rows(connection, sql, [], |row| {
         let seq = |column: usize| row.get(column).map(Seq);
+        let unreadable: String = row.get(11).map_err(store_error)?;
         Ok(ConversationProgress {
+            unreadable: serde_json::from_str(&unreadable).map_err(|e| corrupt("status", e))?,
             conversation: decode_conversation_id(row, 0)?,
             next_order: row.get(1).map_err(store_error)?,
             highest_order: row.get(10).map_err(store_error)?,
@@ -177,6 +179,37 @@ pub(super) fn history(
     Ok(messages)
 }
 
+/// Converts a seq to SQLite's signed integer. No stored seq is larger.
+pub(super) fn sql_seq(seq: Seq) -> i64 {
+    i64::try_from(seq.0).unwrap_or(i64::MAX)
+}
+
+pub(super) fn relations(
+    connection: &Connection,
+    conversation: ConversationId,
+    first: Seq,
+    last: Seq,
+) -> Result<Vec<frames::Message>, StoreError> {
+    let sql = "SELECT message.message FROM message_index INDEXED BY message_index_target
+               JOIN message USING (conversation, seq)
+               WHERE message_index.conversation = ?1 AND target BETWEEN ?2 AND ?3 ORDER BY seq";
+    let row = params![conversation.as_bytes(), sql_seq(first), sql_seq(last)];
+    query_rows(connection, sql, row, |row| decode_message(row, 0))
+}
+
+pub(super) fn marked(
+    connection: &Connection,
+    mark: BackupMark,
+    limit: usize,
+) -> Result<Vec<CanonicalId>, StoreError> {
+    let sql = "SELECT conversation, seq FROM message_index WHERE mark = ?1
+               ORDER BY conversation, seq LIMIT ?2";
+    query_rows(connection, sql, [mark as i64, i64::try_from(limit).unwrap_or(i64::MAX)], |row| {
+        let seq = Seq(row.get(1).map_err(store_error)?);
+        Ok(CanonicalId { conversation: decode_conversation_id(row, 0)?, seq })
+    })
+}
+
 pub(super) fn conversations(
     connection: &Connection,
 ) -> Result<Vec<StoredConversation>, StoreError> {
@@ -187,9 +220,12 @@ pub(super) fn conversations(
         let pending = connection
             .prepare_cached(pending)
             .and_then(|mut sql| sql.query_row([conversation.as_bytes()], |row| row.get(0)));
+        let last_message = history(connection, conversation, None, 1)?.pop();
         all.push(StoredConversation {
             conversation,
-            last_message: history(connection, conversation, None, 1)?.pop(),
+            last_seq: Seq(last_message.as_ref().map_or(0, |message| message.seq)),
+            last_message,
+            unreadable: entry.unreadable,
             cursors: entry.local,
             status: entry.status,
             pending: pending.map_err(store_error)?,

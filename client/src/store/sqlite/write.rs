@@ -1,14 +1,16 @@
 //! Translates records into SQL statements for the SQLite store.
 
-use chat::ConversationId;
+use chat::{CanonicalId, ConversationId, Seq};
 use proto::frame::{ClientFrame, ServerFrame, encode_client_frame, encode_server_frame};
 use proto::frames;
 use rusqlite::{Connection, OptionalExtension as _, Result, params};
 
 use super::{read, store_error};
 use crate::EncryptionStatus;
+use crate::store::index::{self, MessageTable};
 use crate::store::{
-    MESSAGES_PER_CONVERSATION_MAX, REFUSED_MESSAGES_MAX, Record, StoreError, StoreOwner, merge,
+    BackupMark, MESSAGES_PER_CONVERSATION_MAX, REFUSED_MESSAGES_MAX, Record, StoreError,
+    StoreOwner, merge,
 };
 
 pub(super) fn insert_owner(connection: &Connection, owner: &StoreOwner) -> Result<()> {
@@ -27,7 +29,8 @@ pub(super) fn retain_decrypted(connection: &Connection) -> Result<bool, StoreErr
     for progress in read::progress(connection)? {
         let id = progress.conversation;
         for message in read::history(connection, id, None, usize::MAX)? {
-            if EncryptionStatus::of(&message) == EncryptionStatus::Decrypted {
+            let status = EncryptionStatus::of(&message);
+            if matches!(status, EncryptionStatus::Decrypted | EncryptionStatus::Relation) {
                 has_decrypted = true;
                 continue;
             }
@@ -36,6 +39,21 @@ pub(super) fn retain_decrypted(connection: &Connection) -> Result<bool, StoreErr
         }
     }
     Ok(has_decrypted)
+}
+
+/// Marks the decrypted messages of a store from before version 4, which had no relations, as due.
+/// Marks the unreadable ones as missing.
+pub(super) fn build_index(connection: &Connection) -> Result<(), StoreError> {
+    for progress in read::progress(connection)? {
+        let conversation = progress.conversation;
+        for message in read::history(connection, conversation, None, usize::MAX)? {
+            let id = CanonicalId { conversation, seq: Seq(message.seq) };
+            if let Some(mark) = index::initial_mark(&message).filter(|it| !it.outlives_message()) {
+                Tables(connection).set_row(id, Some((mark, None)))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// If there are more than `messages_max` messages, evicts the oldest until 90 % of the limit
@@ -65,6 +83,17 @@ pub(super) fn apply_record(
         }
         Record::Message(received) => store_message(connection, received),
         Record::Change(received) => apply_change(connection, received).map(|()| None),
+        Record::Restored { id, entry } => {
+            index::restore(&mut Tables(connection), *id, entry).map(|()| None)
+        }
+        Record::Expired { conversation, up_to } => {
+            let last = CanonicalId { conversation: *conversation, seq: *up_to };
+            index::expire(&mut Tables(connection), last)?;
+            let sql = "DELETE FROM message WHERE conversation = ?1 AND seq <= ?2";
+            execute(connection, sql, params![conversation.as_bytes(), read::sql_seq(*up_to)])
+                .map_err(store_error)?;
+            Ok(None)
+        }
         other => apply_simple_record(connection, other).map(|()| None).map_err(store_error),
     }
 }
@@ -88,9 +117,10 @@ fn apply_simple_record(connection: &Connection, record: &Record) -> Result<()> {
         Record::ChannelHead { conversation, last_change } => {
             apply_channel_head(connection, *conversation, *last_change)
         }
-        Record::Expired { conversation, up_to } => {
-            let sql = "DELETE FROM message WHERE conversation = ?1 AND seq <= ?2";
-            execute(connection, sql, params![conversation.as_bytes(), up_to.0])
+        Record::BackupSynced { id, mark } => on_backup_synced(connection, *id, *mark),
+        Record::BackupReset => {
+            let sql = "UPDATE message_index SET mark = ?1 WHERE mark = ?2";
+            execute(connection, sql, [BackupMark::Due as i64, BackupMark::Uploaded as i64])
         }
         Record::ResumeToken(token) => execute(connection, "UPDATE device SET resume = ?1", [token]),
         Record::Nodes(nodes) => {
@@ -148,13 +178,33 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
                 "UPDATE lane SET changes = ?2, changes_confirmed = ?3 WHERE conversation = ?1";
             execute(connection, sql, params![conversation.as_bytes(), local, confirmed])
         }
-        Record::DeliveryStatus { conversation, delivered, read } => {
+        Record::DeliveryStatus { conversation, delivered, read, unreadable } => {
             ensure_progress_row(connection, *conversation)?;
-            let sql = "UPDATE lane SET status_delivered = ?2, status_read = ?3
-                       WHERE conversation = ?1";
-            execute(connection, sql, params![conversation.as_bytes(), delivered.0, read.0])
+            let sql = "UPDATE lane SET status_delivered = ?2, status_read = ?3,
+                       status_unreadable = ?4 WHERE conversation = ?1";
+            let unreadable = serde_json::to_string(unreadable).expect("numbers are valid JSON");
+            let id = conversation.as_bytes();
+            execute(connection, sql, params![id, delivered.0, read.0, unreadable])
         }
         _ => unreachable!("the callers handle all other records"),
+    }
+}
+
+fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: BackupMark) -> Result<()> {
+    let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
+    match mark {
+        BackupMark::Missing | BackupMark::Uploaded => Ok(()),
+        BackupMark::Due => {
+            let sql = "UPDATE message_index SET mark = ?4
+                       WHERE conversation = ?1 AND seq = ?2 AND mark = ?3";
+            let uploaded = BackupMark::Uploaded as i64;
+            execute(connection, sql, params![conversation, seq, mark as i64, uploaded])
+        }
+        BackupMark::Deleted | BackupMark::Expired => {
+            let sql =
+                "DELETE FROM message_index WHERE conversation = ?1 AND seq = ?2 AND mark = ?3";
+            execute(connection, sql, params![conversation, seq, mark as i64])
+        }
     }
 }
 
@@ -199,16 +249,67 @@ fn store_message(
     if i64::try_from(received.seq).is_err() || i64::try_from(received.at_ms).is_err() {
         return Ok(None);
     }
-    let merged = match read::message(connection, conversation, received.seq)? {
+    let old = read::message(connection, conversation, received.seq)?;
+    let merged = match &old {
         None => received.clone(),
-        Some(stored) if stored == *received => return Ok(None),
-        Some(stored) => match merge::merge_copies(stored, received) {
+        Some(stored) if stored == received => return Ok(None),
+        Some(stored) => match merge::merge_copies(stored.clone(), received) {
             Some(merged) => merged,
             None => return Ok(Some(conversation)),
         },
     };
-    write_message(connection, conversation, merged).map_err(store_error)?;
+    let id = CanonicalId { conversation, seq: Seq(received.seq) };
+    index::write(&mut Tables(connection), id, old.as_ref(), merged)?;
     Ok(None)
+}
+
+/// The tables `message` and `message_index`.
+struct Tables<'a>(&'a Connection);
+
+impl MessageTable for Tables<'_> {
+    type Error = StoreError;
+
+    fn message(&self, id: CanonicalId) -> Result<Option<frames::Message>, StoreError> {
+        if i64::try_from(id.seq.0).is_err() {
+            return Ok(None);
+        }
+        read::message(self.0, id.conversation, id.seq.0)
+    }
+
+    fn put(&mut self, id: CanonicalId, message: frames::Message) -> Result<(), StoreError> {
+        write_message(self.0, id.conversation, message).map_err(store_error)
+    }
+
+    fn related(
+        &self,
+        conversation: ConversationId,
+        first: Seq,
+        last: Seq,
+    ) -> Result<Vec<frames::Message>, StoreError> {
+        read::relations(self.0, conversation, first, last)
+    }
+
+    fn set_row(
+        &mut self,
+        id: CanonicalId,
+        row: Option<(BackupMark, Option<Seq>)>,
+    ) -> Result<(), StoreError> {
+        let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
+        let Some((mark, target)) = row else {
+            let sql = "DELETE FROM message_index WHERE conversation = ?1 AND seq = ?2";
+            return execute(self.0, sql, params![conversation, seq]).map_err(store_error);
+        };
+        let sql = "INSERT OR REPLACE INTO message_index VALUES (?1, ?2, ?3, ?4)";
+        let target = target.map(read::sql_seq);
+        execute(self.0, sql, params![conversation, seq, mark as i64, target]).map_err(store_error)
+    }
+
+    fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, StoreError> {
+        let sql = "DELETE FROM message_index WHERE conversation = ?1 AND seq <= ?2";
+        let (conversation, seq) = (last.conversation.as_bytes(), read::sql_seq(last.seq));
+        execute(self.0, sql, params![conversation, seq]).map_err(store_error)?;
+        Ok(self.0.changes() > 0)
+    }
 }
 
 fn write_message(
@@ -251,11 +352,8 @@ fn apply_change(connection: &Connection, received: &frames::Change) -> Result<()
     let Some(seq) = merge::target_seq(received).filter(|seq| i64::try_from(*seq).is_ok()) else {
         return Ok(());
     };
-    if let Some(mut stored) = read::message(connection, conversation, seq)? {
-        merge::apply_change(&mut stored, received);
-        write_message(connection, conversation, stored).map_err(store_error)?;
-    }
-    Ok(())
+    let id = CanonicalId { conversation, seq: Seq(seq) };
+    index::apply_change(&mut Tables(connection), id, received)
 }
 
 fn ensure_progress_row(connection: &Connection, conversation: ConversationId) -> Result<()> {

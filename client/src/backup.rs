@@ -1,0 +1,309 @@
+//! The key backup: a copy of the user's decrypted messages and verified contacts that the cluster
+//! stores but cannot read.
+//!
+//! The user keeps a [`RecoveryKey`], and a device keeps only the keys derived from it. The store
+//! marks what the backup has to do for each message ([`BackupMark`]), in the transaction that
+//! changes the message, and a background task works through the marks.
+//!
+//! The cluster's history stays authoritative: an entry only fills a message that the cluster still
+//! has, so nothing deleted or expired comes back.
+
+mod entries;
+mod key;
+mod sync;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+use api_types::accounts::SessionList;
+use api_types::key_backup::{BackupKeyId, CreateKeyBackupRequest, KeyBackup};
+use proto::ProblemCode;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use transport::http::Method;
+
+use crate::store::{BackupMark, Record};
+use crate::{Client, ClientEvent, RequestError, RestError};
+use key::BackupKey;
+use sync::BackupSync;
+
+pub use key::RecoveryKey;
+pub(crate) use worker::{BackupSignals, spawn_worker};
+
+const BACKUP_PATH: &str = "/v1/users/me/key-backup";
+
+/// What a device stores about the backup, among its secrets.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct StoredBackup {
+    pub(crate) key: Option<BackupKey>,
+    /// The device was given the key and has not read all entries yet.
+    needs_restore: bool,
+    /// The device had a key, but the backup was replaced or deleted elsewhere.
+    was_stopped: bool,
+}
+
+/// An operation on the key backup failed.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+pub enum BackupError {
+    /// The client was started without a store or with a custom connector.
+    #[error("cannot use the key backup: the client has no store for its keys")]
+    NoKeys,
+    /// The text is not a recovery key.
+    #[error("a recovery key has 32 letters and digits, in 8 groups of 4")]
+    InvalidKey,
+    /// The recovery key belongs to another backup. Nothing was changed.
+    #[error("this is not the recovery key of the current backup: check it for typing errors")]
+    WrongKey,
+    /// The user has no backup.
+    #[error("there is no key backup: create one on a device that has the messages")]
+    NotFound,
+    /// The user already has a backup. Nothing was changed.
+    #[error("a key backup exists already: restore it with its recovery key, or replace it")]
+    AlreadyExists,
+    /// Another device replaced or deleted the backup, so this one has stopped using it.
+    #[error("another device replaced or deleted the key backup: enter the new recovery key")]
+    Replaced,
+    /// A request to the cluster failed, for example with the code `quota_exceeded`.
+    #[error(transparent)]
+    Rest(#[from] RestError),
+    /// Reading history failed, or the client has stopped.
+    #[error(transparent)]
+    Request(#[from] RequestError),
+}
+
+/// Whether the user has a backup, and whether this device can use it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupState {
+    /// The user has no backup.
+    Absent,
+    /// The user has a backup, but this device was not given its recovery key.
+    Locked,
+    /// This device uploads to the backup and restores from it.
+    Active,
+    /// The backup that this device used was replaced or deleted elsewhere.
+    Stopped,
+}
+
+/// The result of [`Client::backup_status`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct BackupStatus {
+    /// Whether this device uses the backup.
+    pub state: BackupState,
+    /// The number of entries that the cluster stores.
+    pub entries: u64,
+    /// The bytes that they take of the user's storage quota.
+    pub bytes: u64,
+    /// The decrypted messages on this device that are not in the backup.
+    pub pending: usize,
+    /// Why the last background attempt failed, if it did. The client keeps trying.
+    pub last_error: Option<BackupError>,
+}
+
+/// The result of [`Client::restore_backup`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct RestoreReport {
+    /// Messages, edits and reactions that became readable.
+    pub restored: usize,
+    /// Entries that were skipped because they cannot be decrypted or decoded.
+    pub damaged: usize,
+}
+
+/// What signing this device out would lose.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SignOutRisk {
+    /// The user has no other device, so only a backup can keep the history.
+    pub is_last_device: bool,
+    /// This device uses the current backup.
+    pub has_backup: bool,
+    /// The decrypted messages on this device that are not in the backup.
+    pub not_backed_up: usize,
+}
+
+impl SignOutRisk {
+    /// Whether the application should warn first. Unless this is the last device, another device
+    /// may still have the messages.
+    pub fn loses_history(&self) -> bool {
+        self.not_backed_up > 0
+    }
+}
+
+impl Client {
+    /// Creates a key backup and returns its recovery key, which only the user keeps: show it once.
+    /// The device uploads its messages in the background.
+    ///
+    /// # Errors
+    /// [`BackupError::AlreadyExists`], or another [`BackupError`]. If the outcome is unknown, a
+    /// backup whose key nobody has may exist; [replace](Client::replace_backup) it.
+    pub async fn create_backup(&self) -> Result<RecoveryKey, BackupError> {
+        self.start_backup(None).await
+    }
+
+    /// Like [`Client::create_backup`], but first deletes an existing backup with all its entries.
+    /// Messages that no device has any more are lost. Other devices need the new recovery key.
+    ///
+    /// # Errors
+    /// A [`BackupError`].
+    pub async fn replace_backup(&self) -> Result<RecoveryKey, BackupError> {
+        let replaces = self.fetch_backup().await?.map(|backup| backup.key_id);
+        self.start_backup(replaces).await
+    }
+
+    async fn start_backup(
+        &self,
+        replaces: Option<BackupKeyId>,
+    ) -> Result<RecoveryKey, BackupError> {
+        let _exclusive = self.backup.exclusive.lock().await;
+        self.stored_backup().await?;
+        let recovery_key = RecoveryKey::generate();
+        let key = BackupKey::derive(&recovery_key);
+        let request = CreateKeyBackupRequest { key_id: key.id(), replaces };
+        match self.backup_request(Method::PUT, BACKUP_PATH, Some(json!(request))).await {
+            Err(error) if error.code() == Some(ProblemCode::Conflict) => {
+                return Err(BackupError::AlreadyExists);
+            }
+            other => other?,
+        }
+        self.switch_backup(StoredBackup { key: Some(key), ..StoredBackup::default() }).await?;
+        Ok(recovery_key)
+    }
+
+    /// Gives this device the recovery key, and restores the backup's messages and verified contacts.
+    /// From then on the device also uploads its own. Keep reading the inbox during the call.
+    ///
+    /// # Errors
+    /// [`BackupError::WrongKey`], [`BackupError::NotFound`], or another [`BackupError`]. Once the key
+    /// is accepted, an interrupted restore continues in the background, even after a restart.
+    pub async fn restore_backup(
+        &self,
+        recovery_key: &RecoveryKey,
+    ) -> Result<RestoreReport, BackupError> {
+        let _exclusive = self.backup.exclusive.lock().await;
+        self.stored_backup().await?;
+        let key = BackupKey::derive(recovery_key);
+        if self.fetch_backup().await?.ok_or(BackupError::NotFound)?.key_id != key.id() {
+            return Err(BackupError::WrongKey);
+        }
+        let stored =
+            StoredBackup { key: Some(key.clone()), needs_restore: true, was_stopped: false };
+        self.switch_backup(stored).await?;
+        let report = BackupSync { client: self, key }.restore().await;
+        self.stop_if_replaced(report).await
+    }
+
+    /// Deletes the user's backup with all its entries. The devices keep their messages.
+    ///
+    /// # Errors
+    /// A [`BackupError`]. Repeating the call is safe.
+    pub async fn delete_backup(&self) -> Result<(), BackupError> {
+        let _exclusive = self.backup.exclusive.lock().await;
+        self.stored_backup().await?;
+        match self.backup_request(Method::DELETE, BACKUP_PATH, None).await {
+            Ok(()) | Err(RestError::Refused { status: 404, .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+        self.switch_backup(StoredBackup::default()).await
+    }
+
+    /// Uploads what is due now, instead of in the background. Does nothing without a backup key.
+    ///
+    /// # Errors
+    /// A [`BackupError`].
+    pub async fn flush_backup(&self) -> Result<(), BackupError> {
+        self.sync_backup(false).await
+    }
+
+    /// Returns the state of the backup, as the cluster and this device see it.
+    ///
+    /// # Errors
+    /// A [`BackupError`] if the cluster cannot be asked.
+    pub async fn backup_status(&self) -> Result<BackupStatus, BackupError> {
+        let (stored, current) = (self.stored_backup().await?, self.fetch_backup().await?);
+        let state = match (&stored.key, &current) {
+            (Some(key), Some(current)) if key.id() == current.key_id => BackupState::Active,
+            _ if stored.key.is_some() || stored.was_stopped => BackupState::Stopped,
+            (_, Some(_)) => BackupState::Locked,
+            (_, None) => BackupState::Absent,
+        };
+        let pending = self.query_store(move |store| {
+            let mut pending = store.marked(BackupMark::Due, usize::MAX)?.len();
+            if state != BackupState::Active {
+                pending += store.marked(BackupMark::Uploaded, usize::MAX)?.len();
+            }
+            Ok(pending)
+        });
+        let pending = pending.await?;
+        let (entries, bytes) = current.map_or((0, 0), |backup| (backup.entries, backup.bytes));
+        Ok(BackupStatus { state, entries, bytes, pending, last_error: self.backup.last_error() })
+    }
+
+    /// Returns what [signing out](Client::logout) and deleting the store would lose. Call
+    /// [`Client::flush_backup`] first, so that the latest messages do not count.
+    ///
+    /// # Errors
+    /// A [`BackupError`] if the cluster cannot be asked.
+    pub async fn sign_out_risk(&self) -> Result<SignOutRisk, BackupError> {
+        let status = self.backup_status().await?;
+        let list: SessionList = self.fetch_json("/v1/sessions").await?;
+        Ok(SignOutRisk {
+            is_last_device: list.sessions.iter().all(|session| session.current),
+            has_backup: status.state == BackupState::Active,
+            not_backed_up: status.pending,
+        })
+    }
+
+    /// Brings the backup up to date. With `download`, also looks for what other devices uploaded.
+    async fn sync_backup(&self, download: bool) -> Result<(), BackupError> {
+        let _exclusive = self.backup.exclusive.lock().await;
+        let stored = self.stored_backup().await?;
+        let Some(key) = stored.key else { return Ok(()) };
+        let result = BackupSync { client: self, key }.run(download, stored.needs_restore).await;
+        self.stop_if_replaced(result).await
+    }
+
+    async fn stop_if_replaced<T>(&self, result: Result<T, BackupError>) -> Result<T, BackupError> {
+        if matches!(result, Err(BackupError::Replaced)) {
+            self.switch_backup(StoredBackup { was_stopped: true, ..StoredBackup::default() })
+                .await?;
+            self.commit(Vec::new(), vec![ClientEvent::BackupStopped]).await?;
+        }
+        result
+    }
+
+    async fn stored_backup(&self) -> Result<StoredBackup, BackupError> {
+        self.with_keys(|keys| keys.backup()).await?.ok_or(BackupError::NoKeys)
+    }
+
+    async fn store_backup(&self, stored: StoredBackup) -> Result<(), BackupError> {
+        self.with_keys(move |keys| keys.set_backup(&stored)).await?.ok_or(BackupError::NoKeys)?;
+        Ok(self.commit(Vec::new(), Vec::new()).await?)
+    }
+
+    /// Changes the backup that the device uses. The marks are reset first, so that a crash in
+    /// between cannot make a message count as uploaded to the new backup.
+    async fn switch_backup(&self, stored: StoredBackup) -> Result<(), BackupError> {
+        self.commit(vec![Record::BackupReset], Vec::new()).await?;
+        self.store_backup(stored).await?;
+        self.backup.request_download();
+        Ok(())
+    }
+
+    async fn fetch_backup(&self) -> Result<Option<KeyBackup>, RestError> {
+        match self.fetch_json(BACKUP_PATH).await {
+            Err(RestError::Refused { status: 404, .. }) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+
+    async fn backup_request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> Result<(), RestError> {
+        let (method, body) = (&method, &body);
+        let response = self.with_token(|rest, token| async move {
+            rest.request_json(method.clone(), path, Some(&token), body.clone()).await
+        });
+        response.await.map(drop)
+    }
+}

@@ -1,0 +1,282 @@
+//! The requests that bring a backup and the device's store up to date with each other.
+//!
+//! A mark is cleared only after the cluster has acknowledged its request, so every step can be
+//! interrupted and repeated.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use api_types::key_backup::{KeyBackupEntry, KeyBackupPage, UpdateKeyBackupRequest};
+use chat::{CanonicalId, ConversationId, Seq};
+use proto::ProblemCode;
+use serde_json::json;
+use transport::http::Method;
+
+use super::entries::{
+    self, BATCH_ENTRIES_MAX, CONTACT_PREFIX, ENTRY_ID_BYTES_MAX, MESSAGE_PREFIX, MessageEntry,
+    RestorePlan, message_entry_id, parse_message_entry_id,
+};
+use super::{BackupError, BackupKey, RestoreReport, StoredBackup};
+use crate::rest::encode_segment;
+use crate::store::{BackupMark, Record};
+use crate::{
+    Client, ClientEvent, Consistency, HistoryQuery, MessagePage, Recipient, RequestError, RestError,
+};
+
+const ENTRIES_PATH: &str = "/v1/users/me/key-backup/entries";
+/// The largest page of history.
+const HISTORY_PAGE_MESSAGES: u32 = 100;
+
+/// A client with the key of its backup. The caller holds the backup's lock.
+pub(super) struct BackupSync<'a> {
+    pub(super) client: &'a Client,
+    pub(super) key: BackupKey,
+}
+
+impl BackupSync<'_> {
+    /// Handles all marks. Deletions go first, because they work even when the quota is exceeded.
+    pub(super) async fn run(&self, download: bool, needs_restore: bool) -> Result<(), BackupError> {
+        self.delete_obsolete().await?;
+        if download && needs_restore {
+            self.restore().await?;
+        } else if download {
+            self.download_contacts().await?;
+            self.fill_missing().await?;
+        }
+        self.upload_contacts().await?;
+        self.upload_messages().await
+    }
+
+    /// Reads every entry.
+    pub(super) async fn restore(&self) -> Result<RestoreReport, BackupError> {
+        let mut report = RestoreReport { restored: 0, damaged: self.download_contacts().await? };
+        let mut after = Some(String::new());
+        while let Some(position) = after {
+            let page = self.list(MESSAGE_PREFIX, &position, BATCH_ENTRIES_MAX).await?;
+            self.restore_entries(&page.entries, &mut report).await?;
+            after = page.next;
+        }
+        let key = Some(self.key.clone());
+        self.client.store_backup(StoredBackup { key, ..StoredBackup::default() }).await?;
+        Ok(report)
+    }
+
+    /// Reads the entries of the stored messages that this device cannot decrypt.
+    async fn fill_missing(&self) -> Result<(), BackupError> {
+        let mut missing: BTreeSet<CanonicalId> =
+            self.marked(BackupMark::Missing).await?.into_iter().collect();
+        let mut report = RestoreReport::default();
+        while let Some(first) = missing.first().copied() {
+            let last = CanonicalId { seq: Seq(u64::MAX), ..first };
+            let limit = missing.range(..=last).take(BATCH_ENTRIES_MAX).count();
+            let before = CanonicalId { seq: Seq(first.seq.0.saturating_sub(1)), ..first };
+            let prefix = conversation_prefix(first.conversation);
+            let mut page = self.list(&prefix, &message_entry_id(before), limit).await?;
+            page.entries.retain(|entry| {
+                parse_message_entry_id(&entry.id).is_some_and(|id| missing.contains(&id))
+            });
+            self.restore_entries(&page.entries, &mut report).await?;
+            let covered = page.next.as_deref().and_then(parse_message_entry_id).unwrap_or(last);
+            missing.retain(|id| *id > covered.max(first));
+        }
+        if report.damaged > 0 {
+            tracing::warn!(entries = report.damaged, "key backup: skipped damaged entries");
+        }
+        Ok(())
+    }
+
+    /// Fills the messages of these entries, after reading them from the cluster's history.
+    async fn restore_entries(
+        &self,
+        encrypted: &[KeyBackupEntry],
+        report: &mut RestoreReport,
+    ) -> Result<(), BackupError> {
+        let mut remaining: VecDeque<MessageEntry> = VecDeque::new();
+        for entry in encrypted {
+            match entries::decrypt_message(&self.key, &self.client.user, entry) {
+                Some(decrypted) => remaining.push_back(decrypted),
+                None => report.damaged += 1,
+            }
+        }
+        let mut changed = BTreeSet::new();
+        while let Some(first) = remaining.front().map(|(id, _)| *id) {
+            let page = self.history_from(first).await?;
+            let end = page.messages.last().map_or(Seq(u64::MAX), |message| Seq(message.seq));
+            let covered = first..=CanonicalId { seq: end.max(first.seq), ..first };
+            let count = remaining.iter().take_while(|(id, _)| covered.contains(id)).count();
+            let mut plan = RestorePlan::default();
+            remaining.drain(..count).for_each(|entry| plan.add(entry, &page));
+            report.restored += plan.restored;
+            if plan.restored > 0 {
+                changed.insert(first.conversation);
+            }
+            self.client.commit(plan.records, Vec::new()).await?;
+            self.update(Vec::new(), plan.obsolete).await?;
+        }
+        if !changed.is_empty() {
+            let event = |conversation| ClientEvent::MessagesRestored { conversation };
+            let events: Vec<ClientEvent> = changed.into_iter().map(event).collect();
+            self.client.commit(Vec::new(), events).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads, and thereby stores, the page that starts at `first`. It is empty if the user may no
+    /// longer read the conversation.
+    async fn history_from(&self, first: CanonicalId) -> Result<MessagePage, RequestError> {
+        let query = HistoryQuery {
+            conversation: Recipient::Conversation(first.conversation),
+            after: Seq(first.seq.0.saturating_sub(1)),
+            before: None,
+            limit: HISTORY_PAGE_MESSAGES,
+            consistency: Consistency::Linearizable,
+        };
+        match self.client.history(query).await {
+            Err(RequestError::Refused(_)) => {
+                Ok(MessagePage { messages: Vec::new(), last_seq: Seq(0), expired: Seq(0) })
+            }
+            other => other,
+        }
+    }
+
+    /// Merges the backup's contacts into the device's. Returns the number of damaged entries.
+    async fn download_contacts(&self) -> Result<usize, BackupError> {
+        let (mut after, mut damaged) = (Some(String::new()), 0);
+        while let Some(position) = after {
+            let page = self.list(CONTACT_PREFIX, &position, BATCH_ENTRIES_MAX).await?;
+            for entry in &page.entries {
+                let Some((user, contact)) =
+                    entries::decrypt_contact(&self.key, &self.client.user, entry)
+                else {
+                    damaged += 1;
+                    continue;
+                };
+                self.client.with_keys(move |keys| keys.merge_contact(user, &contact)).await?;
+            }
+            if !page.entries.is_empty() {
+                self.client.commit(Vec::new(), Vec::new()).await?;
+            }
+            after = page.next;
+        }
+        Ok(damaged)
+    }
+
+    async fn upload_contacts(&self) -> Result<(), BackupError> {
+        let due = self.client.with_keys(|keys| keys.contacts_to_upload()).await?;
+        if due.is_none_or(|due| due.is_empty()) {
+            return Ok(());
+        }
+        // Another device may have uploaded a later version, which must not be overwritten.
+        self.download_contacts().await?;
+        let due = self.client.with_keys(|keys| keys.contacts_to_upload()).await?;
+        for (user, contact) in due.unwrap_or_default() {
+            let id = format!("{CONTACT_PREFIX}{user}");
+            if id.len() <= ENTRY_ID_BYTES_MAX {
+                let entry = entries::encrypt(&self.key, &self.client.user, id, &contact);
+                self.update(vec![entry], Vec::new()).await?;
+            } else {
+                tracing::warn!(%user, "key backup: the id of a verified contact is too long");
+            }
+            self.client.with_keys(move |keys| keys.merge_contact(user, &contact)).await?;
+        }
+        Ok(())
+    }
+
+    async fn upload_messages(&self) -> Result<(), BackupError> {
+        loop {
+            let (batch, has_more) = self.client.query_store(entries::next_upload).await?;
+            let (mut put, mut ids) = (Vec::new(), Vec::new());
+            for (id, content) in batch {
+                let entry_id = message_entry_id(id);
+                put.push(entries::encrypt(&self.key, &self.client.user, entry_id, &content));
+                ids.push(id);
+            }
+            self.update(put, Vec::new()).await?;
+            self.clear_marks(&ids, BackupMark::Due).await?;
+            if !has_more {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Deletes the entries of deleted and expired messages.
+    async fn delete_obsolete(&self) -> Result<(), BackupError> {
+        let deleted = self.marked(BackupMark::Deleted).await?;
+        for ids in deleted.chunks(BATCH_ENTRIES_MAX) {
+            let delete: Vec<String> = ids.iter().copied().map(message_entry_id).collect();
+            self.update(Vec::new(), delete).await?;
+            self.clear_marks(ids, BackupMark::Deleted).await?;
+        }
+        for last in self.marked(BackupMark::Expired).await? {
+            let (prefix, end) = (conversation_prefix(last.conversation), message_entry_id(last));
+            let mut after = Some(String::new());
+            while let Some(position) = after {
+                let page = self.list(&prefix, &position, BATCH_ENTRIES_MAX).await?;
+                let mut delete: Vec<String> = page.entries.into_iter().map(|it| it.id).collect();
+                delete.retain(|id| *id <= end);
+                self.update(Vec::new(), delete).await?;
+                after = page.next.filter(|next| *next < end);
+            }
+            self.clear_marks(&[last], BackupMark::Expired).await?;
+        }
+        Ok(())
+    }
+
+    async fn marked(&self, mark: BackupMark) -> Result<Vec<CanonicalId>, RequestError> {
+        self.client.query_store(move |store| store.marked(mark, usize::MAX)).await
+    }
+
+    async fn clear_marks(&self, ids: &[CanonicalId], mark: BackupMark) -> Result<(), RequestError> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let records: Vec<Record> =
+            ids.iter().map(|&id| Record::BackupSynced { id, mark }).collect();
+        self.client.commit(records, Vec::new()).await
+    }
+
+    /// Returns a page of entries. Its `next`, if any, is after `after`, so that paging advances.
+    async fn list(
+        &self,
+        prefix: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<KeyBackupPage, BackupError> {
+        let mut path = format!("{ENTRIES_PATH}?prefix={}&limit={limit}", encode_segment(prefix));
+        if !after.is_empty() {
+            path = format!("{path}&after={}", encode_segment(after));
+        }
+        let page: KeyBackupPage = self.client.fetch_json(&path).await.map_err(entries_error)?;
+        if page.key_id != self.key.id() {
+            return Err(BackupError::Replaced);
+        }
+        if page.next.as_deref().is_some_and(|next| next <= after) {
+            let reason = "the pages of the key backup do not advance".to_owned();
+            return Err(RestError::InvalidResponse(reason).into());
+        }
+        Ok(page)
+    }
+
+    async fn update(
+        &self,
+        put: Vec<KeyBackupEntry>,
+        delete: Vec<String>,
+    ) -> Result<(), BackupError> {
+        if put.is_empty() && delete.is_empty() {
+            return Ok(());
+        }
+        let body = json!(UpdateKeyBackupRequest { key_id: self.key.id(), put, delete });
+        let result = self.client.backup_request(Method::PATCH, ENTRIES_PATH, Some(body)).await;
+        result.map_err(entries_error)
+    }
+}
+
+fn conversation_prefix(conversation: ConversationId) -> String {
+    format!("{MESSAGE_PREFIX}{conversation}/")
+}
+
+fn entries_error(error: RestError) -> BackupError {
+    match error.code() {
+        Some(ProblemCode::Conflict | ProblemCode::NotFound) => BackupError::Replaced,
+        _ => BackupError::Rest(error),
+    }
+}

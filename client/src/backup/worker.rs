@@ -1,0 +1,133 @@
+//! The background task of the key backup. It uploads shortly after messages change, and looks for
+//! other devices' entries at growing intervals.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use proto::frames;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::BackupError;
+use crate::store::index::initial_mark;
+use crate::store::{BackupMark, Record};
+use crate::task::Command;
+use crate::{Client, RequestError};
+
+/// Changes within this delay share one request.
+const BATCH_DELAY: Duration = Duration::from_millis(250);
+/// The first interval between downloads after an unreadable message, and the first delay after a
+/// failure. Both double up to [`INTERVAL_MAX`].
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const INTERVAL_MAX: Duration = Duration::from_secs(300);
+
+/// State shared by the client's handles, its task and the backup's task.
+#[derive(Debug, Default)]
+pub(crate) struct BackupSignals {
+    /// Held during every operation on the backup, so that none uses a key that another replaces.
+    pub(super) exclusive: tokio::sync::Mutex<()>,
+    changed: Notify,
+    wants_download: AtomicBool,
+    error: Mutex<Option<BackupError>>,
+}
+
+impl BackupSignals {
+    /// Signals that there may be something to upload or delete.
+    pub(crate) fn wake(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Wakes the task if these store records may change a mark.
+    pub(crate) fn on_records(&self, records: &[Record]) {
+        let changes_messages = |record: &Record| {
+            matches!(
+                record,
+                Record::Message(_)
+                    | Record::Sent { .. }
+                    | Record::Change(_)
+                    | Record::Expired { .. }
+            )
+        };
+        if records.iter().any(changes_messages) {
+            self.wake();
+        }
+    }
+
+    /// Schedules a download if the backup may have one of these messages that the device lacks.
+    pub(crate) fn on_messages_read(&self, messages: &[frames::Message]) {
+        if messages.iter().any(|message| initial_mark(message) == Some(BackupMark::Missing)) {
+            self.request_download();
+        }
+    }
+
+    pub(super) fn request_download(&self) {
+        self.wants_download.store(true, Ordering::Relaxed);
+        self.wake();
+    }
+
+    pub(super) fn last_error(&self) -> Option<BackupError> {
+        self.error().clone()
+    }
+
+    fn error(&self) -> MutexGuard<'_, Option<BackupError>> {
+        self.error.lock().expect("lock is not poisoned")
+    }
+}
+
+/// Starts the task. It ends with the client's task, and keeps that alive only during a round.
+pub(crate) fn spawn_worker(client: &Client) {
+    let (commands, mut credentials) = (client.commands.downgrade(), client.watch_credentials());
+    let mut detached = client.clone();
+    detached.commands = mpsc::channel(1).0;
+    tokio::spawn(async move {
+        // The channel closes when the client's task ends.
+        let stopped = async move { while credentials.changed().await.is_ok() {} };
+        tokio::select! {
+            () = Box::pin(run(detached, commands)) => {}
+            () = stopped => {}
+        }
+    });
+}
+
+/// `detached` is a handle without a channel to the client's task.
+async fn run(detached: Client, commands: mpsc::WeakSender<Command>) {
+    let signals = &detached.backup;
+    let (mut download_at, mut interval, mut retry_delay) =
+        (Instant::now(), INTERVAL_MIN, INTERVAL_MIN);
+    loop {
+        sleep(BATCH_DELAY).await;
+        if signals.wants_download.swap(false, Ordering::Relaxed) {
+            (download_at, interval) = (Instant::now(), INTERVAL_MIN);
+        }
+        let download = download_at <= Instant::now();
+        let result = {
+            let Some(commands) = commands.upgrade() else { return };
+            let mut client = detached.clone();
+            client.commands = commands;
+            client.sync_backup(download).await
+        };
+        *signals.error() = result.clone().err();
+        if download {
+            // The download's own history reads must not schedule the next one.
+            signals.wants_download.store(false, Ordering::Relaxed);
+        }
+        match result {
+            Err(BackupError::Request(RequestError::Stopped)) => return,
+            Err(error) => {
+                tracing::warn!(%error, "key backup: cannot synchronise with the cluster");
+                sleep(retry_delay).await;
+                retry_delay = (retry_delay * 2).min(INTERVAL_MAX);
+            }
+            Ok(()) => {
+                retry_delay = INTERVAL_MIN;
+                if download {
+                    download_at = Instant::now() + interval;
+                    interval = (interval * 2).min(INTERVAL_MAX);
+                }
+                // A timeout means that the next download is due.
+                let _ = timeout_at(download_at, signals.changed.notified()).await;
+            }
+        }
+    }
+}

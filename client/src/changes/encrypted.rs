@@ -1,0 +1,167 @@
+//! Sends edits and reactions in an encrypted conversation, as messages with a relation.
+//!
+//! The cluster cannot check them, so this module refuses what the other members would ignore.
+
+use api_types::changes::AppliedChange;
+use api_types::scalars::ChangeId;
+use chat::limits::REACTION_BYTES_MAX;
+use chat::{CanonicalId, ConversationId, MessageId, MessageOp, Seq, Timestamp};
+use proto::ProblemCode;
+use proto::frames::{self, Problem, Relation, RelationKind};
+
+use crate::{
+    Client, Consistency, EncryptionStatus, HistoryQuery, OutgoingMessage, Recipient, RequestError,
+    RestError, SendError, encryption_status, relations, timeline,
+};
+
+/// An edit with its new text, or a reaction.
+pub(super) struct RelationOp {
+    kind: RelationKind,
+    text: String,
+}
+
+impl RelationOp {
+    /// Returns `None` for a deletion, which the cluster performs in any conversation.
+    pub(super) fn new(op: &MessageOp) -> Option<RelationOp> {
+        let (kind, text) = match op {
+            MessageOp::Edit(text) => (RelationKind::Edit, text),
+            MessageOp::React(reaction) => (RelationKind::Reaction, reaction),
+            MessageOp::Delete => return None,
+        };
+        Some(RelationOp { kind, text: text.clone() })
+    }
+}
+
+impl Client {
+    /// Whether this device knows that a change to `target` must be encrypted.
+    pub(super) async fn needs_relation(&self, target: CanonicalId) -> bool {
+        if self.is_known_encrypted(target.conversation).await {
+            return true;
+        }
+        let stored = self.query_store(move |store| timeline::message(store, target)).await;
+        matches!(stored, Ok(Some(it)) if EncryptionStatus::of(&it) != EncryptionStatus::Plaintext)
+            && self.mark_encrypted(target.conversation).await
+    }
+
+    /// Whether `result` shows that the conversation is encrypted, and the client has keys to follow.
+    pub(super) async fn learns_encryption(
+        &self,
+        conversation: ConversationId,
+        result: &Result<AppliedChange, RestError>,
+    ) -> bool {
+        let code = result.as_ref().err().and_then(RestError::code);
+        code == Some(ProblemCode::EncryptedOnly) && self.mark_encrypted(conversation).await
+    }
+
+    async fn mark_encrypted(&self, conversation: ConversationId) -> bool {
+        let marked = self.with_keys(move |keys| keys.mark_encrypted(conversation)).await;
+        matches!(marked, Ok(Some(Ok(()))))
+    }
+
+    pub(super) async fn send_relation(
+        &self,
+        id: CanonicalId,
+        op: RelationOp,
+        change_id: &MessageId,
+    ) -> Result<AppliedChange, RestError> {
+        let applied = |at: Timestamp| AppliedChange {
+            change_id: ChangeId(change_id.to_string()),
+            conversation_id: id.conversation.into(),
+            sequence: id.seq.0,
+            canonical_id: id.into(),
+            change: 0,
+            timestamp: at.into(),
+        };
+        if let Some(at) = self.earlier_attempt(id, change_id).await? {
+            return Ok(applied(at));
+        }
+        let target = self.find_target(id).await?;
+        check(&op, &target, self.user.as_str())?;
+        let (sender, message_id) = (target.sender, target.message_id);
+        let relation = Relation { kind: op.kind.into(), seq: id.seq.0, sender, message_id };
+        let message = OutgoingMessage {
+            to: Recipient::Conversation(id.conversation),
+            message_id: Some(change_id.clone()),
+            body: relations::outgoing_body(&relation, op.text),
+        };
+        match self.send_message(message).await {
+            Ok(receipt) => Ok(applied(receipt.at)),
+            Err(SendError::Refused(problem)) => Err(refused(problem)),
+            Err(error @ (SendError::Pending | SendError::Unknown)) => {
+                Err(RestError::Unknown(error.to_string()))
+            }
+            Err(error) => Err(RestError::Unavailable(error.to_string())),
+        }
+    }
+
+    /// Returns when an earlier call with this id was stored. Encrypting the change again would give
+    /// a different ciphertext, which the cluster refuses as a conflict.
+    async fn earlier_attempt(
+        &self,
+        id: CanonicalId,
+        change_id: &MessageId,
+    ) -> Result<Option<Timestamp>, RestError> {
+        let stored = self.query_store(move |store| {
+            Ok((store.pending()?, store.relations(id.conversation, id.seq, id.seq)?))
+        });
+        let (pending, sent) = stored.await.map_err(request_error)?;
+        if pending.iter().any(|send| send.request.message_id == *change_id) {
+            return Err(RestError::Unknown(SendError::Pending.to_string()));
+        }
+        let device = self.credentials().device.0;
+        let same =
+            sent.iter().find(|it| it.device == device && it.message_id == change_id.as_str());
+        Ok(same.map(|relation| Timestamp(relation.at_ms)))
+    }
+
+    /// Returns the message from the store or, if it is not there, from the cluster.
+    async fn find_target(&self, id: CanonicalId) -> Result<frames::Message, RestError> {
+        let stored = self.query_store(move |store| timeline::message(store, id)).await;
+        if let Some(target) = stored.map_err(request_error)? {
+            return Ok(target);
+        }
+        let query = HistoryQuery {
+            conversation: Recipient::Conversation(id.conversation),
+            after: Seq(id.seq.0.saturating_sub(1)),
+            before: None,
+            limit: 1,
+            consistency: Consistency::Linearizable,
+        };
+        let mut page = self.history(query).await.map_err(request_error)?;
+        let target = page.messages.pop().filter(|message| message.seq == id.seq.0);
+        target.ok_or_else(|| refusal(ProblemCode::NoSuchMessage, "there is no such message"))
+    }
+}
+
+fn check(op: &RelationOp, target: &frames::Message, user: &str) -> Result<(), RestError> {
+    if encryption_status::is_deleted(target) {
+        Err(refusal(ProblemCode::MessageDeleted, "the message was deleted"))
+    } else if !relations::is_valid_target(target) {
+        Err(refusal(ProblemCode::NotAllowed, "a key change, edit or reaction cannot be changed"))
+    } else if op.kind == RelationKind::Edit && target.sender != user {
+        Err(refusal(ProblemCode::NotAllowed, "only its sender can edit a message"))
+    } else if op.kind == RelationKind::Reaction && op.text.len() > REACTION_BYTES_MAX {
+        let detail = format!("a reaction has at most {REACTION_BYTES_MAX} bytes");
+        Err(refusal(ProblemCode::TooLarge, &detail))
+    } else {
+        Ok(())
+    }
+}
+
+fn refusal(code: ProblemCode, detail: &str) -> RestError {
+    let (code, detail) = (code.as_str().to_owned(), detail.to_owned());
+    refused(Problem { code, detail, ..Problem::default() })
+}
+
+/// Returns a refusal with the status that the REST API gives its code.
+fn refused(problem: Problem) -> RestError {
+    let status = problem.known_code().unwrap_or(ProblemCode::InvalidRequest).status();
+    RestError::Refused { status, problem }
+}
+
+fn request_error(error: RequestError) -> RestError {
+    match error {
+        RequestError::Refused(problem) => refused(problem),
+        other => RestError::Unavailable(other.to_string()),
+    }
+}

@@ -1,0 +1,137 @@
+//! Edits and reactions in encrypted conversations.
+//!
+//! Each is an encrypted message with a [`Relation`] to its target. The store keeps both as they
+//! were sent, and readers [`fold`] the relations into the target. The result therefore does not
+//! depend on the order in which the messages reached the device.
+
+use chat::limits::REACTION_BYTES_MAX;
+use chat::{Body, MlsContent, Seq};
+use prost::Message as _;
+use proto::frames::{self, MessageState, Relation, RelationKind, change_kind::Kind};
+
+use crate::{EncryptionStatus, encryption_status};
+
+/// Returns the body with which a relation waits in the outbox. [`Body`] has no field for it, so it
+/// takes the place of the ciphertext until the message is encrypted.
+#[cfg(feature = "mls")]
+pub(crate) fn outgoing_body(relation: &Relation, text: String) -> Body {
+    let content = MlsContent::Message(relation.encode_to_vec());
+    let payload = chat::EncryptedPayload { epoch: chat::Epoch(0), content, silent: true };
+    Body { text, encrypted: Some(payload.into()), ..Body::default() }
+}
+
+/// Returns the relation of a body in the outbox, if it has one.
+pub(crate) fn outgoing_relation(body: &Body) -> Option<Relation> {
+    let payload = body.encrypted.as_ref().filter(|payload| payload.silent)?;
+    let MlsContent::Message(bytes) = &payload.content else { return None };
+    Relation::decode(bytes.as_slice()).ok()
+}
+
+/// Returns the content that the members see of a body in the outbox.
+pub(crate) fn outgoing_content(body: Body) -> frames::MessageBody {
+    let relation = outgoing_relation(&body);
+    let content = frames::MessageBody::from(body);
+    match relation {
+        Some(_) => frames::MessageBody { relation, sealed: None, ..content },
+        None => content,
+    }
+}
+
+fn relation_of(message: &frames::Message) -> Option<&Relation> {
+    let is_relation = EncryptionStatus::of(message) == EncryptionStatus::Relation;
+    message.body.as_ref()?.relation.as_ref().filter(|_| is_relation)
+}
+
+/// Returns the seq of the earlier message that a relation names.
+pub(crate) fn target_seq(message: &frames::Message) -> Option<Seq> {
+    let seq = relation_of(message)?.seq;
+    (1..message.seq).contains(&seq).then_some(Seq(seq))
+}
+
+/// Drops the plaintext of a relation. The message remains a relation, so it stays hidden.
+pub(crate) fn erase(message: &mut frames::Message) {
+    let body = frames::MessageBody { relation: Some(Relation::default()), ..Default::default() };
+    message.body = Some(encryption_status::decrypted_body(0, body));
+}
+
+pub(crate) fn is_erased(message: &frames::Message) -> bool {
+    relation_of(message).is_some_and(|relation| *relation == Relation::default())
+}
+
+/// Empties the text of a relation, so that an application cannot mistake it for a message.
+pub(crate) fn hide_text(message: &mut frames::Message) {
+    if let (EncryptionStatus::Relation, Some(body)) =
+        (EncryptionStatus::of(message), &mut message.body)
+    {
+        let (relation, sealed) = (body.relation.take(), body.sealed.take());
+        *body = frames::MessageBody { relation, sealed, ..frames::MessageBody::default() };
+    }
+}
+
+/// Whether a message can be edited or reacted to.
+pub(crate) fn is_valid_target(message: &frames::Message) -> bool {
+    let status = EncryptionStatus::of(message);
+    !matches!(status, EncryptionStatus::Handshake | EncryptionStatus::Relation)
+        && !encryption_status::is_deleted(message)
+}
+
+/// Returns what the relation `message` does to `target`, or `None` if it must be ignored.
+pub(crate) fn effect(message: &frames::Message, target: &frames::Message) -> Option<Kind> {
+    let (relation, seq) = (relation_of(message)?, target_seq(message)?.0);
+    let names_target = seq == target.seq
+        && relation.sender == target.sender
+        && relation.message_id == target.message_id;
+    if !names_target || !is_valid_target(target) {
+        return None;
+    }
+    let text = message.body.as_ref()?.text.clone();
+    let is_readable = !matches!(EncryptionStatus::of(target), EncryptionStatus::Unreadable(_));
+    match relation.kind() {
+        RelationKind::Edit if message.sender == target.sender && is_readable => {
+            Some(Kind::Edited(frames::Edited { seq, text: Some(text) }))
+        }
+        RelationKind::Reaction if text.len() <= REACTION_BYTES_MAX => {
+            Some(Kind::Reacted(frames::Reacted { seq, reaction: text }))
+        }
+        RelationKind::Edit | RelationKind::Reaction | RelationKind::Unspecified => None,
+    }
+}
+
+/// Applies `relations` to their targets among `messages`. Both are in ascending order of seq.
+pub(crate) fn fold(messages: &mut [frames::Message], relations: &[frames::Message]) {
+    for message in messages.iter_mut() {
+        hide_text(message);
+        // The cluster accepts no edit or reaction for an encrypted message, so any is forged.
+        if EncryptionStatus::of(message) != EncryptionStatus::Plaintext
+            && let Some(state) = &mut message.state
+        {
+            (state.edits, state.edited_at_ms) = (0, 0);
+            state.reactions.clear();
+        }
+    }
+    for relation in relations {
+        let Some(seq) = target_seq(relation) else { continue };
+        if let Ok(index) = messages.binary_search_by_key(&seq.0, |message| message.seq) {
+            apply(relation, &mut messages[index]);
+        }
+    }
+}
+
+fn apply(relation: &frames::Message, target: &mut frames::Message) {
+    match effect(relation, target) {
+        Some(Kind::Edited(edited)) => {
+            let state = target.state.get_or_insert_with(MessageState::default);
+            (state.edits, state.edited_at_ms) = (state.edits.saturating_add(1), relation.at_ms);
+            target.body.get_or_insert_default().text = edited.text.unwrap_or_default();
+        }
+        Some(Kind::Reacted(reacted)) => {
+            let state = target.state.get_or_insert_with(MessageState::default);
+            state.reactions.retain(|reaction| reaction.user != relation.sender);
+            if !reacted.reaction.is_empty() {
+                let (user, text) = (relation.sender.clone(), reacted.reaction);
+                state.reactions.push(frames::Reaction { user, text, change: 0 });
+            }
+        }
+        _ => {}
+    }
+}

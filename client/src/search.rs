@@ -1,0 +1,122 @@
+//! Search over all conversations: the cluster searches the plaintext ones, and the device searches
+//! what it has stored of the encrypted ones.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+use api_types::messages::SearchPage;
+use chat::{CanonicalId, ConversationId, Seq, Timestamp};
+use proto::frames;
+use proto::spec_json::parse_rfc3339;
+
+use crate::{Client, Recipient, RequestError, timeline};
+
+/// A message that matches a query.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SearchHit {
+    /// The message's id.
+    pub id: CanonicalId,
+    /// The user who sent it.
+    pub sender: String,
+    /// The group or user that it was sent to.
+    pub recipient: String,
+    /// When it was stored, by the cluster's clock.
+    pub at: Timestamp,
+    /// Its current text.
+    pub text: String,
+}
+
+/// The result of [`Client::search_messages`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SearchResults {
+    /// The matching messages, newest first.
+    pub hits: Vec<SearchHit>,
+    /// False if the cluster did not search all of its conversations, for example while offline.
+    pub complete: bool,
+}
+
+impl Client {
+    /// Like [`Client::search`], but also searches the encrypted conversations in the device's store.
+    /// There, every word of `query` must occur somewhere in the text, in any case.
+    ///
+    /// The query is sent to the cluster, unless `scope` is a conversation that this device knows to
+    /// be encrypted.
+    ///
+    /// # Errors
+    /// A [`RequestError`] if the store cannot be read. A failure of the cluster only makes the
+    /// results incomplete.
+    pub async fn search_messages(
+        &self,
+        query: &str,
+        scope: Option<Recipient>,
+        limit: u32,
+    ) -> Result<SearchResults, RequestError> {
+        let only = scope.as_ref().map(|to| to.conversation(&self.user));
+        let mut conversations = Vec::new();
+        match only {
+            _ if !self.has_store => {}
+            Some(conversation) => conversations.push(conversation),
+            None => {
+                let stored = self.query_store(|store| store.conversations()).await?;
+                conversations.extend(stored.iter().map(|stored| stored.conversation));
+            }
+        }
+        let words: Vec<String> = query.split_whitespace().map(str::to_lowercase).collect();
+        let mut hits = Vec::new();
+        // One query per conversation, so that a large store does not hold up sending.
+        for conversation in conversations {
+            let words = words.clone();
+            let found = self
+                .query_store(move |store| timeline::search(store, conversation, &words))
+                .await?;
+            hits.extend(found.into_iter().map(|message| stored_hit(conversation, message)));
+            retain_newest(&mut hits, limit);
+        }
+        #[cfg(feature = "mls")]
+        if let Some(conversation) = only
+            && self.is_known_encrypted(conversation).await
+        {
+            return Ok(SearchResults { hits, complete: true });
+        }
+        let Ok(page) = self.search(query, scope, limit).await else {
+            return Ok(SearchResults { hits, complete: false });
+        };
+        hits.extend(cluster_hits(&page));
+        retain_newest(&mut hits, limit);
+        let complete = page.indexed_through.is_some() && page.unavailable.is_empty();
+        Ok(SearchResults { hits, complete })
+    }
+}
+
+fn retain_newest(hits: &mut Vec<SearchHit>, limit: u32) {
+    let mut seen = BTreeSet::new();
+    hits.retain(|hit| seen.insert(hit.id));
+    hits.sort_by_key(|hit| Reverse((hit.at, hit.id)));
+    hits.truncate(limit as usize);
+}
+
+fn stored_hit(conversation: ConversationId, message: frames::Message) -> SearchHit {
+    SearchHit {
+        id: CanonicalId { conversation, seq: Seq(message.seq) },
+        sender: message.sender,
+        recipient: if message.group.is_empty() { message.receiver } else { message.group },
+        at: Timestamp(message.at_ms),
+        text: message.body.unwrap_or_default().text,
+    }
+}
+
+fn cluster_hits(page: &SearchPage) -> Vec<SearchHit> {
+    let messages = page.messages.iter().flat_map(|batch| &batch.payload);
+    let hits = messages.filter_map(|message| {
+        let conversation = message.conversation_id.0.parse().ok()?;
+        let recipient = message.group_id.as_deref().or(message.receiver_id.as_deref());
+        Some(SearchHit {
+            id: CanonicalId { conversation, seq: Seq(message.sequence) },
+            sender: message.sender_id.0.clone(),
+            recipient: recipient.unwrap_or_default().to_owned(),
+            at: parse_rfc3339(&message.server_timestamp).unwrap_or_default(),
+            text: message.message_text.clone(),
+        })
+    });
+    hits.collect()
+}

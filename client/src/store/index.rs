@@ -1,0 +1,149 @@
+//! Index rules shared by all stores: which message a relation belongs to, and what the key backup
+//! has to do for each message. The index changes in the same transaction as the messages.
+
+use chat::{CanonicalId, ConversationId, Seq};
+use proto::frames::{self, change_kind::Kind};
+
+use super::{BackupMark, MESSAGES_PER_CONVERSATION_MAX, merge};
+use crate::encryption_status::{self, is_deleted};
+use crate::{EncryptionStatus, UnreadableReason, relations};
+
+/// A store's messages and their index. Evicting a message also removes its index row, unless that
+/// row [outlives the message](BackupMark::outlives_message).
+pub(super) trait MessageTable {
+    type Error;
+
+    fn message(&self, id: CanonicalId) -> Result<Option<frames::Message>, Self::Error>;
+
+    /// Inserts or replaces a message, without changing its index row.
+    fn put(&mut self, id: CanonicalId, message: frames::Message) -> Result<(), Self::Error>;
+
+    /// See [`Store::relations`](super::Store::relations).
+    fn related(
+        &self,
+        conversation: ConversationId,
+        first: Seq,
+        last: Seq,
+    ) -> Result<Vec<frames::Message>, Self::Error>;
+
+    /// Replaces or removes an index row: the backup mark and, for a relation, its target.
+    fn set_row(
+        &mut self,
+        id: CanonicalId,
+        row: Option<(BackupMark, Option<Seq>)>,
+    ) -> Result<(), Self::Error>;
+
+    /// Removes the conversation's index rows up to and including `last`. Returns whether there were
+    /// any.
+    fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, Self::Error>;
+}
+
+/// Returns the mark that a message gets when it reaches its current state.
+pub(crate) fn initial_mark(message: &frames::Message) -> Option<BackupMark> {
+    match EncryptionStatus::of(message) {
+        _ if is_deleted(message) || relations::is_erased(message) => Some(BackupMark::Deleted),
+        EncryptionStatus::Decrypted | EncryptionStatus::Relation => Some(BackupMark::Due),
+        EncryptionStatus::Plaintext
+        | EncryptionStatus::Handshake
+        | EncryptionStatus::Unreadable(
+            UnreadableReason::UnexpectedPlaintext | UnreadableReason::InvalidHandshake,
+        ) => None,
+        EncryptionStatus::Unreadable(_) => Some(BackupMark::Missing),
+    }
+}
+
+/// Stores `new` in the place of `old`, and updates the index.
+pub(super) fn write<T: MessageTable>(
+    table: &mut T,
+    id: CanonicalId,
+    old: Option<&frames::Message>,
+    mut new: frames::Message,
+) -> Result<(), T::Error> {
+    let target = match relations::target_seq(&new) {
+        Some(seq) => table.message(CanonicalId { seq, ..id })?,
+        None => None,
+    };
+    let was_relation = old.map(EncryptionStatus::of) == Some(EncryptionStatus::Relation);
+    if target.as_ref().is_some_and(is_deleted) || (was_relation && is_deleted(&new)) {
+        relations::erase(&mut new);
+    }
+    let (before, after) = (old.and_then(initial_mark), initial_mark(&new));
+    let (target_seq, deleted) = (relations::target_seq(&new), is_deleted(&new));
+    table.put(id, new)?;
+    match after {
+        _ if before == after => return Ok(()),
+        // A message that was never encrypted here has no entry that this device knows of.
+        Some(BackupMark::Deleted) if before.is_none() => {}
+        Some(BackupMark::Deleted) => mark_deleted(table, id)?,
+        _ => table.set_row(id, after.map(|mark| (mark, target_seq)))?,
+    }
+    if deleted { erase_relations(table, id.seq, id) } else { Ok(()) }
+}
+
+/// Applies a change to the stored message that it names.
+pub(super) fn apply_change<T: MessageTable>(
+    table: &mut T,
+    id: CanonicalId,
+    change: &frames::Change,
+) -> Result<(), T::Error> {
+    if let Some(old) = table.message(id)? {
+        let mut new = old.clone();
+        merge::apply_change(&mut new, change);
+        return write(table, id, Some(&old), new);
+    }
+    if let Some(Kind::Deleted(_)) = change.kind.as_ref().and_then(|what| what.kind.as_ref()) {
+        // Another device may have uploaded the message.
+        mark_deleted(table, id)?;
+        erase_relations(table, id.seq, id)?;
+    }
+    Ok(())
+}
+
+/// Updates the index for the expiry of all messages up to `last`. The caller then deletes them.
+pub(super) fn expire<T: MessageTable>(table: &mut T, last: CanonicalId) -> Result<(), T::Error> {
+    erase_relations(table, Seq(1), last)?;
+    if table.clear_rows(last)? {
+        table.set_row(last, Some((BackupMark::Expired, None)))?;
+    }
+    Ok(())
+}
+
+/// Fills a stored message that cannot be decrypted from its backup entry, if they match.
+pub(super) fn restore<T: MessageTable>(
+    table: &mut T,
+    id: CanonicalId,
+    entry: &frames::BackedUpMessage,
+) -> Result<(), T::Error> {
+    let Some(old) = table.message(id)? else { return Ok(()) };
+    let is_same = old.sender == entry.sender && old.message_id == entry.message_id;
+    if !is_same || initial_mark(&old) != Some(BackupMark::Missing) {
+        return Ok(());
+    }
+    let sealed = old.body.as_ref().and_then(|body| body.sealed.as_ref());
+    let epoch = sealed.map_or(0, |sealed| sealed.epoch);
+    let body = encryption_status::decrypted_body(epoch, entry.body.clone().unwrap_or_default());
+    write(table, id, Some(&old), frames::Message { body: Some(body), ..old.clone() })
+}
+
+fn mark_deleted<T: MessageTable>(table: &mut T, id: CanonicalId) -> Result<(), T::Error> {
+    // Without a backup, nothing else removes these rows.
+    if let Some(old) = id.seq.0.checked_sub(MESSAGES_PER_CONVERSATION_MAX) {
+        table.clear_rows(CanonicalId { seq: Seq(old), ..id })?;
+    }
+    table.set_row(id, Some((BackupMark::Deleted, None)))
+}
+
+/// Drops the plaintext of the relations to the messages from `first` to `last`.
+fn erase_relations<T: MessageTable>(
+    table: &mut T,
+    first: Seq,
+    last: CanonicalId,
+) -> Result<(), T::Error> {
+    for mut relation in table.related(last.conversation, first, last.seq)? {
+        let id = CanonicalId { seq: Seq(relation.seq), ..last };
+        relations::erase(&mut relation);
+        table.put(id, relation)?;
+        mark_deleted(table, id)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,242 @@
+//! Tests of what both stores do with encrypted messages: relations, backup marks, unreadable ranges
+//! and search.
+
+use proto::frames::{Relation, RelationKind, sealed::Content};
+
+use super::*;
+use crate::timeline;
+
+fn id(seq: u64) -> CanonicalId {
+    CanonicalId { conversation: direct_with("ben"), seq: Seq(seq) }
+}
+
+fn with_body(seq: u64, sender: &str, body: frames::MessageBody) -> frames::Message {
+    let base = message(seq, &format!("chain {seq}"));
+    frames::Message { sender: sender.into(), body: Some(body), ..base }
+}
+
+fn sealed(seq: u64, sender: &str, content: Content) -> Record {
+    let sealed = Some(frames::Sealed { epoch: 1, content: Some(content), silent: false });
+    let body = frames::MessageBody { sealed, ..Default::default() };
+    Record::Message(Box::new(with_body(seq, sender, body)))
+}
+
+fn ciphertext(seq: u64, sender: &str) -> Record {
+    sealed(seq, sender, Content::Message(Bytes::from_static(b"not to be read")))
+}
+
+fn decrypted(seq: u64, sender: &str, text: &str, relation: Option<Relation>) -> Record {
+    let body = frames::MessageBody { text: text.into(), relation, ..Default::default() };
+    Record::Message(Box::new(with_body(seq, sender, encryption_status::decrypted_body(1, body))))
+}
+
+/// Returns a relation to ben's message at `seq`.
+fn relation_to(kind: RelationKind, seq: u64) -> Relation {
+    Relation { kind: kind.into(), seq, sender: "ben".into(), message_id: format!("b{seq}") }
+}
+
+fn edit(seq: u64, sender: &str, target: u64, text: &str) -> Record {
+    decrypted(seq, sender, text, Some(relation_to(RelationKind::Edit, target)))
+}
+
+fn reaction(seq: u64, sender: &str, target: u64, text: &str) -> Record {
+    decrypted(seq, sender, text, Some(relation_to(RelationKind::Reaction, target)))
+}
+
+fn restored(seq: u64, sender: &str, text: &str) -> Record {
+    let body = Some(frames::MessageBody { text: text.into(), ..Default::default() });
+    let entry =
+        frames::BackedUpMessage { sender: sender.into(), message_id: format!("b{seq}"), body };
+    Record::Restored { id: id(seq), entry: Box::new(entry) }
+}
+
+/// Returns the text of each message that is displayed, with a `*` for each edit and its reactions.
+fn displayed(store: &mut dyn Store, limit: usize) -> Vec<String> {
+    let page = timeline::page(store, direct_with("ben"), None, limit).expect("read succeeds");
+    let mut texts = Vec::new();
+    for message in page.messages {
+        let status = EncryptionStatus::of(&message);
+        let mut text = message.body.unwrap_or_default().text;
+        if status == EncryptionStatus::Relation {
+            assert_eq!(text, "", "a relation has no text of its own");
+            continue;
+        }
+        let state = message.state.unwrap_or_default();
+        text.push_str(&"*".repeat(state.edits as usize));
+        for reaction in state.reactions {
+            text.push_str(&format!(" [{} {}]", reaction.user, reaction.text));
+        }
+        texts.push(text);
+    }
+    texts
+}
+
+fn marked(store: &mut dyn Store, mark: BackupMark) -> Vec<u64> {
+    store.marked(mark, usize::MAX).expect("read succeeds").iter().map(|id| id.seq.0).collect()
+}
+
+fn holds_text(store: &mut dyn Store, text: &str) -> bool {
+    let bodies = history(store).messages.into_iter().filter_map(|message| message.body);
+    bodies.map(|body| body.text).any(|stored| stored == text)
+}
+
+#[test]
+fn relations_apply_in_seq_order_however_they_arrive() {
+    let records = [
+        decrypted(1, "ben", "helo", None),
+        edit(2, "ben", 1, "hallo"),
+        reaction(3, "anna", 1, "?"),
+        edit(4, "ben", 1, "hello"),
+        reaction(5, "ben", 1, "!"),
+        reaction(6, "anna", 1, "+1"),
+        reaction(7, "ben", 1, ""),
+    ];
+    for rotation in 0..records.len() {
+        for_each_store(|store| {
+            let mut arrival = records.to_vec();
+            arrival.reverse();
+            arrival.rotate_left(rotation);
+            commit_durably(store, &arrival);
+            assert_eq!(displayed(store, 1), ["hello** [anna +1]"], "rotation {rotation}");
+            let listed = timeline::conversations(store).expect("read succeeds").remove(0);
+            assert_eq!((listed.last_message.map(|it| it.seq), listed.last_seq), (Some(1), Seq(7)));
+        });
+    }
+}
+
+#[test]
+fn hostile_relations_and_forged_reactions_are_ignored() {
+    for_each_store(|store| {
+        let renumbered = Relation { message_id: "b9".into(), ..relation_to(RelationKind::Edit, 1) };
+        let unknown = Relation { kind: 99, ..relation_to(RelationKind::Edit, 1) };
+        let records = [
+            decrypted(1, "ben", "first", None),
+            sealed(2, "ben", Content::Handshake(frames::Handshake::default())),
+            edit(3, "anna", 1, "another user's"),
+            reaction(4, "ben", 2, "to a handshake"),
+            edit(5, "ben", 4, "of a relation"),
+            edit(6, "ben", 11, "of a later message"),
+            reaction(7, "anna", 1, &"x".repeat(65)),
+            decrypted(8, "ben", "of another id", Some(renumbered)),
+            decrypted(9, "ben", "of an unknown kind", Some(unknown)),
+            edit(10, "ben", u64::MAX, "out of range"),
+            decrypted(11, "ben", "last", None),
+            change_record(1, "ben", reacted(1, "forged")),
+        ];
+        commit_durably(store, &records);
+        assert_eq!(displayed(store, 100), ["first", "", "last"]);
+        assert_eq!(displayed(store, 2), ["", "last"], "relations do not count towards the limit");
+    });
+}
+
+#[test]
+fn deleted_message_loses_its_relations_and_does_not_come_back() {
+    for_each_store(|store| {
+        commit_durably(store, &[decrypted(1, "ben", "secret", None), edit(2, "ben", 1, "early")]);
+        assert_eq!(marked(store, BackupMark::Due), [1, 2]);
+        commit_durably(store, &[change_record(1, "ben", Kind::Deleted(1))]);
+        // The upload that was in flight completes, and a later edit arrives.
+        let uploaded = Record::BackupSynced { id: id(1), mark: BackupMark::Due };
+        commit_durably(store, &[uploaded, edit(3, "ben", 1, "late"), restored(1, "ben", "secret")]);
+        assert!(!["secret", "early", "late"].iter().any(|text| holds_text(store, text)));
+        assert_eq!(displayed(store, 100), [""]);
+        assert_eq!(marked(store, BackupMark::Deleted), [1, 2]);
+        commit_durably(store, &[Record::BackupSynced { id: id(1), mark: BackupMark::Deleted }]);
+        assert_eq!(marked(store, BackupMark::Deleted), [2]);
+    });
+}
+
+#[test]
+fn expiry_erases_later_relations_and_is_marked_once() {
+    for_each_store(|store| {
+        let expired = [Record::Expired { conversation: direct_with("ben"), up_to: Seq(1) }];
+        commit_durably(store, &[decrypted(1, "ben", "old", None), edit(2, "ben", 1, "newer")]);
+        commit_durably(store, &expired);
+        commit_durably(store, &[restored(1, "ben", "old")]);
+        assert!(!holds_text(store, "old") && !holds_text(store, "newer"));
+        assert_eq!(marked(store, BackupMark::Expired), [1]);
+        assert_eq!(marked(store, BackupMark::Deleted), [2]);
+        commit_durably(store, &[Record::BackupSynced { id: id(1), mark: BackupMark::Expired }]);
+        commit_durably(store, &expired);
+        assert!(marked(store, BackupMark::Expired).is_empty());
+    });
+}
+
+#[test]
+fn entry_fills_only_an_unreadable_message_of_the_same_sender() {
+    for_each_store(|store| {
+        commit_durably(store, &[message_record(1), ciphertext(2, "ben"), ciphertext(3, "ben")]);
+        assert_eq!(marked(store, BackupMark::Missing), [2, 3]);
+        let entries = [(1, "ben"), (2, "ben"), (3, "anna"), (4, "ben")];
+        commit_durably(store, &entries.map(|(seq, sender)| restored(seq, sender, "filled")));
+        let uploaded = Record::BackupSynced { id: id(2), mark: BackupMark::Due };
+        commit_durably(store, &[uploaded, ciphertext(2, "ben")]);
+        assert_eq!(displayed(store, 100), ["text 1", "filled", ""]);
+        assert_eq!(marked(store, BackupMark::Uploaded), [2]);
+        commit_durably(store, &[Record::BackupReset]);
+        assert_eq!(marked(store, BackupMark::Due), [2]);
+        commit_durably(store, &[Record::ResetConversation(direct_with("ben"))]);
+        assert!(marked(store, BackupMark::Due).is_empty());
+    });
+}
+
+#[test]
+fn unreadable_ranges_cover_undecrypted_and_unfetched_messages_of_others() {
+    for_each_store(|store| {
+        let records = [
+            message_record(2),
+            ciphertext(5, "ben"),
+            ciphertext(6, "anna"),
+            decrypted(7, "ben", "readable", None),
+            ciphertext(8, "ben"),
+            reaction(9, "ben", 7, "+1"),
+        ];
+        commit_durably(store, &records);
+        let mut ranges = |first: u64, last: u64| -> Vec<(u64, u64)> {
+            let range = (Seq(first), Seq(last));
+            let found = timeline::unreadable(store, direct_with("ben"), &user("anna"), range);
+            found.expect("read succeeds").iter().map(|(first, last)| (first.0, last.0)).collect()
+        };
+        assert_eq!(ranges(1, 10), [(3, 5), (8, 8), (10, 10)]);
+        assert_eq!(ranges(5, 7), [(5, 5)]);
+    });
+}
+
+#[test]
+fn search_finds_the_current_text_of_encrypted_conversations_only() {
+    for_each_store(|store| {
+        let found = |store: &mut dyn Store, query: &str| -> Vec<u64> {
+            let words: Vec<String> = query.split(' ').map(str::to_owned).collect();
+            let messages = timeline::search(store, direct_with("ben"), &words);
+            messages.expect("read succeeds").iter().map(|message| message.seq).collect()
+        };
+        commit_durably(store, &[message_record(1)]);
+        assert!(found(store, "text").is_empty(), "the cluster searches this conversation");
+        commit_durably(
+            store,
+            &[decrypted(2, "ben", "at noon", None), edit(3, "ben", 2, "Old MILL")],
+        );
+        assert_eq!(found(store, "text"), [1]);
+        assert_eq!(found(store, "mill ol"), [2]);
+        assert!(found(store, "noon").is_empty());
+    });
+}
+
+#[cfg(feature = "mls")]
+#[test]
+fn node_cannot_remove_the_announcement_of_a_device() {
+    for_each_store(|store| {
+        let added = [crate::NewDevice { user: user("ben"), device: DeviceId(9) }];
+        let handshake = with_body(1, "ben", encryption_status::processed_handshake_body(1, &added));
+        let state = Some(frames::MessageState { deleted: true, ..Default::default() });
+        let deleted = frames::Message { state, ..with_body(1, "ben", Default::default()) };
+        let records = [
+            Record::Message(Box::new(handshake)),
+            sealed(1, "ben", Content::Handshake(frames::Handshake::default())),
+            change_record(1, "ben", Kind::Deleted(1)),
+            Record::Message(Box::new(deleted)),
+        ];
+        commit_durably(store, &records);
+        assert_eq!(crate::NewDevice::announced_by(&history(store).messages[0]), added);
+    });
+}
