@@ -245,8 +245,8 @@ mod tests {
         for text in ["", "synod-tables 6 fjall plain", "synod-tables 6 fjall\n", "x\n", "\n"] {
             assert_eq!(decode(text), Err(MarkerError::Damaged), "{text:?}");
         }
-        let future = decode("synod-tables 6 fjall plain zoned\n");
-        assert_eq!(future, Err(MarkerError::Version(6)));
+        let future = decode("synod-tables 7 fjall plain zoned\n");
+        assert_eq!(future, Err(MarkerError::Version(7)));
     }
 
     #[test]
