@@ -115,6 +115,12 @@ export class Chat {
     })
   }
 
+  /** Returns a user's display name, or the id until the name is known. Reactive. */
+  nameOf(userId: string): string { return userId }
+
+  /** Returns a conversation's title: a group's name, or the other user's. Reactive. */
+  titleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.nameOf(peer.name) : title }
+
   /** Opens a conversation through the URL fragment, so that the back button works. */
   show(peer: Peer | undefined): void {
     location.hash = peer ? `${peer.kind === 'group' ? '+' : '@'}${encodeURIComponent(peer.name)}` : ''
