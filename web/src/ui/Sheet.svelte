@@ -4,7 +4,16 @@
   import { sharedText } from '../i18n'
   import Icon from './Icon.svelte'
 
-  const { title, close, children }: { title: string; close: () => void; children: Snippet } = $props()
+  interface Props {
+    title: string
+    close: () => void
+    /** Shows a back button, with this label, before the title. */
+    back?: { label: string; go: () => void }
+    /** Keeps the header in place while the content changes, and fills the screen of a phone. */
+    tall?: boolean
+    children: Snippet
+  }
+  const { title, close, back, tall = false, children }: Props = $props()
   const titleId = $props.id()
   let dialog: HTMLDialogElement
   $effect(() => dialog.showModal())
@@ -13,8 +22,9 @@
   export function dismiss() { dialog?.close() }
 </script>
 
-<dialog bind:this={dialog} onclose={close} aria-labelledby={titleId}>
+<dialog bind:this={dialog} class:tall onclose={close} aria-labelledby={titleId}>
   <header>
+    {#if back}<button class="icon back" onclick={back.go} aria-label={back.label}><Icon name="back" /></button>{/if}
     <h2 id={titleId}>{title}</h2>
     <button class="icon" onclick={dismiss} aria-label={sharedText('ui.close')}><Icon name="close" /></button>
   </header>
@@ -25,5 +35,9 @@
   dialog { width: min(30rem, 94vw); max-height: 86dvh; padding: 1.2rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); color: var(--ink); overflow: auto; }
   dialog::backdrop { background: rgb(0 0 0 / 45%); }
   header { display: flex; align-items: center; justify-content: space-between; margin-bottom: 0.8rem; }
-  h2 { font-size: 1.15rem; }
+  h2 { flex: 1; min-width: 0; font-size: 1.15rem; overflow-wrap: anywhere; }
+  .back { margin-inline: -0.6rem 0.3rem; }
+  .back:dir(rtl) { scale: -1 1; }
+  .tall { margin-top: 7dvh; }
+  @media (max-width: 30rem) { .tall { width: 100%; max-width: none; height: 100dvh; max-height: none; margin: 0; border: 0; border-radius: 0; } }
 </style>

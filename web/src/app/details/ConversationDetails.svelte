@@ -1,18 +1,22 @@
-<!-- Dialog with the details of a direct conversation, group or channel. Each subject is a section. -->
+<!-- Dialog with the details of a direct conversation, group or channel. A subject is a `SheetPage`, or a short `Section` of the overview. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import ContactSection from './ContactSection.svelte'
   import GroupSection from './GroupSection.svelte'
-  import Sheet from '../../ui/Sheet.svelte'
+  import PagedSheet from '../../ui/PagedSheet.svelte'
+  import { t } from '../i18n'
 
   const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
 </script>
 
-<Sheet title={conversation.title} {close}>
+<PagedSheet title={conversation.title} backLabel={t('settings.back')} {close}>
   {#if conversation.peer.kind === 'direct'}
     <ContactSection {chat} {conversation} />
   {:else}
     <GroupSection {chat} {conversation} {close} />
   {/if}
-</Sheet>
+
+  <!-- Subjects of every kind of conversation. -->
+
+</PagedSheet>

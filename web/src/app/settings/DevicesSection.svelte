@@ -2,7 +2,6 @@
 <script lang="ts">
   import type { Device } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
-  import Section from '../../ui/Section.svelte'
   import { formatShortDate } from '../format'
   import { t } from '../i18n'
 
@@ -20,20 +19,18 @@
   void load()
 </script>
 
-<Section title={t('devices.title')}>
-  <ul>
-    {#each devices as device (device.deviceId)}
-      <li>
-        <span class="cut">
-          <bdi>{device.deviceName || t('devices.unnamed')}</bdi><br />
-          <span class="small soft">{device.current ? t('devices.current') : t('devices.lastSeen', { date: formatShortDate(Date.parse(device.lastSeen)) })}</span>
-        </span>
-        {#if !device.current}<button class="bad" onclick={() => end(device)} aria-label={t('devices.signOutDevice', { name: device.deviceName ?? '' })}>{t('devices.signOut')}</button>{/if}
-      </li>
-    {/each}
-  </ul>
-  {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-</Section>
+<ul>
+  {#each devices as device (device.deviceId)}
+    <li>
+      <span class="cut">
+        <bdi>{device.deviceName || t('devices.unnamed')}</bdi><br />
+        <span class="small soft">{device.current ? t('devices.current') : t('devices.lastSeen', { date: formatShortDate(Date.parse(device.lastSeen)) })}</span>
+      </span>
+      {#if !device.current}<button class="bad" onclick={() => end(device)} aria-label={t('devices.signOutDevice', { name: device.deviceName ?? '' })}>{t('devices.signOut')}</button>{/if}
+    </li>
+  {/each}
+</ul>
+{#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 
 <style>
   ul { display: grid; gap: 0.7rem; }

@@ -1,7 +1,6 @@
 <!-- The account's privacy settings. -->
 <script lang="ts">
   import type { Chat } from '../chat.svelte'
-  import Section from '../../ui/Section.svelte'
   import { t } from '../i18n'
 
   const { chat }: { chat: Chat } = $props()
@@ -25,10 +24,8 @@
   void load()
 </script>
 
-<Section title={t('privacy.title')}>
-  <label><input type="checkbox" bind:checked={() => hidden, hide} disabled={!ready} /> {t('privacy.hidePresence')}</label>
-  {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-</Section>
+<label><input type="checkbox" bind:checked={() => hidden, hide} disabled={!ready} /> {t('privacy.hidePresence')}</label>
+{#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 
 <style>
   label { display: flex; align-items: center; gap: 0.6rem; }

@@ -1,19 +1,20 @@
-<!-- Dialog with the settings of the account and of this browser. Each subject is a section. -->
+<!-- Dialog with the settings of the account and of this browser. A subject is a `SheetPage`, or a short `Section` of the overview. -->
 <script lang="ts">
   import type { Chat } from '../chat.svelte'
   import DevicesSection from './DevicesSection.svelte'
+  import PagedSheet from '../../ui/PagedSheet.svelte'
   import PrivacySection from './PrivacySection.svelte'
-  import Sheet from '../../ui/Sheet.svelte'
+  import SheetPage from '../../ui/SheetPage.svelte'
   import SignOutSection from './SignOutSection.svelte'
   import { t } from '../i18n'
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
 </script>
 
-<Sheet title={t('settings.title')} {close}>
-  <DevicesSection {chat} />
+<PagedSheet title={t('settings.title')} backLabel={t('settings.back')} {close}>
+  <SheetPage title={t('devices.title')} icon="devices"><DevicesSection {chat} /></SheetPage>
 
-  <PrivacySection {chat} />
+  <SheetPage title={t('privacy.title')} icon="eye"><PrivacySection {chat} /></SheetPage>
 
   <SignOutSection {chat} />
-</Sheet>
+</PagedSheet>
