@@ -31,7 +31,7 @@ export async function startCluster() {
     for (const child of processes.values()) child.kill('SIGKILL')
     rmSync(data, { recursive: true, force: true, maxRetries: 5 })
   })
-  for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(1))
+  for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exit(1))
 
   async function start(node, ...args) {
     const child = spawn(BINARY, ['start', '--config', config(node), ...args], { env })
@@ -51,10 +51,14 @@ export async function startCluster() {
     await Promise.all(NODES.map(kill))
     await rm(data, { recursive: true, force: true })
   }
-  async function waitUntilHealthy() {
+  /** Asks for the voters, because `synod health` also reports the delays of a busy machine. */
+  async function waitUntilReplicated() {
     let report = ''
-    const isHealthy = () => synod('health').then(() => true, (error) => { report = error.stdout; return false })
-    await until(() => `the cluster can lose a node:\n${report}`, isHealthy, STARTUP_TIMEOUT_MS, 500)
+    await until(() => `every shard has a leader and three voters:\n${report}`, async () => {
+      report = await synod('shard', 'ls', '--json').catch(String)
+      const isReplicated = ({ leader, moving, votersInForce }) => leader && !moving && votersInForce.length === NODES.length
+      return report.startsWith('{') && JSON.parse(report).shards.every(isReplicated)
+    }, STARTUP_TIMEOUT_MS, 500)
   }
 
   try {
@@ -68,7 +72,6 @@ export async function startCluster() {
     await synod('operator', 'claim', claim, '--name', 'test', '--addr', client, '--ca', caFile, '--ctx', 'test')
     const apiKey = (await synod('api-key', 'create', 'test')).trim()
     for (const node of NODES.slice(1)) await start(node, '--join', joinToken)
-    await waitUntilHealthy()
     const ca = await readFile(caFile, 'utf8')
     const urls = ports.map((port) => `https://127.0.0.1:${port}`)
     return {
@@ -79,11 +82,10 @@ export async function startCluster() {
       synod,
       /** The SDK's backend client, with an API key that has all scopes. */
       backend: createServerClient({ url: urls, ca, apiKey }),
-      /** Restarts the nodes that were killed, and waits until the cluster can lose one again. */
-      async restartKilled() {
-        const killed = NODES.filter((node) => !processes.has(node))
-        await Promise.all(killed.map((node) => start(node)))
-        if (killed.length > 0) await waitUntilHealthy()
+      /** Restarts the nodes that were killed, and waits until the cluster can lose one. */
+      async prepareForFailure() {
+        await Promise.all(NODES.filter((node) => !processes.has(node)).map((node) => start(node)))
+        await waitUntilReplicated()
       },
     }
   } catch (error) {

@@ -142,17 +142,17 @@ export async function runScenarios(files, selected) {
       proxy?.stop()
       await cluster?.stop()
     })
-    for (const { subject, name, run } of chosen.toSorted((one, other) => one.killsNodes - other.killsNodes)) {
+    for (const { subject, name, run, killsNodes } of chosen.toSorted((one, other) => one.killsNodes - other.killsNodes)) {
       test(`${subject}: ${name}`, { timeout: SCENARIO_TIMEOUT_MS }, (context) => {
         context.after(cleanUp)
-        return runOne(run)
+        return runOne(run, killsNodes)
       })
     }
   })
 }
 
-async function runOne(run) {
-  await cluster.restartKilled()
+async function runOne(run, killsNodes) {
+  if (killsNodes) await cluster.prepareForFailure()
   try {
     await run()
   } catch (error) {
