@@ -3,18 +3,20 @@
 
 import { createNetwork } from '#network'
 import { Activity } from './activity.js'
+import { keyBackup } from './backup/key-backup.js'
 import { Consumer } from './consumer.js'
 import type { LiveEvent } from './core.js'
 import { Engine } from './engine.js'
 import { CLOSED, invalid, localProblem, notInChannel, SIGNED_OUT, SynodError, type Problem } from './errors.js'
 import { memberBatches, parseOrigin, pathSegment } from './http.js'
 import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
-import { decryptFile, directSafetyNumber, type StoredGroup } from './keys/index.js'
+import { decryptFile } from './keys/index.js'
 import type { Network } from './network.js'
-import { shareUnchanged } from './observable.js'
+import { LiveQuery, shareUnchanged } from './observable.js'
 import { PushSubscriber, type PushWorker } from './push-subscription.js'
 import { assetId, newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
 import { groupPath, RestClient } from './rest.js'
+import { search } from './search.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
 import { memoryStorage } from './storage/memory.js'
 import { Store, type Session, type StoreUpdate } from './store.js'
@@ -22,7 +24,7 @@ import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
 import { conversationList, timeline, type ViewSource } from './timeline.js'
 import type {
   ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, MemberPage, Observable, Presence, Role, SendOptions, Settings,
-  Timeline, TimelineOptions, User,
+  Timeline, TimelineOptions, User, KeyBackup, SearchOptions, SearchResult, Verifications,
 } from './types.js'
 
 /** Names a stored message. A `Message` is one. */
@@ -67,6 +69,7 @@ export class Client {
 
   /** The conversation list and the outbox. */
   readonly conversations: Loadable<ConversationList>
+  readonly keyBackup: KeyBackup
   readonly connection: Observable<ConnectionState> = {
     subscribe: (listener) => this.on('connection', listener),
     getSnapshot: () => this.#connection,
@@ -101,6 +104,11 @@ export class Client {
       report: (error) => this.#report(error),
     }
     this.conversations = conversationList(this.#source)
+    this.keyBackup = keyBackup({
+      source: this.#source, store: this.#store.backup, rest: this.#rest, requireUser: () => this.#requireUser(),
+      onChanged: () => this.#tabs.broadcast({ kind: 'changed', updates: [] }),
+      syncNow: () => { this.#tabs.request({ kind: 'syncBackup' }); this.#tabs.outboxChanged() },
+    })
   }
 
   /** @internal */
@@ -165,7 +173,7 @@ export class Client {
     await this.#reloadSession()
   }
 
-  /** Ends the session and erases all of its local data, in every tab. */
+  /** Ends the session and erases all of its local data, in every tab. Ask `keyBackup.wouldLoseHistory` first. */
   async signOut(): Promise<void> {
     await this.#rest.signOut()
     this.#tabs.broadcast({ kind: 'session' })
@@ -202,8 +210,10 @@ export class Client {
     }
   }
 
-  /** Returns the 50 newest messages that contain all the words. Encrypted ones are not searched. */
-  async search(query: string): Promise<Message[]> { return this.#rest.search(query, this.#requireUser()) }
+  /** Finds the 50 newest messages that contain all the words. This device searches the encrypted ones, and offline all that it has. */
+  async search(query: string, options: SearchOptions = {}): Promise<SearchResult> {
+    return search(this.#store, this.#rest, this.#requireUser(), query, options)
+  }
 
   /** Returns the decrypted contents of one of a message's `uris`. Small files are cached. */
   async download(uri: string): Promise<Blob> {
@@ -434,13 +444,44 @@ export class Client {
   }
 
   /**
-   * Returns the 60-digit safety number of a direct conversation, which is equal on both sides
-   * unless the conversation is intercepted. Undefined while this device has no keys.
+   * Returns the 60-digit safety number of this user and the peer, or in a group `member`. It is equal
+   * on both sides unless the conversation is intercepted. Undefined while either has no keys there.
    */
-  async safetyNumber(peer: Peer): Promise<string | undefined> {
+  async safetyNumber(peer: Peer, member?: string): Promise<string | undefined> {
     const id = this.conversationId(peer)
-    const row = (await this.#store.keys()).find((item): item is StoredGroup => item.id === id)
-    return row && this.#session ? directSafetyNumber(row, this.#session) : undefined
+    const user = peer.kind === 'direct' ? peer.name : member
+    return user === undefined ? undefined : this.#store.contacts.safetyNumber(id, this.#requireUser(), user)
+  }
+
+  /**
+   * Remembers that the user compared `safetyNumber` with the peer, or in a group with `member`. From
+   * then on, a new device of that user pauses sending in every conversation that it joins, until
+   * this is called again. Rejects with `safety_number_changed` if the number is not the current one.
+   */
+  async verify(peer: Peer, safetyNumber: string, member?: string): Promise<void> {
+    const [id, me] = [this.conversationId(peer), this.#requireUser()]
+    const user = peer.kind === 'direct' ? peer.name : member
+    if (user === undefined || user === me) throw invalid('member', 'must be another member')
+    if (typeof safetyNumber !== 'string') throw invalid('safetyNumber', 'must be a string')
+    await this.#store.contacts.verify(id, me, user, safetyNumber, Date.now())
+    this.#tabs.outboxChanged()
+  }
+
+  /** Removes a user's verification, which resumes the conversations that it paused. */
+  async unverify(userId: string): Promise<void> {
+    this.#requireUser()
+    checkName('userId', userId)
+    await this.#store.contacts.unverify(userId, Date.now())
+    this.#tabs.outboxChanged()
+  }
+
+  /** Returns the verification state of each other member of an encrypted conversation. */
+  verifications(peer: Peer): Loadable<Verifications> {
+    const checked = checkPeer(peer)
+    return new LiveQuery<Verifications>(this.#source, { members: [], loading: true }, async () => {
+      const me = this.userId
+      return { members: me ? await this.#store.contacts.members(deriveConversationId(me, checked), me) : [], loading: false }
+    })
   }
 
   #requireUser(): string {

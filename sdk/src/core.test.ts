@@ -211,7 +211,7 @@ describe('receiving', () => {
   test('a read on another device is recorded', () => {
     const { core } = connected()
     const elsewhere = { type: 'confirmed' as const, tag: 0, conversation: A, read: 4 }
-    expect(core.handle({ kind: 'frame', frame: elsewhere }, 1)).toEqual([{ type: 'record', entry: { type: 'read', conversation: A, seq: 4 } }])
+    expect(core.handle({ kind: 'frame', frame: elsewhere }, 1)).toEqual([{ type: 'record', entry: { type: 'read', conversation: A, seq: 4, acknowledged: true } }])
   })
 
   test('a read of a history page is not confirmed before in-order delivery', () => {

@@ -11,7 +11,7 @@
 import { isAuthProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
-import { withChange, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp } from './records.js'
+import { withChange, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp, type SeqRange } from './records.js'
 import type { PartialMessage, Presence } from './types.js'
 import type { ClientFrame, ServerFrame } from './wire.js'
 
@@ -38,6 +38,8 @@ export type CoreEvent =
    * Retry enabling encryption now, even if it was given up. Handled by the engine, not the core.
    */
   | { kind: 'encrypt'; conversation: ConversationId }
+  /** Work on the key backup now. Handled by the engine, not the core. */
+  | { kind: 'syncBackup' }
   /** The network is back or the page became visible: skip all backoffs. */
   | { kind: 'retryNow' }
   | { kind: 'tick' }
@@ -59,8 +61,9 @@ export type StoreRecord =
   /** No other member could decrypt, or this user may not enable encryption. */
   | { type: 'encryptionStalled'; conversation: ConversationId }
   | { type: 'opCompleted'; id: string; problem?: Problem | undefined }
-  | { type: 'status'; conversation: ConversationId; delivered: number; read: number }
-  | { type: 'read'; conversation: ConversationId; seq: number }
+  | { type: 'status'; conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
+  /** `acknowledged`: the cluster reported this read cursor. */
+  | { type: 'read'; conversation: ConversationId; seq: number; acknowledged?: boolean }
   | { type: 'left'; conversation: ConversationId }
   | { type: 'resume'; token: string }
 
@@ -231,7 +234,7 @@ export class Core {
         if (now - this.#lastReceivedAt > BUSY_PING_INTERVAL_MS) this.#ping(now)
         break
       case 'tokenRefreshed': this.#renewAt = Math.max(event.renewAt, now + REFRESH_INTERVAL_MS_MIN); break
-      case 'encrypt': case 'tick': break
+      case 'encrypt': case 'syncBackup': case 'tick': break
     }
     this.#checkConnection(now)
     this.#checkToken(now)
@@ -328,9 +331,9 @@ export class Core {
       case 'channelHeads': this.#onChannelHeads(frame.heads, now); break
       case 'deliver': this.#onDeliver(frame.messages, now); break
       case 'changes': this.#onChanges(frame.changes, now); break
-      case 'status': this.#record({ type: 'status', ...statusFields(frame) }); break
+      case 'status': this.#record(frame); break
       case 'confirmed':
-        if (frame.read > 0) this.#record({ type: 'read', conversation: frame.conversation, seq: frame.read })
+        if (frame.read > 0) this.#record({ type: 'read', conversation: frame.conversation, seq: frame.read, acknowledged: true })
         if (pending?.kind === 'channelRead') this.#onChannelReadResponse(pending.conversation, frame.problem, now)
         break
       case 'typing': this.#emit({ kind: 'typing', conversation: frame.conversation, user: frame.user, on: frame.on }); break
@@ -612,7 +615,3 @@ export class Core {
 
 /** The backoff key of a channel's read marker. */
 function readKey(conversation: ConversationId): string { return `read ${conversation}` }
-
-function statusFields({ conversation, delivered, read }: { conversation: ConversationId; delivered: number; read: number }) {
-  return { conversation, delivered, read }
-}

@@ -1,6 +1,7 @@
 // The IO driver in the leader tab: feeds events to the core and executes its actions. Each batch's
 // records are persisted before any of its frames is sent.
 
+import { BackupSync } from './backup/sync.js'
 import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core.js'
 import { connect, type Connection } from './connection.js'
 import { localProblem, SynodError } from './errors.js'
@@ -61,8 +62,13 @@ export class Engine {
   readonly #keyResponses: { request: KeyRequest; response: KeyResponse }[] = []
   #encrypted: Conversation[] = []
   #isReady = false
+  readonly #backup: BackupSync
 
   constructor(private readonly session: Session, private readonly store: Store, private readonly rest: RestClient, private readonly network: Network, private readonly listener: EngineListener) {
+    this.#backup = new BackupSync(session.user, store.backup, rest, {
+      onChanged: () => listener.onStoreChanged([]), onContactsChanged: () => this.reloadOutbox(), onError: (error) => listener.onError(error),
+    })
+    this.#backup.wake()
     this.dispatch({ kind: 'tick' })
     void this.#loadCrypto()
   }
@@ -84,8 +90,9 @@ export class Engine {
     this.#wake()
   }
 
-  /** Signals that some tab changed the outbox. */
+  /** Signals that some tab changed the outbox or a verification. */
   reloadOutbox(): void {
+    this.#backup.wake()
     this.#outboxDirty = true
     this.#wake()
   }
@@ -101,6 +108,7 @@ export class Engine {
   /** Resolves once the batch in progress has ended. */
   async stop(): Promise<void> {
     this.#stopped = true
+    this.#backup.stop()
     clearTimeout(this.#timer)
     clearTimeout(this.#listTimer)
     for (const conn of this.#opened) conn.close()
@@ -142,6 +150,7 @@ export class Engine {
     if (this.#outboxDirty) {
       this.#outboxDirty = false
       const { messages, ops } = await this.store.outbox()
+      keys.contacts = await this.store.contacts.all()
       for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
       events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
     } else {
@@ -159,6 +168,7 @@ export class Engine {
     for (const event of events) {
       if (event.kind === 'opened' || event.kind === 'closed') this.#caughtUp = false
       if (event.kind === 'encrypt') keys.retryNow(event.conversation)
+      if (event.kind === 'syncBackup' || (event.kind === 'frame' && event.frame.type === 'caughtUp')) void this.#backup.runNow()
       const read = event.kind === 'frame' ? { ...event, frame: await this.#decryptFrame(event.frame, keys) } : event
       actions.push(...this.#core.handle(read, Date.now()))
     }
@@ -169,6 +179,8 @@ export class Engine {
     if (this.#stopped) return
     const result = entries.length > 0 ? await this.store.record(entries, this.me, this.session.device) : undefined
     if (result && entries.some((entry) => entry.type !== 'resume')) this.listener.onStoreChanged(result.updates)
+    if (result) this.#backup.wake()
+    await this.#addUnreadableRanges(actions)
     if (this.#stopped) return
     if (result?.rewritten) this.#keys = undefined
     for (const id of entries.flatMap((entry) => joinedConversations(entry, this.me))) this.#awaitingList.set(id, 0)
@@ -185,9 +197,19 @@ export class Engine {
    * browser, whatever a node claims.
    */
   async #loadKeys(): Promise<Keys> {
-    const [rows, all] = await Promise.all([this.store.keys(), this.store.conversations()])
+    const [rows, all, contacts] = await Promise.all([this.store.keys(), this.store.conversations(), this.store.contacts.all()])
     this.#encrypted = all.filter((row) => row.encrypted)
-    return new Keys(this.session, loadMls, rows)
+    const keys = new Keys(this.session, loadMls, rows)
+    keys.contacts = contacts
+    return keys
+  }
+
+  /** Every read confirmation passes here, after the batch's messages are stored, whatever caused it. */
+  async #addUnreadableRanges(actions: Action[]): Promise<void> {
+    for (const action of actions) {
+      if (action.type !== 'sendFrame' || action.frame.type !== 'confirm' || !action.frame.read) continue
+      action.frame.unreadable = await this.store.unreadable(action.frame.conversation, action.frame.seq, this.me)
+    }
   }
 
   /** Passes an incoming frame through the encryption layer. */
@@ -380,6 +402,7 @@ export class Engine {
       this.#encrypted = all.filter((row) => row.encrypted)
       this.dispatch({ kind: 'tick' })
       this.listener.onStoreChanged(updates)
+      this.#backup.wake()
       this.#checkListed(all, complete)
       const rows = await this.store.conversations()
       void this.#fetchRoles(rows)

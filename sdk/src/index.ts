@@ -5,8 +5,10 @@ export { SynodError, type Problem } from './errors.js'
 export { direct, group, isValidId, type ConversationId, type Peer } from './ids.js'
 export type { PushWorker } from './push-subscription.js'
 export {
-  assetId, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type PendingMessage, type Reaction,
+  assetId, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type NewDevice,
+  type PendingMessage, type Reaction, type SeqRange,
 } from './records.js'
+export { deliveryState, type DeliveryState } from './receipts.js'
 export { indexedDbStorage } from './storage/indexed-db.js'
 export { memoryStorage } from './storage/memory.js'
 export { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'

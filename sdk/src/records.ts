@@ -27,10 +27,19 @@ export interface Handshake { commit: Uint8Array; welcome: Uint8Array; groupInfo:
 /** An MLS payload as sent on the wire: an application message or a handshake. */
 export interface EncryptedPayload { epoch: number; message?: Uint8Array; handshake?: Handshake }
 
+/** Makes an encrypted message an edit of, or a reaction to, the message that the other fields name. */
+export interface Relation { kind: 'edit' | 'reaction' | 'unknown'; seq: number; sender: string; messageId: string }
+
+/** The sequence numbers from `first` to `last`, inclusive. */
+export interface SeqRange { first: number; last: number }
+
+/** A device that joined an encrypted conversation, and can read it from then on. */
+export interface NewDevice { user: string; device: string }
+
 /**
  * Encryption status of a message; absent for plaintext.
  *
- * Readable: `opened` (decrypted on this device).
+ * Readable: `opened` (decrypted on this device, or restored from the key backup).
  *
  * Handshakes, without content: `beginning` (enabled encryption), `keys` (a later key change),
  * `invalid` (broke the MLS group, which the client re-establishes automatically).
@@ -42,6 +51,22 @@ export type EncryptionStatus = 'opened' | 'beginning' | 'keys' | 'before' | 'gon
 
 /** Whether the message is a valid handshake rather than user content. */
 export function isHandshake({ encryption }: Message): boolean { return encryption === 'keys' || encryption === 'beginning' }
+
+/** Whether the message is encrypted and this device lacks its content. */
+export function isUndecrypted({ encryption, deleted }: Message): boolean {
+  return !deleted && (encryption === 'before' || encryption === 'gone' || encryption === 'forged')
+}
+
+/** Whether the message has content that this device can show. */
+export function isReadable({ encryption = 'opened', deleted }: Message): boolean { return !deleted && encryption === 'opened' }
+
+/** Whether the message is an edit or a reaction. Without its keys, only the sender's flag says so. */
+export function isRelation({ relation, silent, encryption }: Message): boolean {
+  return relation !== undefined || (silent === true && (encryption === 'before' || encryption === 'gone'))
+}
+
+/** Whether the message is a handshake or a relation, which is never a preview or unread. */
+export function isControl(message: Message): boolean { return isHandshake(message) || isRelation(message) }
 
 /** Describes an uploaded file. `asset` is its id in hexadecimal, and `size` is in bytes. */
 export interface Attachment { asset: string; name: string; type: string; size: number }
@@ -86,6 +111,14 @@ export interface Message {
   deleted: boolean
   reactions: Reaction[]
   encryption?: EncryptionStatus
+  /** Of a handshake: the devices that it added, apart from this one. Announce them to the user. */
+  newDevices?: NewDevice[] | undefined
+  /** @internal Timelines hide such a message, and apply it to its target. */
+  relation?: Relation | undefined
+  /** @internal The sender marked the ciphertext as a relation. Nothing authenticates this. */
+  silent?: boolean | undefined
+  /** @internal The encoded plaintext, until the store moves it to its own table. */
+  body?: Uint8Array | undefined
   /** @internal The ciphertext, until it is processed. Never stored. */
   sealed?: EncryptedPayload
   /** @internal The sending device, if the node reported it. */
@@ -120,8 +153,10 @@ export interface Conversation {
   unread: number
   /** All other members have received the own messages up to this sequence number. */
   deliveredToAll: number
-  /** All other members have read the own messages up to this sequence number. */
+  /** All other members have read the own messages up to this sequence number, except `unreadable`. Use `deliveryState`. */
   readByAll: number
+  /** Messages that another member could not decrypt. */
+  unreadable?: SeqRange[] | undefined
   draft: string
   muted?: boolean | undefined
   /** This user is no longer a member. */
@@ -132,6 +167,10 @@ export interface Conversation {
   encryptionRequested?: boolean
   /** No other member has a device that can decrypt, or this user may not enable encryption. */
   encryptionStalled?: boolean
+  /** The verified users who have a new device here. While it is set, messages wait in the outbox. */
+  pausedBy?: string[] | undefined
+  /** @internal The read cursor as the cluster last reported it. */
+  acknowledgedRead?: number | undefined
   /** @internal Number of the last applied change. */
   changes: number
   /** @internal The order number that the next message of this device gets. */
@@ -200,6 +239,8 @@ export interface OutgoingMessage {
   failed?: Problem
   /** The ciphertext, resent unchanged until the node responds. */
   sealed?: EncryptedPayload
+  /** Set if it is an edit or a reaction, which is never sent as plaintext. */
+  relation?: Relation | undefined
 }
 
 export type MessageOpKind = 'edit' | 'delete' | 'react'
@@ -234,7 +275,7 @@ export function newConversation(id: ConversationId, peer: Peer): Conversation {
 
 /** Whether the message counts towards the conversation's `unread`. */
 export function isUnread({ read, first }: Conversation, message: Message, me: string): boolean {
-  return message.seq > read && message.seq >= first && message.sender !== me && !message.deleted && !isHandshake(message)
+  return message.seq > read && message.seq >= first && message.sender !== me && !message.deleted && !isControl(message)
 }
 
 /** Applies a received message to its conversation. Idempotent. */
@@ -245,12 +286,11 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     next.at = message.at
     next.lastMessage = message
     next.left = false
-    // A handshake has no content and never counts as unread.
-    if (isHandshake(message)) {
+    if (isControl(message)) {
       next.lastMessage = old.lastMessage
-      if (old.read === message.seq - 1) next.read = message.seq
+      if (old.read === message.seq - 1 && !isUndecrypted(message)) next.read = message.seq
     } else if (isUnread(old, message, me)) next.unread += 1
-  } else if (message.seq === old.last && !isHandshake(message)) {
+  } else if (message.seq === old.last && !isControl(message)) {
     next.lastMessage = message
   }
   return next
@@ -286,7 +326,7 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   const { lastMessage } = listed
   // A channel's changes are not sent again, so nothing would correct an outdated preview.
   const lacksChanges = listed.kind === 'channel' && listed.changes < old.changes
-  const isBehind = listed.last < old.last || lacksChanges || (lastMessage !== undefined && isHandshake(lastMessage))
+  const isBehind = listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
   return {
     ...withKind(old, listed.kind),
     peer: listed.peer, title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
@@ -295,7 +335,8 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     encrypted: old.encrypted || listed.encrypted,
     read: Math.max(old.read, listed.read), unread: ahead ? old.unread : listed.unread,
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll), readByAll: Math.max(old.readByAll, listed.readByAll),
-    first: Math.max(old.first, listed.first),
+    unreadable: listed.readByAll > old.readByAll ? listed.unreadable : old.unreadable,
+    acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, listed.read), first: Math.max(old.first, listed.first),
   }
 }
 
@@ -305,10 +346,13 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
  */
 export function mergeCopies(old: Message | undefined, received: Message): Message {
   if (!old) return received
-  // A decrypted or invalid message keeps that status, whatever a node sends later.
-  if ((old.encryption === 'opened' || old.encryption === 'invalid') && received.encryption !== old.encryption && !received.deleted) return { ...old, reactions: received.reactions, chain: received.chain || old.chain }
-  const latest = old.deleted || old.edits > received.edits ? old : received
-  return { ...latest, chain: received.chain || old.chain }
+  const chain = received.chain || old.chain
+  if (received.deleted && !old.deleted) return { ...received, chain, ...(old.relation && { relation: old.relation }) }
+  // A decrypted or invalid message keeps its status and content, whatever a node sends later.
+  const isSettled = old.encryption === 'opened' || old.encryption === 'invalid'
+  const latest = old.deleted || isSettled || (old.edits > received.edits && !received.encryption) ? old : received
+  const newDevices = old.newDevices ?? received.newDevices
+  return { ...latest, chain, ...(newDevices && { newDevices }) }
 }
 
 /**
@@ -323,6 +367,13 @@ export function hasDiverged(old: Message | undefined, received: Message): boolea
 export function resetConversation(old: Conversation): Conversation {
   const { kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt } = old
   return { ...newConversation(old.id, old.peer), kind, title, memberCount, canPost, nextOrder, draft, encryptionRequested, headAt }
+}
+
+/** Returns the queued edits and reactions of encrypted conversations as operations. */
+export function relationOps(messages: OutgoingMessage[]): MessageOp[] {
+  return messages.flatMap(({ id, conversation, relation, text, place }): MessageOp[] => {
+    return relation ? [{ id, conversation, seq: relation.seq, kind: relation.kind === 'edit' ? 'edit' : 'react', text, place }] : []
+  })
 }
 
 /** Applies pending operations to a message optimistically. */
@@ -350,6 +401,7 @@ export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, 
     conversation: sent.conversation, seq, sender: me, peer: sent.peer, messageId: sent.id, at, text: sent.text, custom: sent.custom,
     uris: sent.files.flatMap((file) => file.uri ?? []), attachments: toAttachments(sent.files), replyTo: sent.replyTo,
     edits: 0, deleted: false, reactions: [], ...(sent.sealed ? { encryption: 'opened' as const } : {}), chain: '',
+    ...(sent.relation && { relation: sent.relation }),
   }
 }
 

@@ -6,7 +6,7 @@ import { fetchResponse, pathSegment, readError, type FetchOptions } from './http
 import type { Peer } from './ids.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
 import type { Network } from './network.js'
-import { newConversation, toAttachments, withOwnPeer, type Conversation, type CustomData, type Message } from './records.js'
+import { newConversation, toAttachments, withOwnPeer, type Conversation, type CustomData, type Message, type SeqRange } from './records.js'
 import type { Session, Store } from './store.js'
 import type { Device, Group, SessionTokens, TokenProvider, TokenRequest } from './types.js'
 
@@ -37,6 +37,7 @@ const OFFSET_RETRY_DELAY_MS = 3_000
 const TUS_HEADERS = { 'tus-resumable': '1.0.0' }
 /** The most conversations to list. Others appear when their messages arrive. */
 const LISTED_MAX = 1_000
+const HISTORY_PAGE_MAX = 100
 
 /** Problem codes that mean that a conversation has no keys. */
 const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation', 'not_found'])
@@ -190,9 +191,17 @@ export class RestClient {
     return { all, complete: after === null && !unavailable, unavailable }
   }
 
-  async search(query: string, me: string): Promise<Message[]> {
-    const found = await this.call<{ messages: { payload: JsonMessage[] }[] }>('GET', `/v1/search?limit=50&q=${encodeURIComponent(query)}`)
-    return found.messages.flatMap((page) => page.payload.map((message) => toMessage(message, me)))
+  /** `unavailable` lists the conversations that were not searched. Unless `isIndexed`, an index is still being built. */
+  async search(query: string, me: string): Promise<{ messages: Message[]; unavailable: string[]; isIndexed: boolean }> {
+    const path = `/v1/search?limit=50&q=${encodeURIComponent(query)}`
+    const page = await this.call<MessagePage & { unavailable?: string[]; indexedThrough: string | null }>('GET', path)
+    return { messages: toMessages(page, me), unavailable: page.unavailable ?? [], isIndexed: page.indexedThrough !== null }
+  }
+
+  /** Returns a page of messages before or around an existing one. Encrypted messages have no content. */
+  async history(id: string, anchor: { before: number } | { around: number }, me: string): Promise<Message[]> {
+    const query = 'before' in anchor ? `before_id=${id}-${anchor.before}` : `around_id=${id}-${anchor.around}`
+    return toMessages(await this.call('GET', `/v1/conversations/${id}/messages?limit=${HISTORY_PAGE_MAX}&${query}`), me)
   }
 
   group(name: string): Promise<Group> { return this.call('GET', groupPath(name)) }
@@ -392,12 +401,14 @@ interface JsonMessage {
   conversationId: string; sequence: number; senderId: string; receiverId?: string; groupId?: string; messageId: string
   serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; edited?: boolean; deleted?: boolean
   custom?: CustomData; system?: boolean; attachments?: { uri: string; name: string; type: string; size: number }[]
-  reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object }
+  reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object; silent?: boolean }
 }
 interface JsonConversation {
   conversationId: string; kind: Conversation['kind']; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
   encrypted?: boolean; lastSequence: number; lastChange: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
+  unreadable?: SeqRange[]
 }
+interface MessagePage { messages: { payload: JsonMessage[] }[] }
 interface ListPage { conversations: JsonConversation[]; unavailable?: unknown[]; next_after: string | null }
 
 function toMessage(from: JsonMessage, me: string): Message {
@@ -409,7 +420,12 @@ function toMessage(from: JsonMessage, me: string): Message {
     replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
     reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
     ...(from.sealed ? { encryption: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),
+    ...(from.sealed && { text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, reactions: [], silent: from.sealed.silent }),
   }, me)
+}
+
+function toMessages({ messages }: MessagePage, me: string): Message[] {
+  return messages.flatMap(({ payload }) => payload.map((message) => toMessage(message, me)))
 }
 
 function toConversation(entry: JsonConversation, me: string): Conversation {
@@ -420,5 +436,6 @@ function toConversation(entry: JsonConversation, me: string): Conversation {
     ...row, kind: entry.kind, changes: entry.lastChange, title: entry.name || row.peer.name, memberCount: entry.memberCount ?? 2, custom: entry.custom, muted: entry.muted, last: entry.lastSequence,
     at: Date.parse(entry.lastActivity), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}), read: entry.read, unread: entry.unread,
     deliveredToAll: own?.delivered ? own.sequence : 0, readByAll: own?.read ? own.sequence : 0, first: entry.expiredUpTo + 1, encrypted: entry.encrypted ?? false,
+    unreadable: entry.unreadable,
   }
 }

@@ -3,80 +3,31 @@
 //
 // Order numbers are assigned inside transactions, which the storage serializes across tabs.
 
+import { activeBackup } from './backup/queue.js'
+import { BackupStore } from './backup/store.js'
 import type { StoreRecord } from './core.js'
-import { invalid, localProblem, type Problem } from './errors.js'
+import { invalid, localProblem, SynodError } from './errors.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
 import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
+import { expireBefore, forgetBefore, onDeleted, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
+import { unreadableRanges } from './receipts.js'
 import {
-  toStoredMessage, hasDiverged, isHandshake, newConversation, isUnread, mergeCopies, renumber, resetConversation, withChange, withHead, withListed, withMessage,
+  toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
   withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
+  type SeqRange,
 } from './records.js'
-import { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
-import type { ClientEvents, Group } from './types.js'
+import { toRelation } from './relations.js'
+import type { ClientStorage } from './storage/storage.js'
+import {
+  ALL_KEYS, between, messageChunk, numbered, openTables, type EncryptionRequest, type RunTransaction, type Session, type StoreUpdate, type Tables,
+} from './tables.js'
+import type { Group } from './types.js'
+import { ContactStore, refreshPause } from './verification.js'
+import { encodeBody } from './wire.js'
 
-/**
- * The signed-in user and their tokens. The access token is due for renewal at `renewAt`, by the
- * local clock. `refresh` is empty for an issuer's token.
- */
-export interface Session { user: string; device: string; access: string; refresh: string; renewAt: number }
+export type { Session, StoreUpdate } from './tables.js'
 
-type StoredEventType = 'message' | 'updated' | 'deleted' | 'reaction' | 'receipt' | 'conversation'
-
-/** What a write changed: a public event, or the cluster's response to a message or operation. */
-export type StoreUpdate =
-  | { [Type in StoredEventType]: { type: Type; event: ClientEvents[Type] } }[StoredEventType]
-  | { type: 'settled'; event: { id: string; message?: Message; problem?: Problem | undefined; isOperation?: boolean } }
-
-interface EncryptionRequest { id: ConversationId; peer: Peer }
 interface Outbox { messages: OutgoingMessage[]; ops: MessageOp[] }
-
-/** The rows of the table `meta`. */
-interface Meta {
-  session: Session
-  /** The user whose data is stored. */
-  owner: string
-  installation: string
-  resume: string
-  /** The outbox position that was assigned last. */
-  place: number
-  encryptionRequests: EncryptionRequest[]
-  listSynced: boolean
-}
-
-const ALL_KEYS: KeyRange = { from: '', to: '\uffff' }
-
-/** Returns the key of a message or change. Keys sort like their numbers, and Infinity sorts last. */
-function numbered(id: ConversationId, number: number): string { return `${id}/${number === Infinity ? '~' : String(number).padStart(16, '0')}` }
-
-function between(id: ConversationId, from: number, to: number): KeyRange { return { from: numbered(id, from), to: numbered(id, to) } }
-
-/** Gives the tables of a transaction their types and keys, and collects what it changes. */
-function openTables(tx: Transaction) {
-  const table = <Row>(name: Table, keyOf: (row: Row) => string) => ({
-    get: (key: string) => tx.get(name, key) as Promise<Row | undefined>,
-    getAll: (range = ALL_KEYS, limit?: number) => tx.scan(name, range, limit) as Promise<Row[]>,
-    put: (row: Row) => tx.put(name, keyOf(row), row),
-    delete: (keys: string | KeyRange) => tx.delete(name, keys),
-  })
-  return {
-    messages: table<Message>('messages', (row) => numbered(row.conversation, row.seq)),
-    changes: table<Change>('changes', (row) => numbered(row.conversation, row.number)),
-    conversations: table<Conversation>('conversations', (row) => row.id),
-    outbox: table<OutgoingMessage>('outbox', (row) => row.id),
-    operations: table<MessageOp>('operations', (row) => row.id),
-    files: table<{ uri: string; blob: Blob; at: number }>('files', (row) => row.uri),
-    /** The device's own identity is stored under the empty key. */
-    keys: table<StoredGroup | StoredIdentity>('keys', (row) => row.id),
-    meta: {
-      get: <Key extends keyof Meta>(key: Key) => tx.get('meta', key) as Promise<Meta[Key] | undefined>,
-      put: <Key extends keyof Meta>(key: Key, value: Meta[Key]) => tx.put('meta', key, value),
-      delete: (key: keyof Meta) => tx.delete('meta', key),
-    },
-    async clear() { for (const name of TABLES) await tx.delete(name, ALL_KEYS) },
-    updates: [] as StoreUpdate[],
-  }
-}
-type Tables = ReturnType<typeof openTables>
 
 /** Changes that are shown as lines between messages. */
 const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'retention'])
@@ -88,9 +39,11 @@ const LIST_LAG_MS = 60_000
 const MEMBER_ROLE = 1
 
 export class Store {
-  constructor(private readonly storage: ClientStorage) {}
+  readonly #run: RunTransaction = (mode, body) => this.storage.transaction(mode, (tx) => body(openTables(tx)))
+  readonly backup = new BackupStore(this.#run)
+  readonly contacts = new ContactStore(this.#run)
 
-  #run<T>(mode: TransactionMode, body: (tx: Tables) => Promise<T>): Promise<T> { return this.storage.transaction(mode, (tx) => body(openTables(tx))) }
+  constructor(private readonly storage: ClientStorage) {}
 
   close(): void { this.storage.close() }
 
@@ -154,8 +107,22 @@ export class Store {
 
   /** Frees memory by dropping the messages before `seq`. A persistent storage keeps them. */
   async evict(id: ConversationId, seq: number): Promise<void> {
-    if (!this.storage.persistent) await this.#run('write', (tx) => deleteBefore(tx, id, seq))
+    if (this.storage.persistent) return
+    await this.#run('write', async (tx) => {
+      const [row, backup] = await Promise.all([tx.conversations.get(id), activeBackup(tx)])
+      // A message that is missing when its read is confirmed would be reported as unreadable.
+      const first = row?.encrypted ? Math.min(seq, (row.acknowledgedRead ?? 0) + 1) : seq
+      if (first <= 1) return
+      await forgetBefore(tx, id, first)
+      if (!backup?.pending && !backup?.backlogBefore) await tx.plaintexts.delete(between(id, 0, first))
+    })
   }
+
+  /** Returns a bounded number of stored messages below `before`, newest first; empty at the end. */
+  messageChunk(id: ConversationId, before: number): Promise<Message[]> { return this.#run('read', (tx) => messageChunk(tx, id, 0, before)) }
+
+  /** Returns the ranges that a confirmation of reading up to `seq` must exclude. */
+  unreadable(id: ConversationId, seq: number, me: string): Promise<SeqRange[]> { return this.#run('read', (tx) => unreadableRanges(tx, id, seq, me)) }
 
   keys(): Promise<(StoredGroup | StoredIdentity)[]> { return this.#run('read', (tx) => tx.keys.getAll()) }
 
@@ -193,8 +160,14 @@ export class Store {
     })
   }
 
+  /** Queues an operation. In an encrypted conversation, an edit or a reaction is queued as a message. */
   enqueueOp(op: Omit<MessageOp, 'place'>): Promise<void> {
-    return this.#run('durable', async (tx) => tx.operations.put({ ...op, place: await nextPosition(tx) }))
+    return this.#run('durable', async (tx) => {
+      const [row, target] = await Promise.all([tx.conversations.get(op.conversation), tx.messages.get(numbered(op.conversation, op.seq))])
+      const isEncrypted = row?.encrypted || row?.encryptionRequested || target?.encryption
+      if (row && isEncrypted && op.kind !== 'delete') await enqueueRelation(tx, row, op)
+      else await tx.operations.put({ ...op, place: await nextPosition(tx) })
+    })
   }
 
   /**
@@ -277,14 +250,17 @@ export class Store {
   mergeList(all: Conversation[], complete: boolean, now: number): Promise<StoreUpdate[]> {
     return this.#run('write', async (tx) => {
       const local = new Map((await tx.conversations.getAll()).map((row) => [row.id, row]))
+      const me = (await tx.meta.get('owner')) ?? ''
       for (const row of all) {
         const old = local.get(row.id)
-        const conversation = withListed(old ?? newConversation(row.id, row.peer), row)
+        // In a channel, this copy may predate a change that is not sent again.
+        const lastMessage = row.lastMessage && row.kind !== 'channel' ? await putMessage(tx, row.lastMessage) : row.lastMessage
+        await expireBefore(tx, row.id, row.first)
+        let conversation = withListed(old ?? newConversation(row.id, row.peer), { ...row, lastMessage })
+        const needsCorrection = conversation.unread > 0 || (lastMessage && isControl(lastMessage) && conversation.last !== old?.last)
+        if (conversation.encrypted && needsCorrection) conversation = await withStoredMessages(tx, conversation, me)
         await tx.conversations.put(conversation)
         if (!old || old.left) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
-        // In a channel, this copy may predate a change that is not sent again.
-        if (row.lastMessage && row.kind !== 'channel') await putMessage(tx, row.lastMessage)
-        await deleteBefore(tx, row.id, row.first)
         local.delete(row.id)
       }
       const gone = complete ? [...local.values()].filter((row) => row.peer.kind === 'group' && Math.max(row.at, row.headAt ?? 0) < now - LIST_LAG_MS) : []
@@ -327,13 +303,6 @@ async function nextPosition(tx: Tables): Promise<number> {
   return place
 }
 
-/** Merges a message with its stored copy and returns the result. */
-async function putMessage(tx: Tables, message: Message): Promise<Message> {
-  const now = mergeCopies(await tx.messages.get(numbered(message.conversation, message.seq)), message)
-  await tx.messages.put(now)
-  return now
-}
-
 async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: string, rewritten: Set<ConversationId>): Promise<void> {
   switch (entry.type) {
     case 'messages': return applyMessages(tx, entry, me, device, rewritten)
@@ -348,11 +317,9 @@ async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: s
     case 'encryptionStalled': return updateConversation(tx, entry.conversation, (old) => ({ ...old, encryptionStalled: true }))
     case 'keys': for (const row of entry.rows) await applyKeys(tx, row); return
     case 'renumber': return renumberOutbox(tx, entry.conversation, entry.next)
-    case 'opCompleted':
-      tx.updates.push({ type: 'settled', event: { id: entry.id, problem: entry.problem, isOperation: true } })
-      return tx.operations.delete(entry.id)
+    case 'opCompleted': return applyOpCompleted(tx, entry)
     case 'resume': return tx.meta.put('resume', entry.token)
-    case 'read': return updateConversation(tx, entry.conversation, (old) => withRead(old, entry.seq))
+    case 'read': return applyRead(tx, entry, me)
     case 'left': return applyLeft(tx, entry.conversation)
     case 'status': return applyStatus(tx, entry)
   }
@@ -371,9 +338,10 @@ async function applyHead(tx: Tables, head: ChannelHead, now: number): Promise<vo
 }
 
 async function applyFailed(tx: Tables, { id, problem }: Extract<StoreRecord, { type: 'failed' }>): Promise<void> {
-  tx.updates.push({ type: 'settled', event: { id, problem } })
   const message = await tx.outbox.get(id)
+  tx.updates.push({ type: 'settled', event: { id, problem, ...(message?.relation && { isOperation: true }) } })
   if (!message) return
+  if (message.relation) return tx.outbox.delete(id) // Like any refused operation, it is not kept for a retry.
   await tx.outbox.put({ ...message, failed: problem })
   // Leaving and joining again resets a role without a change.
   if (problem.code === 'posting_not_allowed') await updateConversation(tx, message.conversation, (old) => ({ ...old, canPost: false, roleAsOf: undefined }))
@@ -389,10 +357,44 @@ async function applyLeft(tx: Tables, id: ConversationId): Promise<void> {
 
 async function applyStatus(tx: Tables, entry: Extract<StoreRecord, { type: 'status' }>): Promise<void> {
   const row = await tx.conversations.get(entry.conversation)
-  if (!row || (entry.delivered <= row.deliveredToAll && entry.read <= row.readByAll)) return
+  if (!row) return
   const [delivered, read] = [Math.max(row.deliveredToAll, entry.delivered), Math.max(row.readByAll, entry.read)]
-  await tx.conversations.put({ ...row, deliveredToAll: delivered, readByAll: read })
-  tx.updates.push({ type: 'receipt', event: { conversation: row.id, delivered, read } })
+  // The ranges belong to their read cursor, so those of a late status are out of date.
+  const unreadable = entry.read === read ? entry.unreadable : (row.unreadable ?? [])
+  if (delivered === row.deliveredToAll && read === row.readByAll && JSON.stringify(unreadable) === JSON.stringify(row.unreadable ?? [])) return
+  await tx.conversations.put({ ...row, deliveredToAll: delivered, readByAll: read, unreadable })
+  tx.updates.push({ type: 'receipt', event: { conversation: row.id, delivered, read, unreadable } })
+}
+
+async function applyRead(tx: Tables, { conversation, seq, acknowledged }: Extract<StoreRecord, { type: 'read' }>, me: string): Promise<void> {
+  const old = await tx.conversations.get(conversation)
+  if (!old) return
+  const row = { ...withRead(old, seq), ...(acknowledged && { acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, seq) }) }
+  await tx.conversations.put(row.encrypted && row.unread > 0 && row.read > old.read ? await withStoredMessages(tx, row, me) : row)
+}
+
+/** Queues an edit or a reaction as an encrypted message. Throws if the other members would ignore it. */
+async function enqueueRelation(tx: Tables, row: Conversation, op: Omit<MessageOp, 'place'>): Promise<void> {
+  const relation = toRelation(op, await tx.messages.get(numbered(row.id, op.seq)), (await tx.meta.get('owner')) ?? '')
+  const message = { id: op.id, conversation: row.id, peer: row.peer, text: op.text, replyTo: 0, files: [], at: Date.now(), relation }
+  await tx.outbox.put({ ...message, order: row.nextOrder, place: await nextPosition(tx), tried: false })
+  await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1 })
+}
+
+async function applyOpCompleted(tx: Tables, { id, problem }: Extract<StoreRecord, { type: 'opCompleted' }>): Promise<void> {
+  const op = await tx.operations.get(id)
+  await tx.operations.delete(id)
+  const row = op && (await tx.conversations.get(op.conversation))
+  if (row && problem?.code === 'encrypted_only') {
+    // The conversation became encrypted while the operation was queued.
+    try {
+      return await enqueueRelation(tx, row, op)
+    } catch (error) {
+      if (!(error instanceof SynodError)) throw error
+      problem = error.problem
+    }
+  }
+  tx.updates.push({ type: 'settled', event: { id, problem, isOperation: true } })
 }
 
 async function updateConversation(tx: Tables, id: ConversationId, modify: (old: Conversation) => Conversation): Promise<void> {
@@ -407,6 +409,7 @@ async function updateOutgoing(tx: Tables, id: string, modify: (old: OutgoingMess
 
 async function applyKeys(tx: Tables, row: StoredGroup | StoredIdentity): Promise<void> {
   await tx.keys.put(row)
+  if ('note' in row) await refreshPause(tx, row)
   const membership = 'note' in row ? row.note[MEMBERSHIP] : 'unknown'
   if (membership === 'inside' || membership === 'outside') await updateConversation(tx, row.id, (old) => (old.encrypted && !old.encryptionStalled ? old : { ...old, encrypted: true, encryptionStalled: false }))
 }
@@ -418,6 +421,8 @@ async function applyMessages(
   // lost those messages.
   if (page && page.last < page.before - 1) await discardHistory(tx, page.conversation, rewritten)
   const rows = new Map<string, Conversation>()
+  /** Conversations whose preview or unread count may depend on a message that is not their newest. */
+  const inexact = new Set<ConversationId>()
   for (const message of messages) {
     const id = message.conversation
     if (hasDiverged(await tx.messages.get(numbered(id, message.seq)), message)) {
@@ -428,30 +433,26 @@ async function applyMessages(
     const old = rows.get(id) ?? (await tx.conversations.get(id))
     const row = withMessage(old ?? newConversation(id, stored.peer), stored, me)
     rows.set(id, row)
+    if (stored.relation || (stored.encryption && stored.seq <= (old?.last ?? 0))) inexact.add(id)
     if (!old) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation: row } })
     // The list or a page may have stored the message first, so only this cursor shows a redelivery.
     if (page || message.seq <= (row.announced ?? 0) || (message.sender === me && message.device === device)) continue
     row.announced = message.seq
-    if (!isHandshake(stored)) tx.updates.push({ type: 'message', event: { message: stored, own: stored.sender === me } })
+    if (!isControl(stored)) tx.updates.push({ type: 'message', event: { message: stored, own: stored.sender === me } })
   }
-  for (const row of rows.values()) await tx.conversations.put(row)
+  for (const row of rows.values()) await tx.conversations.put(inexact.has(row.id) ? await withStoredMessages(tx, row, me) : row)
   if (!page) return
-  await deleteBefore(tx, page.conversation, page.expired + 1)
+  await expireBefore(tx, page.conversation, page.expired + 1)
   // An empty page means that there are no earlier messages.
   const first = messages.length === 0 ? page.before : page.expired + 1
   await updateConversation(tx, page.conversation, (old) => ({ ...old, first: Math.max(old.first, Math.min(first, old.last + 1)) }))
 }
 
-/** Deletes the messages before `first`, for example because they expired in the cluster. */
-async function deleteBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
-  if (first > 1) await tx.messages.delete(between(id, 0, first))
-}
-
 /** Discards a conversation's history, to be fetched again. Two histories are never mixed. */
 async function discardHistory(tx: Tables, id: ConversationId, known: Set<ConversationId>): Promise<void> {
   known.add(id)
-  const all = between(id, 0, Infinity)
-  await Promise.all([tx.messages.delete(all), tx.changes.delete(all)])
+  // The plaintexts stay, and fill the messages that both histories have.
+  await Promise.all([forgetBefore(tx, id, Infinity), tx.changes.delete(between(id, 0, Infinity))])
   await updateConversation(tx, id, resetConversation)
 }
 
@@ -461,11 +462,13 @@ async function applyChange(tx: Tables, change: Change, me: string): Promise<void
   if (row && change.number <= row.changes) return // Redelivered after a late confirmation.
   if ('seq' in what) {
     const old = await tx.messages.get(numbered(conversation, what.seq))
+    // Only a relation changes the content of an encrypted message, since a node could forge a change.
+    if (old?.encryption && what.kind !== 'deleted') return advanceChanges(tx, change)
     const now = old && withChange(old, change)
     const event = { conversation, seq: what.seq, by: change.by, message: now }
-    if (what.kind === 'deleted') tx.updates.push({ type: 'deleted', event })
+    if (what.kind === 'deleted' && !old?.relation) tx.updates.push({ type: 'deleted', event })
     else if (what.kind === 'reacted') tx.updates.push({ type: 'reaction', event: { ...event, reaction: what.text } })
-    else if (what.text !== undefined) tx.updates.push({ type: 'updated', event: { ...event, text: what.text } })
+    else if (what.kind === 'edited' && what.text !== undefined) tx.updates.push({ type: 'updated', event: { ...event, text: what.text } })
     if (now && now !== old) {
       await tx.messages.put(now)
       await updateConversation(tx, conversation, (row) => (row.lastMessage?.seq === now.seq ? { ...row, lastMessage: now } : row))
@@ -478,6 +481,8 @@ async function applyChange(tx: Tables, change: Change, me: string): Promise<void
     } else if (!old && row?.lastMessage?.seq === what.seq) {
       await tx.conversations.put({ ...row, lastMessage: withChange(row.lastMessage, change) }) // A channel's preview is not a stored message.
     }
+    if (what.kind === 'deleted') await onDeleted(tx, { conversation, seq: what.seq }, old)
+    if (old?.relation) await refreshConversation(tx, conversation, me)
   } else if (TIMELINE_CHANGE_KINDS.has(what.kind)) {
     await tx.changes.put(change)
     if (row) {
@@ -486,7 +491,11 @@ async function applyChange(tx: Tables, change: Change, me: string): Promise<void
       tx.updates.push({ type: 'conversation', event: { type: 'changed', conversation: changed, change } })
     }
   }
-  await updateConversation(tx, conversation, (row) => ({ ...row, changes: Math.max(row.changes, change.number) }))
+  await advanceChanges(tx, change)
+}
+
+function advanceChanges(tx: Tables, { conversation, number }: Change): Promise<void> {
+  return updateConversation(tx, conversation, (row) => ({ ...row, changes: Math.max(row.changes, number) }))
 }
 
 function withGroupChange(old: Conversation, { what, number }: Change, me: string): Conversation {
@@ -501,8 +510,10 @@ async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stor
   const message = toStoredMessage(sent, me, entry.seq, entry.at)
   // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
   const mayBeStale = entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
-  tx.updates.push({ type: 'settled', event: { id: entry.id, message: mayBeStale ? message : await putMessage(tx, message) } })
-  if (!mayBeStale) await updateConversation(tx, sent.conversation, (row) => withMessage(row, message, me))
+  const stored = mayBeStale ? message : await putMessage(tx, { ...message, body: sent.sealed && encodeBody(sent) })
+  tx.updates.push({ type: 'settled', event: sent.relation ? { id: entry.id, isOperation: true } : { id: entry.id, message: stored } })
+  if (!mayBeStale) await updateConversation(tx, sent.conversation, (row) => withMessage(row, stored, me))
+  if (sent.relation) await refreshConversation(tx, sent.conversation, me)
   if (sent.order === 0) await renumberOutbox(tx, sent.conversation, entry.order + 1, 1)
 }
 
@@ -516,16 +527,16 @@ async function renumberOutbox(tx: Tables, conversation: ConversationId, next: nu
 
 /**
  * Adopts the outbox for a new session. That is a new device: numbering restarts, and the outcome of
- * attempted messages is unknown.
+ * attempted messages is unknown. A relation is sent again, since repeating it changes nothing.
  */
 async function adoptOutbox(tx: Tables): Promise<void> {
   for (const row of await tx.conversations.getAll()) {
     const waiting = (await tx.outbox.getAll()).filter((item) => item.conversation === row.id && !item.failed)
-    const attempted = waiting.filter((item) => item.tried)
+    const attempted = waiting.filter((item) => item.tried && !item.relation)
     for (const item of attempted) await tx.outbox.put({ ...item, failed: UNKNOWN_OUTCOME })
-    const unattempted = renumber(waiting.filter((item) => !item.tried), 1)
-    for (const { sealed: _, ...item } of unattempted) await tx.outbox.put(item)
-    await tx.conversations.put({ ...row, nextOrder: unattempted.length + 1 })
+    const unattempted = renumber(waiting.filter((item) => !attempted.includes(item)), 1)
+    for (const { sealed: _, ...item } of unattempted) await tx.outbox.put({ ...item, tried: false })
+    await tx.conversations.put({ ...row, nextOrder: unattempted.length + 1, pausedBy: undefined })
   }
 }
 

@@ -4,7 +4,9 @@ import type { Activity } from './activity.js'
 import type { CoreEvent } from './core.js'
 import { deriveConversationId, type Peer } from './ids.js'
 import { LiveQuery, type ChangeSource } from './observable.js'
-import { afterLastGap, newConversation, nextPageToFetch, toPending, withPendingOps, type Conversation, type Message } from './records.js'
+import {
+  afterLastGap, isRelation, newConversation, nextPageToFetch, relationOps, toPending, withPendingOps, type Conversation, type Message,
+} from './records.js'
 import type { Store } from './store.js'
 import type { ConversationList, Loadable, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
 
@@ -23,14 +25,14 @@ export function conversationList(source: ViewSource): Loadable<ConversationList>
     const [all, { messages }] = await Promise.all([store.conversations(), store.outbox()])
     const written = new Set(messages.map((message) => message.conversation))
     const shown = all.filter((row) => !row.left && (row.peer.kind === 'group' || row.last > 0 || row.draft || written.has(row.id)))
-    return { conversations: shown.sort((a, b) => b.at - a.at), pending: messages.map(toPending), loading: !isSynced }
+    return { conversations: shown.sort((a, b) => b.at - a.at), pending: messages.filter(({ relation }) => !relation).map(toPending), loading: !isSynced }
   })
 }
 
 export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMessages = 1_000 }: TimelineOptions): Timeline {
   /** The newest `limit` messages before `until`. Once extended, it grows to keep those from `since` on. */
   let window = { limit: pageSize, until: Infinity, since: Infinity }
-  /** The stored messages in the window, including handshakes. */
+  /** The stored messages in the window, including handshakes and relations. */
   let stored: Message[] = []
 
   const empty = (loading: boolean): TimelineSnapshot => ({
@@ -51,6 +53,14 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     const before = conversation.left ? 0 : nextPageToFetch(conversation, found, limitFor(row), until)
     // Nothing but a fetch fills the gap before a channel's head, so it can last while offline.
     const messages = conversation.kind === 'channel' ? afterLastGap(found) : found
+    const shown = messages.filter((message) => !isRelation(message) && (message.encryption !== 'keys' || message.newDevices))
+    // A run of edits and reactions must not leave the window almost empty.
+    if (before === 0 && shown.length < pageSize / 2 && found.length === limitFor(row) && found.length < maxMessages && found.some(isRelation)) {
+      window = { ...wanted, limit: found.length + pageSize }
+      return read()
+    }
+    const ops = [...outbox.ops, ...relationOps(outbox.messages)]
+    const unsent = outbox.messages.filter(({ conversation, relation }) => conversation === id && !relation)
     if (before > 0) source.request({ kind: 'fetch', conversation: id, before })
     else if (wanted.limit > pageSize) wanted.since = messages[0]?.seq ?? Infinity
     stored = messages
@@ -59,9 +69,9 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     return {
       conversation, changes, hasNewer, loading: before > 0 || !isListSynced, typing: source.activity.typing(id),
       hasOlder: !conversation.left && (messages[0]?.seq ?? 0) > conversation.first,
-      messages: messages.filter((message) => message.encryption !== 'keys').map((message) => withPendingOps(message, outbox.ops, me)),
+      messages: shown.map((message) => withPendingOps(message, ops, me)),
       partials: hasNewer ? [] : source.activity.partials(id).filter(({ sender, messageId }) => !isStored(sender, messageId)),
-      pending: hasNewer ? [] : outbox.messages.filter((message) => message.conversation === id && !isStored(me, message.id)).map(toPending),
+      pending: hasNewer ? [] : unsent.filter((message) => !isStored(me, message.id)).map(toPending),
     }
   }
 

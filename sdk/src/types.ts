@@ -1,9 +1,9 @@
 // The public types of the chat client, apart from its records. Times are milliseconds since the
 // Unix epoch.
 
-import type { SynodError } from './errors.js'
+import type { Problem, SynodError } from './errors.js'
 import type { ConversationId } from './ids.js'
-import type { Change, Conversation, CustomData, Message, PendingMessage } from './records.js'
+import type { Change, Conversation, CustomData, Message, PendingMessage, SeqRange } from './records.js'
 import type { ClientStorage } from './storage/storage.js'
 
 /** The response of `POST /v1/admin/users/{id}/sessions`. Pass it on whole. */
@@ -84,7 +84,7 @@ export interface PartialMessage { conversation: ConversationId; sender: string; 
 /** Show `messages`, then `partials`, then `pending`. */
 export interface TimelineSnapshot {
   conversation: Conversation
-  /** Oldest first, with this user's queued edits, deletions and reactions applied. */
+  /** Oldest first, with this user's queued edits, deletions and reactions applied. A key change is included if it has `newDevices`. */
   messages: Message[]
   partials: PartialMessage[]
   /** Own messages that the cluster has not acknowledged, including refused ones. */
@@ -144,8 +144,8 @@ export interface ClientEvents {
   partial: PartialMessage
   typing: { conversation: ConversationId; user: string; typing: boolean }
   presence: Presence
-  /** All other members have received, and have read, the messages up to these sequence numbers. Never in a channel. */
-  receipt: { conversation: ConversationId; delivered: number; read: number }
+  /** All other members have received, and have read, the messages up to these sequence numbers, but not read `unreadable`. Never in a channel. */
+  receipt: { conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
   /** `changed` comes with the `change`. `left` also means a removal or a deleted group. */
   conversation: { type: 'added' | 'changed' | 'left'; conversation: Conversation; change?: Change }
   /** The part of a pending message's files that is uploaded, from 0 to 1. */
@@ -155,6 +155,76 @@ export interface ClientEvents {
   session: { userId: string | undefined }
   /** A failure that no call is waiting for. Without a listener it is logged. */
   error: Error
+}
+
+export interface SearchOptions {
+  /** Searches only the stored messages, so that the cluster does not learn the query. */
+  deviceOnly?: boolean
+  /** Stops the search on the device, which then rejects with the signal's reason. */
+  signal?: AbortSignal
+}
+
+export interface SearchResult {
+  /** Up to 50, newest first. */
+  messages: Message[]
+  /**
+   * How much of the unencrypted conversations the cluster searched. Unless it is `complete`, messages
+   * that this device has not stored may be missing. `skipped` is the result of `deviceOnly`.
+   */
+  server: 'complete' | 'incomplete' | 'unavailable' | 'skipped'
+  /** Why the cluster's search is `unavailable`. */
+  error?: SynodError
+}
+
+/** `changed`: the user was verified, and has a device in this conversation that the verification did not cover. */
+export interface MemberVerification { userId: string; state: 'unverified' | 'verified' | 'changed'; devices: string[] }
+
+/** The other users who have a device in an encrypted conversation, ordered by id. Empty while this device has no keys. */
+export interface Verifications { members: MemberVerification[]; loading: boolean }
+
+export interface KeyBackupStatus {
+  /** `none`: the user has no backup. `locked`: this device lacks its recovery key. `unknown`: the cluster has not answered yet. */
+  state: 'unknown' | 'none' | 'locked' | 'active'
+  /** This device stopped using a backup, because another device replaced or deleted it. */
+  stopped?: 'replaced' | 'deleted' | undefined
+  /** The number of entries that wait to be uploaded. */
+  pending: number
+  /** The backup has all that this device has decrypted. */
+  uploaded: boolean
+  /** From 0 to 1 while a restore runs. */
+  restoreProgress?: number | undefined
+  /** The number of messages that the backup made readable on this device, including edits and reactions. */
+  restored: number
+  /** The number of entries that could not be decrypted, and were skipped. */
+  damaged: number
+  /** Why the background work last failed, such as `quota_exceeded` or `unavailable`. It is retried. */
+  problem?: Problem | undefined
+  /** The state is `unknown`, and the cluster is being asked. */
+  loading: boolean
+}
+
+/** The backup of this user's encrypted history and verifications, which the cluster cannot read. All functions are bound. */
+export interface KeyBackup extends Loadable<KeyBackupStatus> {
+  /** Creates the backup and returns its recovery key, which is stored nowhere. Rejects with `conflict` if one exists. */
+  create(this: void): Promise<string>
+  /**
+   * Starts to restore the backup and to upload to it, in the background. Rejects with `invalid_request`
+   * for a malformed key, with `wrong_recovery_key`, or with `not_found` if there is no backup.
+   */
+  unlock(this: void, recoveryKey: string): Promise<void>
+  /** Resolves once no restore runs, or the client is closed. */
+  restored(this: void): Promise<KeyBackupStatus>
+  /** Like `create`, but discards any existing backup. The new one starts with what this device has. */
+  replace(this: void): Promise<string>
+  /** Deletes the backup from the cluster. Devices keep their messages. */
+  delete(this: void): Promise<void>
+  /** Asks the cluster now whether the backup exists. An observed status does that by itself, at most once a minute. */
+  refresh(this: void): Promise<void>
+  /**
+   * Whether `signOut` would erase decrypted messages that are not in the backup. It first waits up
+   * to ten seconds for pending uploads. Other devices of the user may have the messages too.
+   */
+  wouldLoseHistory(this: void): Promise<boolean>
 }
 
 export type Role = 'owner' | 'admin' | 'member'

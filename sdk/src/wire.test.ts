@@ -58,6 +58,22 @@ test('the confirmation of changes decodes with its tag', () => {
   expect(decode(toBinary(pb.ServerFrameSchema, frame))).toEqual({ type: 'changesConfirmed', tag: 7 })
 })
 
+test('a relation is inside the ciphertext, which is marked as silent', () => {
+  const relation = { kind: 'edit' as const, seq: 2, sender: 'bob', messageId: 'target' }
+  const bytes = encode({ type: 'send', tag: 1, predecessor: 0, message: { ...outgoing, relation, sealed: { epoch: 3, message: Uint8Array.of(1) } } })
+  expect(fromBinary(pb.ClientFrameSchema, bytes).frame.value).toMatchObject({ body: { text: '', sealed: { silent: true } } })
+  expect(new TextDecoder().decode(bytes)).not.toContain('target')
+  expect(decodeBody(encodeBody({ ...outgoing, relation }))).toEqual({ text: outgoing.text, uris: [], replyTo: 0, relation })
+})
+
+test('unreadable ranges are encoded in a confirmation and decoded from a status', () => {
+  const bytes = encode({ type: 'confirm', tag: 1, conversation: outgoing.conversation, seq: 9, read: true, unreadable: [{ first: 2, last: 4 }] })
+  const unreadable = [{ first: 2n, last: 4n }]
+  expect(fromBinary(pb.ClientFrameSchema, bytes).frame.value).toMatchObject({ unreadable })
+  const status = create(pb.ServerFrameSchema, { frame: { case: 'status', value: { unreadable } } })
+  expect(decode(toBinary(pb.ServerFrameSchema, status))).toMatchObject({ unreadable: [{ first: 2, last: 4 }] })
+})
+
 test('an unknown frame type is ignored', () => {
   expect(decode(Uint8Array.of(0xfa, 0x07, 0))).toEqual({ type: 'other' })
 })

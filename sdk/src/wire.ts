@@ -5,7 +5,10 @@ import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/p
 import type { Problem } from './errors.js'
 import * as pb from './generated/frames_pb.js'
 import { fromHex, toHex, type ConversationId } from './ids.js'
-import { parseCustom, toAttachments, type Attachment, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp } from './records.js'
+import {
+  parseCustom, toAttachments, type Attachment, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload,
+  type MessageOp, type Relation, type SeqRange,
+} from './records.js'
 import type { PartialMessage, Presence } from './types.js'
 
 /** A frame from the client to a node. */
@@ -15,7 +18,7 @@ export type ClientFrame =
   /** `predecessor`: the fingerprint of this device's last stored message there, 0 for none. */
   | { type: 'send'; tag: number; message: OutgoingMessage; predecessor: number }
   | { type: 'change'; tag: number; op: MessageOp }
-  | { type: 'confirm'; tag: number; conversation: ConversationId; seq: number; read: boolean }
+  | { type: 'confirm'; tag: number; conversation: ConversationId; seq: number; read: boolean; unreadable?: SeqRange[] }
   | { type: 'confirmChanges'; tag: number; conversation: ConversationId; change: number }
   | { type: 'history'; tag: number; conversation: ConversationId; before: number }
   | { type: 'typing'; conversation: ConversationId; on: boolean }
@@ -31,7 +34,7 @@ export type ServerFrame =
   /** The backlog from before this connection has been delivered. */
   | { type: 'caughtUp' }
   | { type: 'channelHeads'; heads: ChannelHead[] }
-  | { type: 'status'; conversation: ConversationId; delivered: number; read: number }
+  | { type: 'status'; conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
   | { type: 'confirmed'; tag: number; conversation: ConversationId; read: number; problem?: Problem }
   | { type: 'page'; tag: number; messages: Message[]; expired: number; last: number; problem?: Problem }
   | { type: 'changed'; tag: number; problem?: Problem }
@@ -70,8 +73,10 @@ function toProtoFrame(frame: ClientFrame): ProtoFrame {
     case 'background': return { case: 'setBackground', value: { background: frame.background } }
     case 'send': return { case: 'send', value: toProtoSend(tag, frame.message, frame.predecessor) }
     case 'change': return { case: 'changeMessage', value: toProtoChange(tag, frame.op) }
-    case 'confirm':
-      return { case: 'confirm', value: { tag, conversation: fromHex(frame.conversation), seq: BigInt(frame.seq), read: frame.read } }
+    case 'confirm': {
+      const unreadable = frame.unreadable?.map(({ first, last }) => ({ first: BigInt(first), last: BigInt(last) }))
+      return { case: 'confirm', value: { tag, conversation: fromHex(frame.conversation), seq: BigInt(frame.seq), read: frame.read, unreadable } }
+    }
     case 'confirmChanges':
       return { case: 'confirmChanges', value: { tag, conversation: fromHex(frame.conversation), change: BigInt(frame.change) } }
     case 'history': {
@@ -99,14 +104,21 @@ function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.Messa
     text: message.text, custom: message.custom ? JSON.stringify(message.custom) : '', clientTimestamp: new Date(message.at).toISOString(),
     attachment: uris.length > 0, attachmentUris: uris, replyTo: BigInt(message.replyTo),
     attachments: toAttachments(message.files).map(({ asset, name, type, size }) => ({ asset: fromHex(asset), name, mediaType: type, size: BigInt(size) })),
+    relation: message.relation && { ...message.relation, kind: RELATION_KINDS[message.relation.kind], seq: BigInt(message.relation.seq) },
   }
+}
+
+const RELATION_KINDS = { edit: pb.RelationKind.EDIT, reaction: pb.RelationKind.REACTION, unknown: pb.RelationKind.UNSPECIFIED }
+
+function fromProtoRelation({ kind, seq, sender, messageId }: pb.Relation): Relation {
+  return { kind: kind === RELATION_KINDS.edit ? 'edit' : kind === RELATION_KINDS.reaction ? 'reaction' : 'unknown', seq: Number(seq), sender, messageId }
 }
 
 /**
  * Only the asset paths are sent in plaintext, so that members may fetch them. File names stay
  * inside the ciphertext.
  */
-function toEncryptedBody({ files, at }: OutgoingMessage, { epoch, message, handshake }: EncryptedPayload): MessageInitShape<typeof pb.MessageBodySchema> {
+function toEncryptedBody({ files, at, relation }: OutgoingMessage, { epoch, message, handshake }: EncryptedPayload): MessageInitShape<typeof pb.MessageBodySchema> {
   if (handshake) {
     const value = { ...handshake, change: BigInt(handshake.change) }
     return { sealed: { epoch: BigInt(epoch), content: { case: 'handshake', value } } }
@@ -114,7 +126,7 @@ function toEncryptedBody({ files, at }: OutgoingMessage, { epoch, message, hands
   const uris = files.flatMap((file) => file.uri?.split('#')[0] ?? [])
   return {
     clientTimestamp: new Date(at).toISOString(), attachment: uris.length > 0, attachmentUris: uris,
-    sealed: { epoch: BigInt(epoch), content: { case: 'message', value: message ?? new Uint8Array() } },
+    sealed: { epoch: BigInt(epoch), content: { case: 'message', value: message ?? new Uint8Array() }, silent: relation !== undefined },
   }
 }
 
@@ -129,8 +141,9 @@ function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undef
 }
 
 /** Ignores `system`, which the cluster cannot check inside a ciphertext. */
-export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo'> {
-  const { text, custom, attachmentUris, attachments, replyTo } = fromBinary(pb.MessageBodySchema, bytes)
+export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'relation'> {
+  const { text, custom, attachmentUris, attachments, replyTo, relation } = fromBinary(pb.MessageBodySchema, bytes)
+  if (relation) return { text, uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
   return { text, custom: parseCustom(custom), uris: attachmentUris.slice(0, ATTACHMENTS_MAX), attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo) }
 }
 
@@ -155,7 +168,8 @@ export function decode(bytes: Uint8Array): ServerFrame {
     case 'channelHeads': return { type: 'channelHeads', heads: frame.value.heads.map(decodeChannelHead) }
     case 'status': {
       const { conversation, delivered, read } = frame.value
-      return { type: 'status', conversation: toHex(conversation), delivered: Number(delivered), read: Number(read) }
+      const unreadable = frame.value.unreadable.map(({ first, last }) => ({ first: Number(first), last: Number(last) }))
+      return { type: 'status', conversation: toHex(conversation), delivered: Number(delivered), read: Number(read), unreadable }
     }
     case 'confirmed': {
       const { tag, conversation, read, problem } = frame.value
@@ -220,6 +234,7 @@ function message(from: pb.Message): Message {
     replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
     reactions: (state?.reactions ?? []).map(({ user, text }) => ({ user, text })),
     chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
+    ...(body?.sealed?.silent && { silent: true }),
   }
 }
 

@@ -6,7 +6,7 @@ import { deriveConversationId, generateId, type Peer } from '../ids.js'
 import type { Problem } from '../errors.js'
 import { isHandshake, type Change, type Handshake, type Message, type OutgoingMessage, type EncryptedPayload } from '../records.js'
 import { Keys, loadMls, type KeyResponse, type KeyRequest, type StoredIdentity, type StoredGroup } from './index.js'
-import { parseIdentity } from './identity.js'
+import { parseIdentity, type DeviceIdentity } from './identity.js'
 
 const problem = (code: string, expected = 0): Problem => ({ code, detail: '', retryable: false, retryAfter: 0, unknown: false, expected })
 
@@ -33,7 +33,7 @@ export class FakeCluster {
     return this.#change
   }
 
-  append(sender: string, device: string, { id, text, sealed }: OutgoingMessage): number | Problem {
+  append(sender: string, device: string, { id, text, sealed, relation }: OutgoingMessage): number | Problem {
     const known = this.messages.find((message) => message.messageId === id)
     if (known) return JSON.stringify(known.sealed) === JSON.stringify(sealed) ? known.seq : problem('conflict')
     const refusal = this.#validate(sender, sealed)
@@ -46,7 +46,7 @@ export class FakeCluster {
     const peer = this.peer.kind === 'group' ? this.peer : { kind: 'direct' as const, name: this.members.find((member) => member !== sender) ?? sender }
     this.messages.push({
       conversation: this.id, seq: this.messages.length + 1, sender, device, peer, messageId: id, at: this.now, text: sealed ? '' : text, uris: [],
-      replyTo: 0, edits: 0, deleted: false, reactions: [], chain: '', ...(sealed ? { sealed } : {}),
+      replyTo: 0, edits: 0, deleted: false, reactions: [], chain: '', ...(sealed ? { sealed, silent: relation !== undefined } : {}),
     })
     return this.messages.length
   }
@@ -70,7 +70,7 @@ export class FakeCluster {
     return sealed.epoch > this.epoch || sealed.epoch < Math.max(this.epoch - 3, this.#oldest) ? problem('stale_epoch', this.epoch) : undefined
   }
 
-  respond(device: TestDevice, request: KeyRequest): KeyResponse {
+  respond(device: DeviceIdentity, request: KeyRequest): KeyResponse {
     if (request.kind === 'publish') {
       if (this.isFull) return { kind: 'unavailable' }
       this.packages.set(`${device.user}/${device.device}`, request.package)

@@ -5,7 +5,7 @@
 // Field names and string values of the stored types are persisted in IndexedDB.
 
 import { deriveConversationId, toHex, type ConversationId, type Peer } from '../ids.js'
-import type { Handshake, Message, OutgoingMessage, EncryptionStatus, EncryptedPayload } from '../records.js'
+import type { Handshake, Message, NewDevice, OutgoingMessage, EncryptionStatus, EncryptedPayload } from '../records.js'
 import { decodeBody, encodeBody } from '../wire.js'
 import { epochOf } from './epoch.js'
 import { parseIdentity, type DeviceKey, type DeviceIdentity } from './identity.js'
@@ -57,6 +57,10 @@ interface GroupMetadata {
   retired: RetiredGroup[]
   peer?: Peer
   step?: PendingHandshake
+  /** The signature keys of the last tree that this device knew. They outlast its membership. */
+  knownKeys?: string[]
+  /** This device's last accepted handshake. A later message can reveal the acceptance before the response does. */
+  accepted?: { id: string; epoch: number; newDevices: NewDevice[] }
 }
 
 /** A conversation's stored keys. `next` is the state once the pending handshake is accepted. */
@@ -72,6 +76,20 @@ const PAST_EPOCHS = 3
 interface Leaf { at: number; owner: DeviceKey | undefined; key: string }
 
 const keyOf = ({ device, key }: DeviceKey): string => `${device}/${toHex(key)}`
+
+function leavesOf(group: Group | undefined): Leaf[] {
+  return (group?.ratchetTree ?? []).flatMap((node, at) => {
+    if (node?.nodeType !== 'leaf') return []
+    const { credential, signaturePublicKey: key } = node.leaf
+    const member = credential.credentialType === 'basic' ? parseIdentity(credential.identity) : undefined
+    return [{ at: at / 2, owner: member && { ...member, key }, key: toHex(key) }]
+  })
+}
+
+/** Returns the devices in a group; none unless this device is one of them. */
+export function devicesOf(row: StoredGroup | undefined): DeviceKey[] {
+  return row?.note[MEMBERSHIP] === 'inside' ? leavesOf(row.group).flatMap(({ owner }) => owner ?? []) : []
+}
 
 export class MlsGroupState {
   #metadata: GroupMetadata
@@ -95,6 +113,7 @@ export class MlsGroupState {
   get hasPendingHandshake(): boolean { return this.#metadata.step !== undefined }
   get isSmall(): boolean { return this.#metadata.members.length <= SMALL_GROUP_MEMBERS_MAX }
   get epoch(): number { return this.#group ? epochOf(this.id, this.#group) : 0 }
+  get acceptedHandshake(): GroupMetadata['accepted'] { return this.#metadata.accepted }
   get needsReset(): boolean { return this.#metadata.resetIn !== undefined }
 
   #update(note: Partial<GroupMetadata>): void { this.#metadata = { ...this.#metadata, ...note } }
@@ -141,14 +160,7 @@ export class MlsGroupState {
 
   #isMember(user: string): boolean { return user === this.me.user || this.#metadata.members.includes(user) }
 
-  #leaves(): Leaf[] {
-    return (this.#group?.ratchetTree ?? []).flatMap((node, at) => {
-      if (node?.nodeType !== 'leaf') return []
-      const { credential, signaturePublicKey: key } = node.leaf
-      const member = credential.credentialType === 'basic' ? parseIdentity(credential.identity) : undefined
-      return [{ at: at / 2, owner: member && { ...member, key }, key: toHex(key) }]
-    })
-  }
+  #leaves(): Leaf[] { return leavesOf(this.#group) }
 
   /** Returns the leaves that belong to no known member. */
   nonMemberLeaves(): number[] { return this.#leaves().filter(({ owner }) => !owner || !this.#isMember(owner.user)).map(({ at }) => at) }
@@ -171,8 +183,15 @@ export class MlsGroupState {
    */
   unauthorizedLeaves(): number[] { return [...new Set([...this.nonMemberLeaves(), ...this.#unpublished().map(({ at }) => at)])].sort((a, b) => a - b) }
 
-  /** Returns the devices in the group. */
-  devices(): DeviceKey[] { return this.membership === 'inside' ? this.#leaves().flatMap(({ owner }) => owner ?? []) : [] }
+  /** Returns the other devices that joined since the last call. The first tree that this device sees has none. */
+  takeNewDevices(): NewDevice[] {
+    if (!this.#group) return []
+    const leaves = this.#leaves()
+    const known = new Set(this.#metadata.knownKeys ?? leaves.map(({ key }) => key))
+    this.#update({ knownKeys: leaves.map(({ key }) => key) })
+    const own = this.#group.privatePath.leafIndex
+    return leaves.flatMap(({ at, owner, key }) => (owner && at !== own && !known.has(key) ? { user: owner.user, device: owner.device } : []))
+  }
 
   /** The pending handshake as an outgoing message. */
   get pendingHandshake(): OutgoingMessage | undefined {
@@ -252,10 +271,12 @@ export class MlsGroupState {
 
   /** Applies the pending handshake, which the cluster accepted at `seq` (0 if unknown). */
   onHandshakeAccepted(seq = 0): void {
-    this.#recordHandshakeSeq(seq)
-    if (!this.#metadata.step) return
+    this.recordHandshakeSeq(seq)
+    const { step } = this.#metadata
+    if (!step) return
     this.#group = this.#next
     this.#next = undefined
+    this.#update({ accepted: { id: step.id, epoch: step.epoch, newDevices: this.takeNewDevices() } })
     const isNew = this.membership !== 'inside'
     this.#update({ step: undefined, resetIn: undefined, ...(isNew ? { [MEMBERSHIP]: 'inside', since: this.epoch } : {}) })
     this.#dropRetired(this.epoch)
@@ -284,7 +305,7 @@ export class MlsGroupState {
     this.#update({ retired: this.#metadata.retired.filter(({ group }) => epochOf(this.id, group) + PAST_EPOCHS >= epoch) })
   }
 
-  #recordHandshakeSeq(seq: number): void {
+  recordHandshakeSeq(seq: number): void {
     const { sealedFrom } = this.#metadata
     if (seq > 0 && (sealedFrom === 0 || seq < sealedFrom)) this.#update({ sealedFrom: seq })
   }
@@ -300,7 +321,7 @@ export class MlsGroupState {
 
   /** Processes the next handshake in the log. After an invalid one the group needs a reset. */
   async processHandshake(message: Message, epoch: number, handshake: Handshake, packages: OwnKeyPackage[]): Promise<HandshakeResult> {
-    this.#recordHandshakeSeq(message.seq)
+    this.recordHandshakeSeq(message.seq)
     if (this.#metadata.step?.id === message.messageId && message.device === this.me.device) {
       this.onHandshakeAccepted(message.seq)
       return 'applied'
@@ -369,7 +390,7 @@ export class MlsGroupState {
       else this.#group = next
       const isFromSender = sender?.user === message.sender && sender.device === message.device
       if (!isFromSender || new TextDecoder().decode(authenticated) !== message.messageId) return { encryption: 'forged' }
-      return { ...decodeBody(content), encryption: 'opened' }
+      return { ...decodeBody(content), body: content, encryption: 'opened' }
     } catch {
       return { encryption: epoch + PAST_EPOCHS < this.epoch ? 'gone' : 'forged' }
     }

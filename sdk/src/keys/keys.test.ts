@@ -2,7 +2,7 @@
 
 import { expect, test } from 'vitest'
 import { TestDevice, directCluster, groupCluster, runUntilIdle } from './fake-cluster.js'
-import { directSafetyNumber } from './index.js'
+import { pairSafetyNumber } from '../verification.js'
 import type { Handshake } from '../records.js'
 
 const device = (at: number) => at.toString(16).padStart(16, '0')
@@ -19,7 +19,7 @@ test('after enabling encryption all devices can read, and the log has no plainte
   await runUntilIdle(anna, ben, tab)
   for (const one of [anna, ben, tab]) expect(one.texts).toEqual(['open', 'secret', 'and back'])
   expect(log.messages.map((message) => message.text)).toEqual(['open', '', '', ''])
-  const numbers = await Promise.all([anna, ben, tab].map((one) => directSafetyNumber(one.row, one)))
+  const numbers = await Promise.all([anna, ben, tab].map((one) => pairSafetyNumber(one.row, 'anna', 'ben')))
   expect(numbers[0]).toMatch(/^(\d{5} ){11}\d{5}$/)
   expect(new Set(numbers).size).toBe(1)
 })

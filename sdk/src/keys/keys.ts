@@ -5,11 +5,13 @@
 // requested or may be on. A ciphertext is resent unchanged until the node responds. State changes
 // are persisted before a ciphertext is sent, and in one transaction with decrypted messages. An
 // unreadable message is marked as such and blocks nothing. After an invalid handshake the device
-// replaces the MLS group (decision 55).
+// replaces the MLS group (decision 55). Nothing is encrypted while a verified user has a device that
+// is not verified.
 
 import type { ConversationId, Peer } from '../ids.js'
 import type { Problem } from '../errors.js'
-import type { Change, Message, OutgoingMessage, EncryptedPayload } from '../records.js'
+import type { Change, Message, NewDevice, OutgoingMessage, EncryptedPayload } from '../records.js'
+import { changedUsers, type Contact } from '../verification.js'
 import { MlsGroupState, type Mls, type StoredIdentity, type StoredGroup } from './group-state.js'
 import { PendingKeyWork, type KeyResponse, type KeyRequest } from './requests.js'
 import type { DeviceIdentity } from './identity.js'
@@ -31,6 +33,8 @@ export class Keys {
   readonly #publishing = new PendingKeyWork()
   /** The MLS library is loaded. Until then no key package is published, so nothing waits for it. */
   isReady = false
+  /** The stored verifications. */
+  contacts: Contact[] = []
 
   /** Restores the state from stored rows, if any. */
   constructor(private readonly me: DeviceIdentity, private readonly mls: () => Promise<Mls>, rows: (StoredGroup | StoredIdentity)[]) {
@@ -111,6 +115,7 @@ export class Keys {
     const now: OutgoingMessage[] = [...this.#groups.values()].flatMap((group) => group.pendingHandshake ?? [])
     for (const message of messages) {
       const { conversation } = message
+      if (message.relation) await this.requestEncryption(conversation, message.peer)
       const known = this.#groups.get(conversation)
       if (!known) await this.#groupForUpdate(conversation).setPeer(message.peer)
       if (message.failed || this.canSend(conversation)) now.push(message)
@@ -127,6 +132,7 @@ export class Keys {
     // Newly added members must be able to read the next message.
     const isAddingMembers = work !== undefined && work.usersToAdd.size > 0 && !work.givenUp
     return group?.membership === 'inside' && !isAddingMembers && group.nonMemberLeaves().length === 0
+      && changedUsers(group.row, this.contacts).length === 0
   }
 
   /** Returns the conversations where encryption was requested but is given up for now. */
@@ -153,28 +159,35 @@ export class Keys {
     const { sealed, ...message } = incoming
     const id = message.conversation
     if (!sealed) return this.#hideUnexpectedPlaintext(message)
-    message.system = undefined // Nothing authenticates the flag.
     const group = this.#groupForUpdate(id)
     await group.setPeer(message.peer.kind === 'direct' && message.sender !== this.me.user ? { kind: 'direct', name: message.sender } : message.peer)
     const isOwn = message.sender === this.me.user && message.device === this.me.device
     // Redelivered messages and this device's own are already stored as plaintext.
-    if (!group.markProcessed(message.seq) || (isOwn && !sealed.handshake)) return withoutContent(incoming)
+    if (!group.markProcessed(message.seq) || (isOwn && !sealed.handshake)) return this.#withoutContent(incoming)
     if (!sealed.handshake) {
       const opened = await group.decrypt(message, sealed.epoch, sealed.message ?? new Uint8Array())
       if (group.membership !== 'inside') this.#workFor(id)
-      return { ...message, ...opened }
+      return { ...withoutContent(incoming), ...opened }
     }
     const result = await group.processHandshake(message, sealed.epoch, sealed.handshake, this.#identity?.packages ?? [])
     if (result === 'welcomed') await this.#currentPackage(now, true)
     if (group.membership !== 'inside') this.#workFor(id).waitForWelcome(now)
-    return result === 'invalid' ? { ...withoutContent(incoming), encryption: 'invalid' } : withoutContent(incoming)
+    if (result === 'invalid') return { ...withoutContent(incoming), encryption: 'invalid' }
+    return withNewDevices(this.#withoutContent(incoming), group.takeNewDevices())
+  }
+
+  /** Also lists the devices that this device's own handshake added, in case its response was lost. */
+  #withoutContent(message: Message): Message {
+    const accepted = this.#groups.get(message.conversation)?.acceptedHandshake
+    const isOwn = message.sealed?.handshake && accepted?.id === message.messageId && message.sender === this.me.user
+    return withNewDevices(withoutContent(message), isOwn ? accepted.newDevices : [])
   }
 
   /**
    * Strips ciphertext from a history page, which is out of order. Whatever is readable is already
    * stored.
    */
-  sanitizeHistory(messages: Message[]): Message[] { return messages.map((message) => (message.sealed ? withoutContent(message) : this.#hideUnexpectedPlaintext(message))) }
+  sanitizeHistory(messages: Message[]): Message[] { return messages.map((message) => (message.sealed ? this.#withoutContent(message) : this.#hideUnexpectedPlaintext(message))) }
 
   #hideUnexpectedPlaintext(message: Message): Message {
     const isWrong = !message.deleted && !message.encryption && this.#groups.get(message.conversation)?.isEncryptedAt(message.seq)
@@ -205,15 +218,19 @@ export class Keys {
 
   /** Handles a stored message. If it was a pending handshake, returns it as a message. */
   onStored(id: string, seq: number, at: number): Message | undefined {
-    const group = this.#groupOfHandshake(id)
-    if (!group?.peer) return undefined
-    const isFirst = group.pendingHandshake?.sealed?.epoch === 0
-    this.#groupForUpdate(group.id).onHandshakeAccepted(seq)
-    this.#workFor(group.id).complete()
-    return {
-      conversation: group.id, seq, sender: this.me.user, device: this.me.device, peer: group.peer, messageId: id, at, text: '', uris: [],
-      replyTo: 0, edits: 0, deleted: false, reactions: [], encryption: isFirst ? 'beginning' : 'keys', chain: '',
+    const pending = this.#groupOfHandshake(id)
+    if (pending) {
+      pending.onHandshakeAccepted(seq)
+      this.#workFor(pending.id).complete()
     }
+    const group = [...this.#groups.values()].find(({ acceptedHandshake }) => acceptedHandshake?.id === id)
+    if (!group?.peer || !group.acceptedHandshake) return undefined
+    this.#groupForUpdate(group.id).recordHandshakeSeq(seq)
+    const { epoch, newDevices } = group.acceptedHandshake
+    return withNewDevices({
+      conversation: group.id, seq, sender: this.me.user, device: this.me.device, peer: group.peer, messageId: id, at, text: '', uris: [],
+      replyTo: 0, edits: 0, deleted: false, reactions: [], encryption: epoch === 0 ? 'beginning' : 'keys', chain: '',
+    }, newDevices)
   }
 
   /** Handles a message that was refused permanently or because of its keys. */
@@ -345,7 +362,12 @@ function isRosterIncomplete(request: KeyRequest, response: KeyResponse, group: M
   return group.unverifiedUsers().some((user) => response.members.includes(user) && !of.includes(user))
 }
 
+function withNewDevices(message: Message, newDevices: NewDevice[]): Message { return newDevices.length > 0 ? { ...message, newDevices } : message }
+
 /** Returns an encrypted message without content. Its plaintext may already be stored. */
 function withoutContent({ sealed, ...message }: Message): Message {
-  return { ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, replyTo: 0, encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys' }
+  return {
+    ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, replyTo: 0, edits: 0, reactions: [],
+    encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys',
+  }
 }

@@ -1,7 +1,10 @@
 // The interface between the client and the place where it keeps its data.
 
 /** The tables that a storage must provide. */
-export const TABLES = ['meta', 'conversations', 'messages', 'changes', 'outbox', 'operations', 'files', 'keys'] as const
+export const TABLES = [
+  'meta', 'conversations', 'messages', 'changes', 'outbox', 'operations', 'files', 'keys',
+  'plaintexts', 'undecrypted', 'relations', 'contacts', 'backupQueue',
+] as const
 export type Table = (typeof TABLES)[number]
 
 /** The keys from `from` (inclusive) to `to` (exclusive), compared as strings. */

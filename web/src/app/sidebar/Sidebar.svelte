@@ -28,7 +28,7 @@
     if (!term) return
     const timer = setTimeout(async () => {
       const result = { found: [] as Message[] }
-      const failure = await chat.attempt(async () => { result.found = await chat.client.search(term) })
+      const failure = await chat.attempt(async () => { result.found = (await chat.client.search(term)).messages })
       if (term !== query.trim()) return
       problem = failure
       found = result.found

@@ -1,0 +1,38 @@
+// The REST routes of the key backup (docs/reference/rest-api.md).
+
+import { SynodError } from '../errors.js'
+import type { RestClient } from '../rest.js'
+
+const PATH = '/v1/users/me/key-backup'
+
+export interface BackupSummary { keyId: string; entries: number }
+/** `data` is in base64. */
+export interface Entry { id: string; data: string }
+export interface EntryPage { keyId: string; entries: Entry[]; next: string | null }
+
+/** What the key backup needs of the REST client. */
+export type BackupRest = Pick<RestClient, 'call' | 'history'>
+
+export class BackupApi {
+  constructor(private readonly rest: BackupRest) {}
+
+  /** Returns undefined if the user has no backup. */
+  summary(): Promise<BackupSummary | undefined> { return this.rest.call<BackupSummary>('GET', PATH).catch(ignoreNotFound) }
+
+  async create(keyId: string, replaces: string | undefined): Promise<void> { await this.rest.call('PUT', PATH, { keyId, replaces }) }
+
+  async delete(): Promise<void> { await this.rest.call('DELETE', PATH).catch(ignoreNotFound) }
+
+  async update(keyId: string, put: Entry[], remove: string[]): Promise<void> {
+    await this.rest.call('PATCH', `${PATH}/entries`, { keyId, put, delete: remove })
+  }
+
+  entries(prefix: string, after: string, limit?: number): Promise<EntryPage> {
+    const query = new URLSearchParams({ prefix, ...(after && { after }), ...(limit && { limit: String(limit) }) })
+    return this.rest.call('GET', `${PATH}/entries?${query}`)
+  }
+}
+
+function ignoreNotFound(error: unknown): undefined {
+  if (!(error instanceof SynodError) || error.code !== 'not_found') throw error
+}

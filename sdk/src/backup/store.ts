@@ -1,0 +1,225 @@
+// The transactions of the key backup. Each step of an upload or a restore is stored together with
+// its cursor, so any tab can continue after a page closes.
+//
+// A step names the backup that it belongs to, and has no effect once the user has signed out or
+// another tab has replaced that backup.
+
+import type { Problem } from '../errors.js'
+import type { ConversationId } from '../ids.js'
+import { putMessage, refreshConversation } from '../message-store.js'
+import { isUndecrypted, type Message } from '../records.js'
+import { ALL_KEYS, CHUNK_ROWS, keyOf, type Plaintext, type Position, type RunTransaction, type Tables } from '../tables.js'
+import { refreshPauses, type Contact } from '../verification.js'
+import type { BackupKeys } from './crypto.js'
+import type { EntryContent } from './entries.js'
+import {
+  activeBackup, contactEntryId, messageEntryId, parseMessageEntryId, queueDelete, queuePut, unqueuePut, updateActiveBackup,
+  type ActiveBackup, type BackupState, type QueuedEntry, type Restore,
+} from './queue.js'
+
+/** The cluster's limits for one request. */
+const BATCH_ENTRIES_MAX = 500
+const BATCH_BYTES_MAX = 256 * 1024
+/** Upper bound on what an entry adds to its body: the sender, the message id, the nonce and the tag. */
+const ENTRY_OVERHEAD_BYTES = 512
+const SIGNATURE_KEY_BYTES = 34
+const DAMAGED_IDS_MAX = 1_000
+
+/** A queued upload. `content` is undefined if its source is gone. */
+export interface Upload extends QueuedEntry { content: EntryContent | undefined }
+/** A downloaded entry. `content` is undefined if it is damaged. */
+export interface Download { id: string; content: EntryContent | undefined }
+
+const queued = (action: QueuedEntry['action']) => ({ from: `${action} `, to: `${action}!` })
+
+export class BackupStore {
+  constructor(private readonly run: RunTransaction) {}
+
+  /** Undefined until the cluster has been asked. */
+  state(): Promise<BackupState | undefined> { return this.run('read', (tx) => tx.meta.get('backup')) }
+
+  /** Whether this device has any encrypted message in readable form. */
+  hasPlaintexts(): Promise<boolean> { return this.run('read', async (tx) => (await tx.plaintexts.getAll(ALL_KEYS, 1)).length > 0) }
+
+  /** Starts using a backup: its `entries` are restored, and then all that it lacks is uploaded. */
+  activate(user: string, keys: BackupKeys, entries: number): Promise<void> {
+    return this.run('durable', async (tx) => {
+      if ((await tx.meta.get('owner')) !== user) return
+      const restore: Restore | undefined = entries > 0 ? { phase: 'entries', after: '', done: 0, total: 2 * entries } : undefined
+      await reset(tx, { status: 'active', keys, restore, backlogBefore: ALL_KEYS.to, pending: 0, restored: 0, damaged: 0, undecrypted: 0 })
+    })
+  }
+
+  /** Records that this device deleted the backup. */
+  deactivate(user: string): Promise<void> {
+    return this.run('durable', async (tx) => { if ((await tx.meta.get('owner')) === user) await reset(tx, { status: 'none' }) })
+  }
+
+  /** Records which backup the cluster has. `local` is the one whose keys this device had when it asked. */
+  observe(user: string, local: string | undefined, remote: string | undefined): Promise<void> {
+    return this.run('write', async (tx) => {
+      const old = await tx.meta.get('backup')
+      const current = old?.status === 'active' ? old.keys.keyId : undefined
+      if ((await tx.meta.get('owner')) !== user || current !== local || (current && current === remote)) return
+      const wasStopped = old?.status === 'active' || old?.stopped !== undefined
+      await reset(tx, { status: remote ? 'locked' : 'none', stopped: !wasStopped ? undefined : remote ? 'replaced' : 'deleted' })
+    })
+  }
+
+  #step<T>(keyId: string, body: (tx: Tables, state: ActiveBackup) => Promise<T>): Promise<T | undefined> {
+    return this.run('write', async (tx) => {
+      const state = await activeBackup(tx)
+      return state?.keys.keyId === keyId ? body(tx, state) : undefined
+    })
+  }
+
+  setProblem(keyId: string, problem: Problem | undefined): Promise<void> {
+    return this.#step(keyId, (tx, state) => tx.meta.put('backup', { ...state, problem }))
+  }
+
+  /** Queues the next chunk of what this device had before the backup, and at the end its contacts. */
+  queueBacklog(keyId: string): Promise<void> {
+    return this.#step(keyId, async (tx, { backlogBefore = '' }) => {
+      const rows = await tx.plaintexts.getAll({ from: '', to: backlogBefore }, CHUNK_ROWS)
+      for (const row of rows) if (row.backedUpTo !== keyId) await queuePut(tx, messageEntryId(row))
+      if (!rows[0]) for (const { user } of await tx.contacts.getAll()) await queuePut(tx, contactEntryId(user))
+      await updateActiveBackup(tx, (state) => ({ ...state, backlogBefore: rows[0] && keyOf(rows[0]) }))
+    })
+  }
+
+  /** Returns as many queued deletions as fit in one request. */
+  nextDeletions(): Promise<string[]> {
+    return this.run('read', async (tx) => (await tx.backupQueue.getAll(queued('delete'), BATCH_ENTRIES_MAX)).map(({ id }) => id))
+  }
+
+  completeDeletions(keyId: string, ids: string[]): Promise<void> {
+    return this.#step(keyId, async (tx) => { for (const id of ids) await tx.backupQueue.delete(`delete ${id}`) })
+  }
+
+  /** Returns as many queued uploads as fit in one request. */
+  nextUploads(): Promise<Upload[]> {
+    return this.run('read', async (tx) => {
+      const uploads: Upload[] = []
+      let bytes = 0
+      for (const entry of await tx.backupQueue.getAll(queued('put'), BATCH_ENTRIES_MAX)) {
+        const position = parseMessageEntryId(entry.id)
+        const content = await (position ? tx.plaintexts.get(keyOf(position)) : tx.contacts.get(entry.id.slice(contactEntryId('').length)))
+        if (content) bytes += ENTRY_OVERHEAD_BYTES + ('body' in content ? content.body.length : content.keys.length * SIGNATURE_KEY_BYTES)
+        if (bytes > BATCH_BYTES_MAX && uploads.length > 0) break
+        uploads.push({ ...entry, content })
+      }
+      return uploads
+    })
+  }
+
+  completeUploads(keyId: string, uploads: Upload[]): Promise<void> {
+    return this.#step(keyId, async (tx) => {
+      for (const { id, version } of uploads) if ((await tx.backupQueue.get(`put ${id}`))?.version === version) await unqueuePut(tx, id)
+    })
+  }
+
+  /** Stores downloaded entries, and with them the restore's next position. Returns whether a contact changed. */
+  async addDownloads(keyId: string, me: string, downloads: Download[], restore?: Restore): Promise<boolean> {
+    return (await this.#step(keyId, async (tx) => {
+      const filled = new Set<ConversationId>()
+      let hasContactChanged = false
+      for (const { id, content } of downloads) {
+        if (!content) await countDamaged(tx, id)
+        else if ('user' in content) hasContactChanged = (await mergeContact(tx, content)) || hasContactChanged
+        else if (await addPlaintext(tx, { ...content, backedUpTo: keyId })) filled.add(content.conversation)
+      }
+      for (const id of filled) await refreshConversation(tx, id, me)
+      if (hasContactChanged) await refreshPauses(tx)
+      if (restore) await updateActiveBackup(tx, (state) => ({ ...state, restore }))
+      return hasContactChanged
+    })) ?? false
+  }
+
+  /**
+   * Advances the restore over a chunk of plaintexts whose messages are stored. Returns the first
+   * whose message has to be fetched, and whether the message after that one is stored.
+   */
+  nextUnfetched(keyId: string): Promise<(Position & { hasSuccessor: boolean }) | undefined> {
+    return this.#step(keyId, async (tx, state) => {
+      if (state.restore?.phase !== 'history') return undefined
+      const restore = { ...state.restore }
+      const rows = await tx.plaintexts.getAll({ from: '', to: restore.before }, CHUNK_ROWS)
+      let unfetched: Position | undefined
+      for (const { conversation, seq } of rows.toReversed()) {
+        if (!(await tx.messages.get(keyOf({ conversation, seq })))) unfetched = { conversation, seq }
+        restore.done += 1
+        if (unfetched) break
+        restore.before = keyOf({ conversation, seq })
+      }
+      await tx.meta.put('backup', { ...state, restore: rows.length > 0 ? restore : undefined })
+      return unfetched && { ...unfetched, hasSuccessor: !!(await tx.messages.get(keyOf({ ...unfetched, seq: unfetched.seq + 1 }))) }
+    })
+  }
+
+  /** Stores the history that was fetched for `wanted`. If it is empty, the restore skips the conversation. */
+  addHistory(keyId: string, me: string, wanted: Position, messages: Message[]): Promise<void> {
+    return this.#step(keyId, async (tx) => {
+      // Plaintext must pass the engine's check first, so it is left for a timeline to fetch.
+      const usable = messages.filter(({ conversation, encryption, deleted }) => conversation === wanted.conversation && (encryption || deleted))
+      for (const message of usable) await putMessage(tx, message)
+      await refreshConversation(tx, wanted.conversation, me)
+      const before = keyOf(messages.length > 0 ? wanted : { ...wanted, seq: 0 })
+      await updateActiveBackup(tx, (state) => (state.restore?.phase === 'history' ? { ...state, restore: { ...state.restore, before } } : state))
+    })
+  }
+
+  /** Returns the next range of undecrypted messages below the key `before`, which spans at most one page of entries. */
+  nextUndecrypted(before: string): Promise<{ conversation: ConversationId; first: number; last: number } | undefined> {
+    return this.run('read', async (tx) => {
+      const [newest] = await tx.undecrypted.getAll({ from: '', to: before }, 1)
+      if (!newest) return undefined
+      const from = keyOf({ ...newest, seq: Math.max(0, newest.seq - BATCH_ENTRIES_MAX + 1) })
+      const [oldest = newest] = await tx.undecrypted.getAll({ from, to: keyOf(newest) })
+      return { conversation: newest.conversation, first: oldest.seq, last: newest.seq }
+    })
+  }
+}
+
+async function reset(tx: Tables, state: BackupState): Promise<void> {
+  await Promise.all([tx.backupQueue.delete(ALL_KEYS), tx.meta.delete('damagedEntries'), tx.meta.put('backup', state)])
+}
+
+/** Counts a damaged entry, and repairs it if this device has the message. */
+async function countDamaged(tx: Tables, id: string): Promise<void> {
+  const known = (await tx.meta.get('damagedEntries')) ?? []
+  if (known.includes(id)) return
+  await tx.meta.put('damagedEntries', [...known, id].slice(-DAMAGED_IDS_MAX))
+  await updateActiveBackup(tx, (state) => ({ ...state, damaged: state.damaged + 1 }))
+  const position = parseMessageEntryId(id)
+  if (position && (await tx.plaintexts.get(keyOf(position)))) await queuePut(tx, id)
+}
+
+/** Keeps the later version, here and in the backup. Returns whether the local one changed. */
+async function mergeContact(tx: Tables, contact: Contact): Promise<boolean> {
+  const changedAt = (await tx.contacts.get(contact.user))?.changedAt ?? -1
+  if (changedAt > contact.changedAt) await queuePut(tx, contactEntryId(contact.user))
+  if (changedAt < contact.changedAt) await tx.contacts.put(contact)
+  return changedAt < contact.changedAt
+}
+
+/** Returns whether the message is stored and was undecrypted. */
+async function addPlaintext(tx: Tables, plaintext: Plaintext): Promise<boolean> {
+  const [key, id] = [keyOf(plaintext), messageEntryId(plaintext)]
+  const [message, known, row, deletion] = await Promise.all([
+    tx.messages.get(key), tx.plaintexts.get(key), tx.conversations.get(plaintext.conversation), tx.backupQueue.get(`delete ${id}`),
+  ])
+  // A relation without a plaintext has lost its target.
+  if (deletion || message?.deleted || plaintext.seq < (row?.first ?? 1) || (message?.relation && !known)) {
+    await queueDelete(tx, id)
+    return false
+  }
+  if (known && message?.encryption === 'opened') {
+    const isSame = known.sender === plaintext.sender && known.messageId === plaintext.messageId
+    if (isSame && known.backedUpTo !== plaintext.backedUpTo) await tx.plaintexts.put({ ...known, backedUpTo: plaintext.backedUpTo })
+    return false
+  }
+  if (message && !isUndecrypted(message)) return false
+  await tx.plaintexts.put(plaintext)
+  if (message) await putMessage(tx, message)
+  return message !== undefined
+}

@@ -1,0 +1,254 @@
+// The leader tab's background work on the key backup: it restores, uploads, deletes, and looks up
+// messages that this device could not decrypt. It makes one request at a time, and none without the keys.
+
+import { localProblem, SynodError } from '../errors.js'
+import { ALL_KEYS, keyOf } from '../tables.js'
+import { BackupApi, type BackupRest, type EntryPage } from './api.js'
+import { EntryCipher } from './crypto.js'
+import { decodeEntry, encodeEntry } from './entries.js'
+import { contactEntryId, messageEntryId, type ActiveBackup, type Restore } from './queue.js'
+import type { BackupStore, Download } from './store.js'
+
+/** Delay after a change, so that a burst of messages takes one request. */
+const DEBOUNCE_MS = 1_000
+const BACKOFF_INITIAL_MS = 2_000
+/** Interval of the check for a replaced backup and for changed contacts, and the longest backoff. */
+const CHECK_INTERVAL_MS = 5 * 60_000
+
+export interface BackupListener {
+  onChanged(): void
+  /** Another device changed a verification, which may pause or resume sending. */
+  onContactsChanged(): void
+  onError(error: unknown): void
+}
+
+/** When a task is next due. Each `defer` doubles the delay. */
+class Backoff {
+  dueAt = 0
+  #delay = BACKOFF_INITIAL_MS
+
+  get isDue(): boolean { return Date.now() >= this.dueAt }
+
+  defer(atLeast = 0): void {
+    this.dueAt = Date.now() + Math.max(atLeast, this.#delay)
+    this.#delay = Math.min(CHECK_INTERVAL_MS, this.#delay * 2)
+  }
+}
+
+export class BackupSync {
+  readonly #api: BackupApi
+  #keyId = ''
+  #checkAt = 0
+  /** Delays all work after a failure. */
+  #retry = new Backoff()
+  /** Delays only uploads, after the cluster refused one, for example because the quota is used up. */
+  #upload = new Backoff()
+  #lookup = new Backoff()
+  #lookupBefore = ALL_KEYS.to
+  #lookupCause = 0
+  #timer: ReturnType<typeof setTimeout> | undefined
+  #timerAt = Infinity
+  #running: Promise<void> | undefined
+  #isDirty = false
+  #isStopped = false
+
+  constructor(
+    private readonly me: string, private readonly store: BackupStore, private readonly rest: BackupRest, private readonly listener: BackupListener,
+  ) {
+    this.#api = new BackupApi(rest)
+  }
+
+  /** Signals that the store changed. */
+  wake(): void { this.#runAt(Date.now() + DEBOUNCE_MS) }
+
+  /** Does all work now, whatever the backoffs. Resolves when nothing more is due. */
+  runNow(): Promise<void> {
+    this.#keyId = ''
+    return this.#run()
+  }
+
+  /** A request in flight may still complete, and its result is dropped or stored like any other. */
+  stop(): void {
+    this.#isStopped = true
+    clearTimeout(this.#timer)
+  }
+
+  #runAt(at: number): void {
+    if (this.#isStopped || at >= this.#timerAt) return
+    clearTimeout(this.#timer)
+    this.#timerAt = at
+    this.#timer = setTimeout(() => {
+      this.#timerAt = Infinity
+      void this.#run()
+    }, Math.min(CHECK_INTERVAL_MS, at - Date.now()))
+  }
+
+  #run(): Promise<void> {
+    this.#isDirty = true
+    return (this.#running ??= Promise.resolve().then(async () => {
+      while (this.#isDirty && !this.#isStopped) {
+        this.#isDirty = false
+        try {
+          if (await this.#attempt()) this.#isDirty = true
+        } catch (error) {
+          if (!this.#isStopped) this.listener.onError(error) // The store failed.
+          this.#retry.defer()
+          this.#runAt(this.#retry.dueAt)
+        }
+      }
+      this.#running = undefined
+    }))
+  }
+
+  /** Runs one step and records its outcome. Returns whether more may be due. */
+  async #attempt(): Promise<boolean> {
+    const state = await this.store.state()
+    if (state?.status !== 'active') return false
+    const { keyId } = state.keys
+    this.#resetBackoffs(state)
+    if (!this.#retry.isDue) {
+      this.#runAt(this.#retry.dueAt)
+      return false
+    }
+    try {
+      if (!(await this.#step(state))) {
+        this.#runAt(Math.min(this.#checkAt, this.#lookup.dueAt, this.#upload.isDue ? Infinity : this.#upload.dueAt))
+        return false
+      }
+      this.#retry = new Backoff()
+      if (state.problem && this.#upload.isDue) await this.store.setProblem(keyId, undefined)
+    } catch (error) {
+      if (!(error instanceof SynodError)) throw error
+      if (this.#isStopped) return false
+      if (isOtherBackup(error) && !(await this.#isStillCurrent(keyId).catch(() => true))) return true
+      this.#retry.defer(error.problem.retryAfter)
+      await this.store.setProblem(keyId, error.problem)
+    }
+    this.listener.onChanged()
+    return true
+  }
+
+  #resetBackoffs({ keys: { keyId }, undecrypted, restored }: ActiveBackup): void {
+    // A restored message suggests that another device is uploading, so more may follow.
+    if (keyId !== this.#keyId || undecrypted + restored !== this.#lookupCause) this.#lookup = new Backoff()
+    this.#lookupCause = undecrypted + restored
+    if (keyId === this.#keyId) return
+    this.#keyId = keyId
+    this.#checkAt = 0
+    this.#retry = new Backoff()
+    this.#upload = new Backoff()
+  }
+
+  /** Does the most urgent piece of work. Returns false if there is none. */
+  async #step(state: ActiveBackup): Promise<boolean> {
+    const { restore, keys: { keyId } } = state
+    const cipher = await EntryCipher.create(state.keys, this.me)
+    if (Date.now() >= this.#checkAt) await this.#check(keyId, cipher)
+    else if (restore?.phase === 'entries') await this.#restoreEntries(keyId, cipher, restore)
+    else if (state.backlogBefore) await this.store.queueBacklog(keyId)
+    else if ((await this.#sendDeletions(keyId)) || (await this.#sendUploads(keyId, cipher))) return true
+    else if (restore) await this.#restoreHistory(keyId)
+    else if (this.#lookup.isDue) await this.#lookUp(keyId, cipher)
+    else return false
+    return true
+  }
+
+  /** Asks which backup the cluster has, and stops using this one if it is another. */
+  async #isStillCurrent(keyId: string): Promise<boolean> {
+    const remote = (await this.#api.summary())?.keyId
+    if (remote === keyId) return true
+    await this.store.observe(this.me, keyId, remote)
+    this.listener.onChanged()
+    return false
+  }
+
+  /** Downloads the contacts. It precedes uploads, so that an older version does not overwrite a newer one. */
+  async #check(keyId: string, cipher: EntryCipher): Promise<void> {
+    for (let after: string | null = ''; after !== null && !this.#isStopped;) {
+      const page = await this.#api.entries(contactEntryId(''), after)
+      if (await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page))) this.listener.onContactsChanged()
+      after = nextAfter(page, after)
+    }
+    this.#checkAt = Date.now() + CHECK_INTERVAL_MS
+  }
+
+  async #restoreEntries(keyId: string, cipher: EntryCipher, { after, done, total }: Restore & { phase: 'entries' }): Promise<void> {
+    const page = await this.#api.entries('m/', after)
+    const next = nextAfter(page, after)
+    const progress = { done: done + page.entries.length, total }
+    const restore: Restore = next === null ? { ...progress, phase: 'history', before: ALL_KEYS.to } : { ...progress, phase: 'entries', after: next }
+    await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page), restore)
+  }
+
+  /** Fetches the messages of restored entries, so that search finds them and their edits apply. */
+  async #restoreHistory(keyId: string): Promise<void> {
+    const wanted = await this.store.nextUnfetched(keyId)
+    if (!wanted) return
+    const anchor = wanted.hasSuccessor ? { before: wanted.seq + 1 } : { around: wanted.seq }
+    const messages = await this.rest.history(wanted.conversation, anchor, this.me).catch((error: unknown) => {
+      if (isRefusal(error)) return [] // This user has left, or the messages have expired.
+      throw error
+    })
+    await this.store.addHistory(keyId, this.me, wanted, messages)
+  }
+
+  async #sendDeletions(keyId: string): Promise<boolean> {
+    const ids = await this.store.nextDeletions()
+    if (ids.length === 0) return false
+    await this.#api.update(keyId, [], ids)
+    await this.store.completeDeletions(keyId, ids)
+    return true
+  }
+
+  async #sendUploads(keyId: string, cipher: EntryCipher): Promise<boolean> {
+    const uploads = this.#upload.isDue ? await this.store.nextUploads() : []
+    if (uploads.length === 0) return false
+    const encrypting = uploads.flatMap(({ id, content }) => (content ? cipher.encrypt(id, encodeEntry(content)).then((data) => ({ id, data })) : []))
+    try {
+      if (encrypting.length > 0) await this.#api.update(keyId, await Promise.all(encrypting), [])
+    } catch (error) {
+      if (!isRefusal(error) || isOtherBackup(error)) throw error
+      this.#upload.defer()
+      await this.store.setProblem(keyId, error.problem)
+      return true
+    }
+    this.#upload = new Backoff()
+    await this.store.completeUploads(keyId, uploads)
+    return true
+  }
+
+  /** Looks for entries that other devices have uploaded since the restore, for one range of undecrypted messages. */
+  async #lookUp(keyId: string, cipher: EntryCipher): Promise<void> {
+    const range = await this.store.nextUndecrypted(this.#lookupBefore)
+    if (!range) {
+      this.#lookupBefore = ALL_KEYS.to
+      return this.#lookup.defer()
+    }
+    const { conversation, first, last } = range
+    const end = messageEntryId({ conversation, seq: last })
+    for (let after: string | null = messageEntryId({ conversation, seq: first - 1 }); after !== null && after < end && !this.#isStopped;) {
+      const page = await this.#api.entries(`m/${conversation}/`, after, last - first + 1)
+      await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page))
+      after = nextAfter(page, after)
+    }
+    this.#lookupBefore = keyOf({ conversation, seq: first })
+  }
+}
+
+/** Whether the cluster may have another backup than this device's, or none. */
+function isOtherBackup({ code }: SynodError): boolean { return code === 'conflict' || code === 'not_found' }
+
+/** Whether repeating the request would not help. */
+function isRefusal(error: unknown): error is SynodError {
+  return error instanceof SynodError && !error.retryable && !error.problem.unknown && error.status !== undefined && error.status !== 401
+}
+
+/** A cursor that does not advance ends the listing. */
+function nextAfter({ next }: EntryPage, after: string): string | null { return next !== null && next > after ? next : null }
+
+function decryptPage(keyId: string, cipher: EntryCipher, page: EntryPage): Promise<Download[]> {
+  if (page.keyId !== keyId) throw new SynodError(localProblem('conflict', 'The key backup was replaced.'))
+  return Promise.all(page.entries.map(async ({ id, data }) => {
+    return { id, content: await cipher.decrypt(id, data).then((bytes) => decodeEntry(id, bytes)).catch(() => undefined) }
+  }))
+}

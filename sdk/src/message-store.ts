@@ -1,0 +1,133 @@
+// Writes messages to the store, and keeps what depends on them consistent in the same transaction:
+// plaintexts, relations, previews and the queue of the key backup.
+//
+// The cluster's history decides which messages exist. A restored plaintext is kept apart, and shows
+// only once the cluster has sent an encrypted, undeleted message with its sender and id.
+
+import { messageEntryId, queueDelete, queuePut, updateActiveBackup } from './backup/queue.js'
+import type { ConversationId } from './ids.js'
+import { isControl, isUndecrypted, isUnread, mergeCopies, type Conversation, type Message, type Relation } from './records.js'
+import { indexRelation, unindexRelation, withLatestRelation, withRelations } from './relations.js'
+import { between, CHUNK_ROWS, keyOf, numbered, type Position, type Tables } from './tables.js'
+import { decodeBody } from './wire.js'
+
+/** Merges a message with its stored copy and returns the result. `body` is set if it was just decrypted or sent. */
+export async function putMessage(tx: Tables, { body, ...received }: Message): Promise<Message> {
+  const { conversation, seq, sender, messageId } = received
+  const old = await tx.messages.get(keyOf(received))
+  let now = mergeCopies(old, received)
+  if (now.deleted) {
+    await tx.messages.put(now)
+    if (!old?.deleted) await onDeleted(tx, now, old)
+    return now
+  }
+  if (body && old?.encryption !== 'opened') {
+    await tx.plaintexts.put({ conversation, seq, sender, messageId, body })
+    await queuePut(tx, messageEntryId(now))
+  }
+  if (isUndecrypted(now)) now = await withRestoredBody(tx, now)
+  await trackUndecrypted(tx, old, now)
+  now = await withRelations(tx, now)
+  await tx.messages.put(now)
+  return now.relation && !old?.relation ? addRelation(tx, now, now.relation, body !== undefined) : now
+}
+
+async function withRestoredBody(tx: Tables, message: Message): Promise<Message> {
+  const restored = await tx.plaintexts.get(keyOf(message))
+  if (restored?.sender !== message.sender || restored.messageId !== message.messageId) return message
+  await updateActiveBackup(tx, (state) => ({ ...state, restored: state.restored + 1 }))
+  return { ...message, ...decodeBody(restored.body), encryption: 'opened' }
+}
+
+async function trackUndecrypted(tx: Tables, old: Message | undefined, now: Message): Promise<void> {
+  if (isUndecrypted(now) === (old !== undefined && isUndecrypted(old))) return
+  if (!isUndecrypted(now)) return tx.undecrypted.delete(keyOf(now))
+  await tx.undecrypted.put({ conversation: now.conversation, seq: now.seq })
+  await updateActiveBackup(tx, (state) => ({ ...state, undecrypted: state.undecrypted + 1 }))
+}
+
+/** Folds a relation into its target. Only a live one is an event, since history is none. */
+async function addRelation(tx: Tables, message: Message, relation: Relation, isLive: boolean): Promise<Message> {
+  const { conversation, sender: by, text } = message
+  if (!(await indexRelation(tx, message, relation))) return message
+  const target = await tx.messages.get(numbered(conversation, relation.seq))
+  if (target?.deleted || relation.seq < ((await tx.conversations.get(conversation))?.first ?? 1)) {
+    await dropRelations(tx, conversation, relation.seq, relation.seq + 1)
+    return { ...message, text: '' }
+  }
+  const changed = await refoldTarget(tx, target, relation, by)
+  if (!changed || !isLive) return message
+  const event = { conversation, seq: changed.seq, by, message: changed }
+  if (relation.kind === 'edit') tx.updates.push({ type: 'updated', event: { ...event, text: changed.text } })
+  else tx.updates.push({ type: 'reaction', event: { ...event, reaction: text } })
+  return message
+}
+
+/** Returns the target if it changed. */
+async function refoldTarget(tx: Tables, target: Message | undefined, { kind }: Relation, sender: string): Promise<Message | undefined> {
+  const changed = target && (await withLatestRelation(tx, target, kind, sender))
+  if (!changed || changed === target) return undefined
+  await tx.messages.put(changed)
+  return changed
+}
+
+/** Removes all that remains of a deleted message's content. `old` is its copy from before, if any. */
+export async function onDeleted(tx: Tables, position: Position, old: Message | undefined): Promise<void> {
+  const { conversation, seq } = position
+  if (old?.encryption || (await tx.conversations.get(conversation))?.encrypted || (await tx.plaintexts.get(keyOf(position)))) {
+    await dropPlaintext(tx, position)
+  }
+  await dropRelations(tx, conversation, seq, seq + 1)
+  if (!old?.relation) return
+  await unindexRelation(tx, old, old.relation)
+  await refoldTarget(tx, await tx.messages.get(numbered(conversation, old.relation.seq)), old.relation, old.sender)
+}
+
+async function dropPlaintext(tx: Tables, position: Position): Promise<void> {
+  await Promise.all([tx.plaintexts.delete(keyOf(position)), tx.undecrypted.delete(keyOf(position))])
+  await queueDelete(tx, messageEntryId(position))
+}
+
+/** Drops the content of the relations to the messages from `from` and before `to`. They stay hidden. */
+function dropRelations(tx: Tables, id: ConversationId, from: number, to: number): Promise<void> {
+  return tx.relations.forEach(between(id, from, to), async (relation) => {
+    const message = await tx.messages.get(keyOf(relation))
+    if (message) await tx.messages.put({ ...message, text: '' })
+    await tx.relations.delete(relation.key)
+    await dropPlaintext(tx, relation)
+  })
+}
+
+/** Deletes the messages before `first`, which the cluster no longer shows, here and in the backup. */
+export async function expireBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
+  if (first <= 1) return
+  await dropRelations(tx, id, 0, first)
+  for (const table of [tx.plaintexts, tx.undecrypted]) await table.forEach(between(id, 0, first), (row) => dropPlaintext(tx, row))
+  await tx.messages.delete(between(id, 0, first))
+}
+
+/** Forgets the messages before `first`, which the cluster and the backup keep. */
+export async function forgetBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
+  for (const table of [tx.messages, tx.undecrypted, tx.relations]) await table.delete(between(id, 0, first))
+}
+
+/**
+ * Corrects an encrypted conversation's preview and unread count from its newest stored messages. The
+ * cluster's list knows neither their content nor which of them are edits and reactions.
+ */
+export async function withStoredMessages(tx: Tables, row: Conversation, me: string): Promise<Conversation> {
+  const recent = await tx.messages.getAll(between(row.id, Math.max(0, row.last - CHUNK_ROWS + 1), row.last + 1))
+  if (!recent.some(({ encryption }) => encryption)) return row
+  const position = Math.max(row.read, row.first - 1)
+  const after = recent.filter(({ seq }) => seq > position)
+  const atLeast = after.filter((message) => isUnread(row, message, me)).length
+  const atMost = Math.max(0, row.last - position - after.length) + atLeast
+  const earlier = row.lastMessage && (await tx.messages.get(keyOf(row.lastMessage)))
+  const lastMessage = [earlier, ...recent].findLast((message) => message && !isControl(message))
+  return { ...row, lastMessage, unread: Math.max(atLeast, Math.min(row.unread, atMost)) }
+}
+
+export async function refreshConversation(tx: Tables, id: ConversationId, me: string): Promise<void> {
+  const row = await tx.conversations.get(id)
+  if (row) await tx.conversations.put(await withStoredMessages(tx, row, me))
+}

@@ -1,0 +1,124 @@
+// The tables of the device's store: their row types and keys, and a scan in bounded chunks.
+
+import type { BackupState, QueuedEntry } from './backup/queue.js'
+import type { Problem } from './errors.js'
+import type { ConversationId, Peer } from './ids.js'
+import type { StoredIdentity, StoredGroup } from './keys/index.js'
+import type { Change, Conversation, Message, MessageOp, OutgoingMessage } from './records.js'
+import type { StoredRelation } from './relations.js'
+import { TABLES, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
+import type { ClientEvents } from './types.js'
+import type { Contact } from './verification.js'
+
+/**
+ * The signed-in user and their tokens. The access token is due for renewal at `renewAt`, by the
+ * local clock. `refresh` is empty for an issuer's token.
+ */
+export interface Session { user: string; device: string; access: string; refresh: string; renewAt: number }
+
+type StoredEventType = 'message' | 'updated' | 'deleted' | 'reaction' | 'receipt' | 'conversation'
+
+/** What a write changed: a public event, or the cluster's response to a message or operation. */
+export type StoreUpdate =
+  | { [Type in StoredEventType]: { type: Type; event: ClientEvents[Type] } }[StoredEventType]
+  | { type: 'settled'; event: { id: string; message?: Message; problem?: Problem | undefined; isOperation?: boolean } }
+
+export interface EncryptionRequest { id: ConversationId; peer: Peer }
+
+/** Names a message. */
+export interface Position { conversation: ConversationId; seq: number }
+
+/**
+ * The encoded body of an encrypted message, which this device decrypted, sent or restored.
+ * `backedUpTo` is the id of the key backup that is known to have it.
+ */
+export interface Plaintext extends Position { sender: string; messageId: string; body: Uint8Array; backedUpTo?: string }
+
+/** The rows of the table `meta`. */
+interface Meta {
+  session: Session
+  /** The user whose data is stored. */
+  owner: string
+  installation: string
+  resume: string
+  /** The outbox position that was assigned last. */
+  place: number
+  encryptionRequests: EncryptionRequest[]
+  listSynced: boolean
+  backup: BackupState
+  /** The ids of the backup's damaged entries, so that each is counted once. */
+  damagedEntries: string[]
+}
+
+export const ALL_KEYS: KeyRange = { from: '', to: '\uffff' }
+/** Rows that a scan holds in memory at a time. */
+export const CHUNK_ROWS = 200
+
+/** Returns the key of a message or change. Keys sort like their numbers, and Infinity sorts last. */
+export function numbered(id: string, number: number): string { return `${id}/${number === Infinity ? '~' : String(number).padStart(16, '0')}` }
+
+/** The keys from `from` up to, but not including, `to`. */
+export function between(id: string, from: number, to: number): KeyRange { return { from: numbered(id, from), to: numbered(id, to) } }
+
+export function keyOf({ conversation, seq }: Position): string { return numbered(conversation, seq) }
+
+function openTable<Row>(tx: Transaction, name: Table, keyOfRow: (row: Row) => string) {
+  const getAll = (range = ALL_KEYS, limit?: number) => tx.scan(name, range, limit) as Promise<Row[]>
+  return {
+    getAll,
+    get: (key: string) => tx.get(name, key) as Promise<Row | undefined>,
+    put: (row: Row) => tx.put(name, keyOfRow(row), row),
+    delete: (keys: string | KeyRange) => tx.delete(name, keys),
+    /** Visits the rows of a range from the highest key down. `visit` may change or delete them. */
+    async forEach({ from, to }: KeyRange, visit: (row: Row) => Promise<void> | void): Promise<void> {
+      for (;;) {
+        const rows = await getAll({ from, to }, CHUNK_ROWS)
+        for (const row of rows.toReversed()) await visit(row)
+        if (rows.length < CHUNK_ROWS) return
+        to = keyOfRow(rows[0]!)
+      }
+    },
+  }
+}
+
+/** Gives the tables of a transaction their types and keys, and collects what it changes. */
+export function openTables(tx: Transaction) {
+  return {
+    messages: openTable<Message>(tx, 'messages', keyOf),
+    changes: openTable<Change>(tx, 'changes', (row) => numbered(row.conversation, row.number)),
+    conversations: openTable<Conversation>(tx, 'conversations', (row) => row.id),
+    outbox: openTable<OutgoingMessage>(tx, 'outbox', (row) => row.id),
+    operations: openTable<MessageOp>(tx, 'operations', (row) => row.id),
+    files: openTable<{ uri: string; blob: Blob; at: number }>(tx, 'files', (row) => row.uri),
+    /** The device's own identity is stored under the empty key. */
+    keys: openTable<StoredGroup | StoredIdentity>(tx, 'keys', (row) => row.id),
+    plaintexts: openTable<Plaintext>(tx, 'plaintexts', keyOf),
+    /** The stored messages that this device could not decrypt. */
+    undecrypted: openTable<Position>(tx, 'undecrypted', keyOf),
+    relations: openTable<StoredRelation>(tx, 'relations', (row) => row.key),
+    contacts: openTable<Contact>(tx, 'contacts', (row) => row.user),
+    backupQueue: openTable<QueuedEntry>(tx, 'backupQueue', (row) => `${row.action} ${row.id}`),
+    meta: {
+      get: <Key extends keyof Meta>(key: Key) => tx.get('meta', key) as Promise<Meta[Key] | undefined>,
+      put: <Key extends keyof Meta>(key: Key, value: Meta[Key]) => tx.put('meta', key, value),
+      delete: (key: keyof Meta) => tx.delete('meta', key),
+    },
+    async clear() { for (const name of TABLES) await tx.delete(name, ALL_KEYS) },
+    updates: [] as StoreUpdate[],
+    /** Caches the highest sequence number that a relation targets, by conversation. */
+    lastTargets: new Map<ConversationId, number>(),
+  }
+}
+export type Tables = ReturnType<typeof openTables>
+
+/** Runs `body` in one transaction. */
+export type RunTransaction = <T>(mode: TransactionMode, body: (tx: Tables) => Promise<T>) => Promise<T>
+
+/**
+ * Returns the next chunk of a conversation's stored messages from `from` and below `before`, newest
+ * first; empty at the end. It reads a range of keys, which is much faster than a cursor.
+ */
+export async function messageChunk(tx: Tables, id: ConversationId, from: number, before: number): Promise<Message[]> {
+  const [newest] = await tx.messages.getAll(between(id, from, before), 1)
+  return newest ? (await tx.messages.getAll(between(id, Math.max(from, newest.seq - CHUNK_ROWS + 1), before))).reverse() : []
+}

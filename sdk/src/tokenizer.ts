@@ -1,0 +1,70 @@
+// Word matching for the search on the device. It follows node/src/search/{folding,tokenizer}.rs, with
+// lists of scripts and accents in place of the Unicode properties that JavaScript does not expose.
+
+/** A shorter last word must match whole. */
+const PREFIX_CHARS_MIN = 2
+
+/** Accents, Hebrew, Arabic and Syriac vowel points, nuktas, the tatweel, and invisible characters. */
+const IGNORED = new RegExp('[\\u0300-\\u036f\\u0483-\\u0487\\u0591-\\u05bd\\u05bf\\u05c1\\u05c2\\u05c4\\u05c5\\u05c7\\u0610-\\u061a\\u0640'
+  + '\\u064b-\\u065f\\u0670\\u06d6-\\u06dc\\u06df-\\u06e4\\u0711\\u0730-\\u074a\\u093c\\u09bc\\u0a3c\\u0abc\\u0b3c\\u0c3c\\u0cbc'
+  + '\\u1ab0-\\u1aff\\u1dc0-\\u1dff\\u20d0-\\u20ff\\ufe20-\\ufe2f\\p{Me}\\p{Default_Ignorable_Code_Point}]', 'gu')
+/** Letters that have no decomposition, and letters that people interchange. */
+const VARIANTS: Record<string, string> = {
+  ß: 'ss', æ: 'ae', œ: 'oe', ø: 'o', ł: 'l', đ: 'd', ð: 'd', þ: 'th', ħ: 'h', ŧ: 't', ŋ: 'n', ς: 'σ',
+  '\u0671': '\u0627', '\u0649': '\u064a', '\u06cc': '\u064a', '\u06a9': '\u0643', '\u0629': '\u0647',
+}
+const VARIANT = new RegExp(`[${Object.keys(VARIANTS).join('')}]`, 'g')
+/** Scripts that join words, in which each character is a token. */
+const UNSPACED = ['Han', 'Hiragana', 'Katakana', 'Bopomofo', 'Hangul', 'Yi', 'Thai', 'Lao', 'Khmer', 'Myanmar', 'Javanese', 'Balinese']
+  .map((script) => `\\p{sc=${script}}`).join('') + '\\u30fc'
+const STARTS_UNSPACED = new RegExp(`^[${UNSPACED}]`, 'u')
+const TOKEN = new RegExp(`[${UNSPACED}]\\p{M}*|[^${UNSPACED}]+`, 'gu')
+/** The zero-width space and non-joiner, for which a reader may type either a space or nothing. */
+const OPTIONAL_SPACE = /[\u200b\u200c]/g
+
+/** Removes the differences that a search ignores, and turns each separator into a space. */
+function fold(text: string): string {
+  if (/^[\0-\x7f]*$/.test(text)) return text.toLowerCase().replace(/[^a-z0-9]/g, ' ')
+  // The letters that a symbol such as ™ decomposes into must not extend the word next to it.
+  return text.replace(/(?!\p{Alphabetic})\p{S}/gu, ' $& ').normalize('NFKD').replace(IGNORED, '').toUpperCase().toLowerCase().normalize('NFC')
+    .replace(VARIANT, (letter) => VARIANTS[letter]!)
+    .replace(/[ァ-ヶ]/g, (katakana) => String.fromCharCode(katakana.charCodeAt(0) - 0x60))
+    .replace(/[^\p{Alphabetic}\p{N}\p{M}]/gu, ' ')
+}
+
+/** Returns the tokens with a space around each, and a second space between words of the same kind of script. */
+function joinTokens(folded: string): string {
+  let joined = ' '
+  let wasUnspaced: boolean | undefined
+  for (const word of folded.split(' ')) {
+    for (const [at, token] of (word.match(TOKEN) ?? []).entries()) {
+      const isUnspaced = STARTS_UNSPACED.test(token)
+      joined += at === 0 && isUnspaced === wasUnspaced ? ` ${token} ` : `${token} `
+      wasUnspaced = isUnspaced
+    }
+  }
+  return joined
+}
+
+/**
+ * Returns a test for whether a text contains every word of `query`; undefined if the query has no
+ * word. The last word matches as a prefix, unless a separator follows it.
+ */
+export function parseQuery(query: string): ((text: string) => boolean) | undefined {
+  const folded = fold(query)
+  const words = folded.split(' ').filter(Boolean)
+  const last = words.at(-1)?.match(TOKEN)?.at(-1)
+  if (!last) return undefined
+  const patterns = words.map(joinTokens)
+  const isPrefix = !folded.endsWith(' ') && !STARTS_UNSPACED.test(last) && [...last].length >= PREFIX_CHARS_MIN
+  if (isPrefix) patterns.push(patterns.pop()!.trimEnd())
+  const firstTokens = words.map((word) => word.match(TOKEN)![0])
+  return (text) => {
+    const spaced = text.replace(OPTIONAL_SPACE, ' ')
+    const candidate = fold(spaced === text ? text : `${text} ${spaced}`)
+    // This rejects most texts without splitting them.
+    if (!firstTokens.every((token) => candidate.includes(token))) return false
+    const tokens = joinTokens(candidate)
+    return patterns.every((pattern) => tokens.includes(pattern))
+  }
+}
