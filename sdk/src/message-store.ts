@@ -113,7 +113,7 @@ export async function forgetBefore(tx: Tables, id: ConversationId, first: number
 
 /**
  * Corrects an encrypted conversation's preview and unread count from its newest stored messages. The
- * cluster's list knows neither their content nor which of them are edits and reactions.
+ * cluster's list lacks their content, counts handshakes, and trusts a sender's claim that a message is a relation.
  */
 export async function withStoredMessages(tx: Tables, row: Conversation, me: string): Promise<Conversation> {
   const recent = await tx.messages.getAll(between(row.id, Math.max(0, row.last - CHUNK_ROWS + 1), row.last + 1))
