@@ -9,9 +9,11 @@ export type { Schemas } from '@synod/sdk/server'
 type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
 
 /** A node without a quorum refuses a request within about five seconds. */
-const TIMEOUT_MS = 8_000
-/** Most addresses that one read tries. The next read goes on from there. */
-const ATTEMPTS_MAX = 3
+const READ_TIMEOUT_MS = 8_000
+/** A write may take several proposals, and no other node can be asked instead. */
+const WRITE_TIMEOUT_MS = 30_000
+/** Most other nodes that one read tries. */
+const FALLBACKS_MAX = 3
 
 /** A failed request. `status` is 0 if no node answered. The message is for the operator. */
 export class ApiError extends Error {
@@ -24,8 +26,10 @@ export const errorText = (error: unknown) => (error instanceof Error ? error.mes
 export const attempt = (action: () => Promise<unknown>) => action().then(() => '', errorText)
 
 export class Api {
-  /** The page's own origin, then those of the nodes. */
-  #origins = [location.origin]
+  #nodes: string[] = []
+  /** Counts the requests that nobody answered, so that the next read tries other nodes. */
+  #failures = 0
+  /** The origin that answered last. */
   #current = location.origin
   readonly #token: string
   readonly #onRejected: () => void
@@ -38,8 +42,7 @@ export class Api {
 
   /** Sets the `host:port` of the nodes to fail over to. The browser uses those whose certificate it trusts. */
   setNodes(addresses: string[]): void {
-    const origins = addresses.filter((address) => /^[\w.:[\]-]+$/.test(address)).map((address) => `https://${address}`)
-    this.#origins = [...new Set([location.origin, ...origins])]
+    this.#nodes = addresses.filter((address) => /^[\w.:[\]-]+$/.test(address)).map((address) => `https://${address}`)
   }
 
   /** Sends a request and returns its JSON response. Rejects with an `ApiError`. */
@@ -47,26 +50,30 @@ export class Api {
     method: M, path: Path, options: Pick<RequestOptions<Path, M>, 'path' | 'query' | 'body'> = {},
   ): Promise<Result<Path, M>> {
     const target = buildTarget(path, options.path ?? {}, options.query ?? {})
-    const attempts = method === 'get' ? Math.min(this.#origins.length, ATTEMPTS_MAX) : 1
-    for (let attempt = 0, origin = this.#current; attempt < attempts; attempt += 1) {
+    for (const origin of method === 'get' ? this.#readOrigins() : [this.#current]) {
       const answer = await this.#send(method, origin + target, options.body)
-      if (answer) {
-        this.#current = origin
-        if (answer.status < 300) return answer.json
-        if (answer.status === 401) this.#onRejected()
-        throw new ApiError(answer.status, answer.json.detail || answer.json.title)
-      }
-      origin = this.#origins[(this.#origins.indexOf(origin) + 1) % this.#origins.length]!
-      if (method === 'get') this.#current = origin
+      if (!answer) continue
+      this.#current = origin
+      if (answer.status < 300) return answer.json
+      if (answer.status === 401) this.#onRejected()
+      throw new ApiError(answer.status, answer.json.detail || answer.json.title)
     }
+    this.#failures += 1
     throw new ApiError(0, t(method === 'get' ? 'error.unreachable' : 'error.unknownOutcome'))
+  }
+
+  #readOrigins(): Set<string> {
+    const first = this.#failures % Math.max(1, this.#nodes.length)
+    const fallbacks = [...this.#nodes.slice(first), ...this.#nodes.slice(0, first)].slice(0, FALLBACKS_MAX)
+    return new Set([this.#current, location.origin, ...fallbacks])
   }
 
   /** Returns a node's answer, or undefined if there is none or it comes from a proxy. */
   async #send(method: Method, url: string, body: unknown) {
     try {
       const response = await fetch(url, {
-        method: method.toUpperCase(), body: JSON.stringify(body), cache: 'no-store', signal: AbortSignal.timeout(TIMEOUT_MS),
+        method: method.toUpperCase(), body: JSON.stringify(body), cache: 'no-store',
+        signal: AbortSignal.timeout(method === 'get' ? READ_TIMEOUT_MS : WRITE_TIMEOUT_MS),
         headers: { authorization: `Bearer ${this.#token}`, ...(body !== undefined && { 'content-type': 'application/json' }) },
       })
       if (!response.ok && response.headers.get('content-type') !== 'application/problem+json') return undefined
