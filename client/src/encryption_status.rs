@@ -93,6 +93,21 @@ impl EncryptionStatus {
             }),
         }
     }
+
+    /// Whether the message is an edit or a reaction, which must not be displayed or counted as
+    /// unread. If this device lacks its keys, only the sender's `silent` flag says so.
+    pub fn is_relation(message: &frames::Message) -> bool {
+        let sealed = message.body.as_ref().and_then(|body| body.sealed.as_ref());
+        match EncryptionStatus::of(message) {
+            EncryptionStatus::Relation => true,
+            EncryptionStatus::Unreadable(
+                UnreadableReason::BeforeJoining
+                | UnreadableReason::KeysUnavailable
+                | UnreadableReason::NotAttempted,
+            ) => sealed.is_some_and(|sealed| sealed.silent),
+            _ => false,
+        }
+    }
 }
 
 /// Whether the message was deleted for everyone.
@@ -154,6 +169,14 @@ fn with_status(
     frames::MessageBody { sealed: Some(frames::Sealed { epoch, content, silent: false }), ..body }
 }
 
+/// Sets the sender's `silent` flag on a body that was not decrypted.
+pub(crate) fn with_silent(mut body: frames::MessageBody, silent: bool) -> frames::MessageBody {
+    if let Some(sealed) = &mut body.sealed {
+        sealed.silent = silent;
+    }
+    body
+}
+
 /// Ranks how far this device has processed a message. Of two copies the store retains the body with
 /// the higher rank, so ciphertext from a node never overwrites decrypted content.
 pub(crate) fn processing_rank(message: &frames::Message) -> u8 {
@@ -186,7 +209,7 @@ fn sanitize_message(message: &mut frames::Message) {
         )))),
     };
     let empty = frames::MessageBody { client_timestamp, ..frames::MessageBody::default() };
-    *body = with_status(empty, sealed.epoch, what);
+    *body = with_silent(with_status(empty, sealed.epoch, what), sealed.silent);
 }
 
 /// Strips from a node's frame the status markers that only this device may set, and any plaintext

@@ -498,8 +498,9 @@ impl Keyring {
         let both = devices
             .into_iter()
             .filter(|(member, _)| member.user == *own_user || member.user == *other);
-        let both: BTreeMap<DeviceIdentity, Vec<u8>> = both.collect();
-        both.keys().any(|member| member.user == *other).then(|| digests::safety_number(&both))
+        // Not a map: a second leaf that claims the same device must change the number.
+        let both: BTreeSet<(DeviceIdentity, Vec<u8>)> = both.collect();
+        both.iter().any(|(member, _)| member.user == *other).then(|| digests::safety_number(&both))
     }
 }
 

@@ -10,10 +10,6 @@ use crate::{EncryptionStatus, encryption_status, relations};
 /// How many more messages are read at least, when relations took the place of some in a page.
 const REREAD_MESSAGES_MIN: usize = 16;
 
-fn is_relation(message: &frames::Message) -> bool {
-    EncryptionStatus::of(message) == EncryptionStatus::Relation
-}
-
 /// Applies the stored relations to `messages`, which are in ascending order of seq.
 fn fold(
     store: &mut dyn Store,
@@ -37,7 +33,11 @@ pub(crate) fn page(
     // The number of rows doubles, so this ends at the oldest stored message at the latest.
     let mut page = loop {
         let page = store.history(conversation, before, rows)?;
-        let shown = page.messages.iter().enumerate().filter(|(_, message)| !is_relation(message));
+        let shown = page
+            .messages
+            .iter()
+            .enumerate()
+            .filter(|(_, message)| !EncryptionStatus::is_relation(message));
         let oldest = shown.map(|(index, _)| index).nth_back(limit.saturating_sub(1));
         match oldest {
             Some(index) if index > 0 => {
@@ -58,7 +58,8 @@ pub(crate) fn conversations(store: &mut dyn Store) -> Result<Vec<StoredConversat
     let mut all = store.conversations()?;
     for stored in &mut all {
         let newest = page(store, stored.conversation, None, 1)?.messages;
-        stored.last_message = newest.into_iter().find(|message| !is_relation(message));
+        stored.last_message =
+            newest.into_iter().find(|message| !EncryptionStatus::is_relation(message));
     }
     Ok(all)
 }

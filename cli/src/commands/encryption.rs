@@ -68,6 +68,7 @@ pub(crate) fn display_text(message: &Message, untried: &str) -> Option<String> {
             return Some(message.body.as_ref().map(|body| body.text.clone()).unwrap_or_default());
         }
         EncryptionStatus::Handshake | EncryptionStatus::Relation => return None,
+        _ if EncryptionStatus::is_relation(message) => return None,
         EncryptionStatus::Unreadable(UnreadableReason::NotAttempted) => untried,
         EncryptionStatus::Unreadable(UnreadableReason::BeforeJoining) => BEFORE_JOINING_PLACEHOLDER,
         EncryptionStatus::Unreadable(UnreadableReason::KeysUnavailable) => {

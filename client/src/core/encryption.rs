@@ -69,7 +69,7 @@ impl EncryptionState {
     }
 
     /// Whether the keys show that the conversation is encrypted.
-    pub(super) fn is_encrypted(&self, conversation: ConversationId) -> bool {
+    fn is_encrypted(&self, conversation: ConversationId) -> bool {
         self.keys.as_ref().and_then(|keys| keys.is_encrypted(conversation)) == Some(true)
     }
 
@@ -609,7 +609,10 @@ fn decrypt_message(keys: &mut Keyring, now: Duration, message: &frames::Message)
         .and_then(|sender| keys.decrypt(id, &sender, &message.message_id, epoch, ciphertext));
     DecryptOutcome::NewBody(match decrypted {
         Ok(body) => encryption_status::decrypted_body(epoch, body).into(),
-        Err(reason) => encryption_status::unreadable_body(epoch, reason).into(),
+        Err(reason) => {
+            let body = encryption_status::unreadable_body(epoch, reason);
+            encryption_status::with_silent(body, sealed.silent).into()
+        }
     })
 }
 

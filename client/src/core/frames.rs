@@ -554,9 +554,8 @@ impl Core {
         conversation: ConversationId,
         Confirmation { seq, read }: Confirmation,
     ) -> frames::Confirm {
-        let is_encrypted = self.encryption.is_encrypted(conversation);
         let acknowledged = self.confirmations.acknowledged_read(conversation);
-        let range = self.boundaries.encrypted_range(conversation, is_encrypted, acknowledged, seq);
+        let range = self.boundaries.encrypted_range(conversation, acknowledged, seq);
         let unreadable = range.filter(|_| read).into_iter().collect();
         let conversation = bytes::Bytes::copy_from_slice(conversation.as_bytes());
         frames::Confirm { tag, conversation, seq: seq.0, read, unreadable }

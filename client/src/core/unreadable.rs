@@ -1,5 +1,8 @@
 //! Tracks which messages of a conversation may be encrypted, so that a read confirmation never
 //! covers one that the device could not decrypt. This also applies to a client without keys.
+//!
+//! Another device may have enabled encryption at any time, so every message that is not known to be
+//! plaintext counts. The cluster ignores the ranges in an unencrypted conversation.
 
 use std::collections::BTreeMap;
 
@@ -11,47 +14,34 @@ use crate::{EncryptionStatus, encryption_status};
 /// What the messages received in this run show about each conversation.
 #[derive(Debug, Default)]
 pub(super) struct EncryptionBoundaries {
-    conversations: BTreeMap<ConversationId, Boundary>,
-}
-
-#[derive(Debug, Default, Clone, Copy)]
-struct Boundary {
     /// Encryption is permanent, so no message before a plaintext one is encrypted.
-    last_plaintext: Seq,
-    is_encrypted: bool,
+    last_plaintext: BTreeMap<ConversationId, Seq>,
 }
 
 impl EncryptionBoundaries {
     pub(super) fn observe(&mut self, messages: &[frames::Message]) {
         for message in messages.iter().filter(|message| !encryption_status::is_deleted(message)) {
             let Ok(id) = ConversationId::from_bytes(&message.conversation) else { continue };
-            let boundary = self.conversations.entry(id).or_default();
-            match EncryptionStatus::of(message) {
-                EncryptionStatus::Plaintext => {
-                    boundary.last_plaintext = boundary.last_plaintext.max(Seq(message.seq));
-                }
-                _ => boundary.is_encrypted = true,
+            if EncryptionStatus::of(message) == EncryptionStatus::Plaintext {
+                let last = self.last_plaintext.entry(id).or_default();
+                *last = Seq(last.0.max(message.seq));
             }
         }
     }
 
     /// Forgets a conversation whose history was rewritten.
     pub(super) fn reset(&mut self, conversation: ConversationId) {
-        self.conversations.remove(&conversation);
+        self.last_plaintext.remove(&conversation);
     }
 
-    /// Returns the seqs above `read` and up to `last` that may be encrypted. `is_encrypted` is what
-    /// the device's keys say about the conversation.
+    /// Returns the seqs above `read` and up to `last` that may be encrypted.
     pub(super) fn encrypted_range(
         &self,
         conversation: ConversationId,
-        is_encrypted: bool,
         read: Seq,
         last: Seq,
     ) -> Option<frames::SeqRange> {
-        let boundary = self.conversations.get(&conversation).copied().unwrap_or_default();
-        let after = read.max(boundary.last_plaintext);
-        ((is_encrypted || boundary.is_encrypted) && after < last)
-            .then(|| frames::SeqRange { first: after.0 + 1, last: last.0 })
+        let after = read.max(self.last_plaintext.get(&conversation).copied().unwrap_or_default());
+        (after < last).then(|| frames::SeqRange { first: after.0 + 1, last: last.0 })
     }
 }

@@ -1,7 +1,7 @@
 //! Values derived by hashing: the safety number that two users compare, and the message id of a
 //! handshake.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use openmls::prelude::{HashType, OpenMlsCrypto as _, OpenMlsProvider as _};
 use openmls_rust_crypto::OpenMlsRustCrypto;
@@ -13,7 +13,7 @@ const DIGIT_GROUPS: usize = 12;
 
 /// Returns the safety number of these devices and their signature keys, as twelve groups of five
 /// digits. Devices that see the same set compute the same number.
-pub(super) fn safety_number(devices: &BTreeMap<DeviceIdentity, Vec<u8>>) -> String {
+pub(super) fn safety_number(devices: &BTreeSet<(DeviceIdentity, Vec<u8>)>) -> String {
     let mut input = Vec::new();
     for (member, key) in devices {
         for part in [&member.to_bytes(), key] {
@@ -51,15 +51,18 @@ mod tests {
             device: DeviceId(device),
         };
         let devices =
-            BTreeMap::from([(member("anna", 1), vec![1; 32]), (member("ben", 2), vec![2; 32])]);
+            BTreeSet::from([(member("anna", 1), vec![1; 32]), (member("ben", 2), vec![2; 32])]);
         let number = safety_number(&devices);
         assert_eq!(number.len(), DIGIT_GROUPS * 6 - 1, "{number}");
         assert!(number.bytes().all(|byte| byte.is_ascii_digit() || byte == b' '));
         let mut other = devices.clone();
-        other.insert(member("ben", 3), vec![2; 32]);
+        other.insert((member("ben", 3), vec![2; 32]));
         assert_ne!(safety_number(&other), number, "an extra device changes the number");
+        let mut other = devices.clone();
+        other.insert((member("ben", 2), vec![0; 32]));
+        assert_ne!(safety_number(&other), number, "a second key of a device changes the number");
         let other =
-            BTreeMap::from([(member("anna", 1), vec![1; 32]), (member("ben", 2), vec![3; 32])]);
+            BTreeSet::from([(member("anna", 1), vec![1; 32]), (member("ben", 2), vec![3; 32])]);
         assert_ne!(safety_number(&other), number, "a different key changes the number");
     }
 }

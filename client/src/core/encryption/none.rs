@@ -23,10 +23,6 @@ impl EncryptionState {
         true
     }
 
-    pub(super) fn is_encrypted(&self, _: ConversationId) -> bool {
-        false
-    }
-
     pub(super) fn on_incoming_popped(&mut self) {}
 
     pub(super) fn timeout(&self) -> Option<Duration> {

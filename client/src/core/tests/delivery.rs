@@ -290,6 +290,14 @@ fn client_without_keys_reports_encrypted_messages_as_unreadable() {
     }
 }
 
+#[test]
+fn messages_that_were_never_received_are_reported_as_unreadable() {
+    let (mut harness, conn) = Harness::connected(1);
+    confirm(&mut harness, None, 4, true);
+    let sent = take_confirmations(&mut harness, conn).remove(0);
+    assert_eq!(sent.unreadable, [frames::SeqRange { first: 1, last: 4 }]);
+}
+
 fn take_confirmations(harness: &mut Harness, conn: ConnectionId) -> Vec<frames::Confirm> {
     let queue = harness.written.remove(&conn).unwrap_or_default();
     let confirms = queue.into_iter().filter_map(|frame| match frame {

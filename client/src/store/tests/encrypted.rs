@@ -105,6 +105,29 @@ fn relations_apply_in_seq_order_however_they_arrive() {
 }
 
 #[test]
+fn silent_message_without_keys_is_hidden_until_it_turns_out_to_have_content() {
+    let content = Some(Content::Message(Bytes::from_static(b"not to be read")));
+    let payload = Some(frames::Sealed { epoch: 1, content, silent: true });
+    let body = frames::MessageBody { sealed: payload, ..Default::default() };
+    let messages = vec![with_body(2, "ben", body)];
+    let deliver = frames::Deliver { messages, catching_up: false };
+    let mut frame = proto::frame::ServerFrame::Deliver(deliver);
+    encryption_status::sanitize_frame(&mut frame);
+    let proto::frame::ServerFrame::Deliver(deliver) = frame else { panic!("still a delivery") };
+    let silent = Record::Message(Box::new(deliver.messages[0].clone()));
+    let preview = |store: &mut dyn Store| {
+        let listed = timeline::conversations(store).expect("read succeeds").remove(0);
+        listed.last_message.map(|message| message.seq)
+    };
+    for_each_store(|store| {
+        commit_durably(store, &[decrypted(1, "ben", "hello", None), silent.clone()]);
+        assert_eq!(preview(store), Some(1));
+        commit_durably(store, &[restored(2, "ben", "no relation")]);
+        assert_eq!(preview(store), Some(2));
+    });
+}
+
+#[test]
 fn hostile_relations_and_forged_reactions_are_ignored() {
     for_each_store(|store| {
         let renumbered = Relation { message_id: "b9".into(), ..relation_to(RelationKind::Edit, 1) };
