@@ -6,7 +6,7 @@
 //! later command needs to know about it is passed in through [`PrefetchedRows`].
 //!
 //! A removed member's producers and cursors stay, so that a member who rejoins keeps their order and
-//! progress. Once a device's session has ended, its rows are folded into [`EndedDevices`].
+//! progress. Once a device's session has ended, its rows are folded into [`UserRecord`].
 
 mod admission;
 mod blocks;
@@ -38,7 +38,7 @@ use crate::slot::ConversationId;
 pub use admission::{Departure, InvitationId};
 pub use blocks::Blocks;
 pub use channel::{ChannelHead, ChannelMember};
-pub use cleanup::{CleanupCommand, EndedDevices};
+pub use cleanup::{CleanupCommand, UserRecord};
 pub use encryption::EncryptionState;
 use membership::NewGroup;
 pub use progress::{LowestTwo, ReceiptFloors, UserProgress};
@@ -62,7 +62,7 @@ pub struct Conversation {
     /// The delivery and read progress of each device.
     pub cursors: BTreeMap<DeviceId, Cursor>,
     /// What remains of each user's ended devices, and the messages that the user could not decrypt.
-    pub ended_devices: BTreeMap<UserId, EndedDevices>,
+    pub user_records: BTreeMap<UserId, UserRecord>,
     /// The bytes that each user stores here, including former members. Of a channel, only those
     /// who are or were owners or admins.
     pub usage: BTreeMap<UserId, Usage>,
@@ -255,13 +255,13 @@ impl Conversation {
         members: BTreeMap<UserId, Member>,
         producers: BTreeMap<DeviceId, Producer>,
         cursors: BTreeMap<DeviceId, Cursor>,
-        ended_devices: BTreeMap<UserId, EndedDevices>,
+        user_records: BTreeMap<UserId, UserRecord>,
     ) -> Self {
-        let progress = progress::Progress::compute(&members, &cursors, &ended_devices);
+        let progress = progress::Progress::compute(&members, &cursors, &user_records);
         let copies: Vec<_> = producers.values().map(|one| (one.user.clone(), one.usage)).collect();
         let usage = BTreeMap::new();
         let mut conversation =
-            Self { head, members, producers, cursors, ended_devices, usage, progress };
+            Self { head, members, producers, cursors, user_records, usage, progress };
         copies.into_iter().for_each(|(user, copy)| conversation.load_usage(&user, copy));
         conversation.assert_invariants();
         conversation
@@ -375,8 +375,7 @@ impl Conversation {
     /// path.
     pub fn assert_invariants(&self) {
         self.assert_rows();
-        let derived =
-            progress::Progress::compute(&self.members, &self.cursors, &self.ended_devices);
+        let derived = progress::Progress::compute(&self.members, &self.cursors, &self.user_records);
         assert_eq!(self.progress, derived);
     }
 
@@ -415,7 +414,7 @@ impl Conversation {
             assert!(cursor.delivered <= last_seq && cursor.changes <= last_change);
         }
         let sent = self.producers.values().map(|producer| producer.last_order.0).sum::<u64>();
-        let ended = self.ended_devices.values().map(|ended| ended.sent).sum::<u64>();
+        let ended = self.user_records.values().map(|ended| ended.sent).sum::<u64>();
         assert_eq!(sent + ended, last_seq.0, "every message has one producer and one order");
     }
 }

@@ -139,8 +139,8 @@ pub struct WriteSet {
     pub producer: Option<DeviceId>,
     /// The device whose cursor changed.
     pub cursor: Option<DeviceId>,
-    /// The user whose [`EndedDevices`](crate::EndedDevices) changed.
-    pub ended_devices: Option<UserId>,
+    /// The user whose [`UserRecord`](crate::UserRecord) changed.
+    pub user_record: Option<UserId>,
     /// An earlier reaction to blank with [`ChangeKind::erase`](crate::ChangeKind::erase).
     pub erased_reaction: Option<ChangeNumber>,
 }

@@ -61,10 +61,10 @@ pub use change::{
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
     Blocks, ChannelHead, ChannelMember, CleanupCommand, Conversation, ConversationHead,
-    ConversationKind, ConversationView, Cursor, Departure, EncryptionState, EndedDevices,
-    HistoryVisibility, InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member,
-    MemberUnreadable, Producer, ReceiptFloors, ReceiptSummary, Retention, RetentionSpan, Role,
-    SeqHistogram, UnreadableByMember, Usage, UsageReport, UserProgress, UserUnreadable, apply,
+    ConversationKind, ConversationView, Cursor, Departure, EncryptionState, HistoryVisibility,
+    InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member, MemberUnreadable, Producer,
+    ReceiptFloors, ReceiptSummary, Retention, RetentionSpan, Role, SeqHistogram,
+    UnreadableByMember, Usage, UsageReport, UserProgress, UserRecord, UserUnreadable, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{

@@ -66,12 +66,12 @@ impl Group {
     }
 
     fn apply(&mut self, command: Command) {
-        let before = self.0.as_ref().map(|state| state.ended_devices.clone()).unwrap_or_default();
+        let before = self.0.as_ref().map(|state| state.user_records.clone()).unwrap_or_default();
         let (id, prefetched) = (ConversationId::group(&team()), PrefetchedRows::default());
         let applied = apply(&mut self.0, id, Timestamp(1), command, &prefetched);
         assert!(matches!(applied.outcome, Outcome::Accepted(_)), "{:?}", applied.outcome);
-        let has_changed = before != self.state().ended_devices;
-        assert_eq!(applied.writes.ended_devices.is_some(), has_changed, "changed rows are written");
+        let has_changed = before != self.state().user_records;
+        assert_eq!(applied.writes.user_record.is_some(), has_changed, "changed rows are written");
         self.state().assert_invariants();
     }
 

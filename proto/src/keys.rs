@@ -120,8 +120,8 @@ pub use change::{change, change_range, decode_change};
 pub use change_ref::{change_ref, decode_change_ref};
 pub use channel::{channel_member, channel_member_range, channel_usage, decode_channel_member};
 pub use cleanup::{
-    decode_ended_devices, decode_former_link, decode_pending_cleanup, ended_devices, former_link,
-    former_link_range, pending_cleanup, pending_cleanup_range,
+    decode_former_link, decode_pending_cleanup, decode_user_record, former_link, former_link_range,
+    pending_cleanup, pending_cleanup_range, user_record,
 };
 pub use cluster_config::cluster_config;
 pub use cursor::{cursor, cursor_range, decode_cursor};

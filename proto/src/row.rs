@@ -28,10 +28,10 @@ pub use change::{
     encode_overlay,
 };
 pub use conversation::{
-    GroupInfo, decode_channel_member, decode_cursor, decode_ended_devices, decode_group_info,
-    decode_head, decode_member, decode_member_progress, decode_producer, decode_retention,
-    encode_channel_member, encode_cursor, encode_ended_devices, encode_group_info, encode_head,
-    encode_member, encode_member_progress, encode_producer, encode_retention,
+    GroupInfo, decode_channel_member, decode_cursor, decode_group_info, decode_head, decode_member,
+    decode_member_progress, decode_producer, decode_retention, decode_user_record,
+    encode_channel_member, encode_cursor, encode_group_info, encode_head, encode_member,
+    encode_member_progress, encode_producer, encode_retention, encode_user_record,
 };
 pub use feed::{FeedRow, decode_feed, decode_webhooks, encode_feed, encode_webhooks};
 pub use group::{

@@ -53,7 +53,7 @@ pub enum CleanupCommand {
         /// At most [`CHANNEL_BATCH_MAX`](crate::limits::CHANNEL_BATCH_MAX) former members.
         members: BTreeSet<UserId>,
     },
-    /// Folds the rows of a device without a session into its user's [`EndedDevices`].
+    /// Folds the rows of a device without a session into its user's [`UserRecord`].
     ///
     /// Refused ([`Refusal::NotAllowed`]) if the rows differ from those given, so that a delayed
     /// command cannot remove what a later session with the same device id has written.
@@ -85,7 +85,7 @@ impl CleanupCommand {
 /// What a conversation keeps of all the ended devices of one user, and whatever else about the user
 /// outlives their devices. It outlives the membership too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndedDevices {
+pub struct UserRecord {
     /// The furthest positions of their cursors.
     pub progress: UserProgress,
     /// The number of messages that they sent.
@@ -102,13 +102,13 @@ impl Conversation {
     /// Returns the number of messages that `user` has ever sent here, from any device.
     pub fn sent_by(&self, user: &UserId) -> u64 {
         let own = self.producers.values().filter(|producer| producer.user == *user);
-        let ended = self.ended_devices.get(user).map_or(0, |ended| ended.sent);
+        let ended = self.user_records.get(user).map_or(0, |ended| ended.sent);
         ended + own.map(|producer| producer.last_order.0).sum::<u64>()
     }
 
     /// Returns whether this is a direct conversation that was closed because `user` was deleted.
     pub fn is_closed_for(&self, user: &UserId) -> bool {
-        self.ended_devices.get(user).is_some_and(|ended| ended.user_deleted)
+        self.user_records.get(user).is_some_and(|ended| ended.user_deleted)
     }
 
     /// Returns the command that removes each device of `user` that has a cursor or a producer.
@@ -208,8 +208,8 @@ fn close_direct(conversation: &mut Conversation, user: UserId) -> ApplyResult {
     if conversation.is_closed_for(&user) {
         return no_op(conversation);
     }
-    conversation.ended_devices.entry(user.clone()).or_default().user_deleted = true;
-    ended_devices_changed(conversation, user, WriteSet::default())
+    conversation.user_records.entry(user.clone()).or_default().user_deleted = true;
+    user_record_changed(conversation, user, WriteSet::default())
 }
 
 fn remove_device(
@@ -220,7 +220,7 @@ fn remove_device(
 ) -> ApplyResult {
     let before = (conversation.user_progress(&user), conversation.floors());
     let mut writes = WriteSet::default();
-    let ended = conversation.ended_devices.entry(user.clone()).or_default();
+    let ended = conversation.user_records.entry(user.clone()).or_default();
     if let Some(cursor) = cursor {
         ended.progress.include(&cursor);
         conversation.cursors.remove(&device);
@@ -232,20 +232,20 @@ fn remove_device(
         conversation.producers.remove(&device);
         writes.producer = Some(device);
     }
-    let applied = ended_devices_changed(conversation, user.clone(), writes);
+    let applied = user_record_changed(conversation, user.clone(), writes);
     let after = (conversation.user_progress(&user), conversation.floors());
     assert_eq!(before, after, "removing a device changes no receipt");
     applied
 }
 
-fn ended_devices_changed(
+fn user_record_changed(
     conversation: &mut Conversation,
     user: UserId,
     writes: WriteSet,
 ) -> ApplyResult {
-    let Conversation { members, cursors, ended_devices, .. } = &*conversation;
-    conversation.progress = Progress::compute(members, cursors, ended_devices);
-    ApplyResult { writes: WriteSet { ended_devices: Some(user), ..writes }, ..no_op(conversation) }
+    let Conversation { members, cursors, user_records, .. } = &*conversation;
+    conversation.progress = Progress::compute(members, cursors, user_records);
+    ApplyResult { writes: WriteSet { user_record: Some(user), ..writes }, ..no_op(conversation) }
 }
 
 fn no_op(conversation: &Conversation) -> ApplyResult {

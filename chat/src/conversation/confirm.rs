@@ -151,7 +151,7 @@ pub(super) fn confirm(
     let monotonic = monotonic && before.public_read <= after.public_read;
     assert!(monotonic || overwritten, "a cursor only moves forward");
     let has_new_ranges = unreadable::record(conversation, user, (seq, read), ranges);
-    let ended_devices = has_new_ranges.then(|| user.clone());
+    let user_record = has_new_ranges.then(|| user.clone());
     conversation.cursors.insert(device, after.clone());
     let (progress_before, progress_after) =
         conversation.progress.cursor_moved(&conversation.members, &after);
@@ -168,7 +168,7 @@ pub(super) fn confirm(
             progress_after,
             floors,
         }),
-        writes: WriteSet { cursor: Some(device), ended_devices, ..WriteSet::default() },
+        writes: WriteSet { cursor: Some(device), user_record, ..WriteSet::default() },
         outbox: Vec::new(),
     }
 }

@@ -76,8 +76,8 @@ pub(super) fn create_group(
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
     let outbox = link_ops(id, new.group, &member_ids);
     let outcome = Outcome::Accepted(head_info(&head));
-    let (producers, cursors, ended_devices) = Default::default();
-    *state = Some(Conversation::from_parts(head, members, producers, cursors, ended_devices));
+    let (producers, cursors, user_records) = Default::default();
+    *state = Some(Conversation::from_parts(head, members, producers, cursors, user_records));
     ApplyResult {
         outcome,
         event: Some(Event::GroupCreated),

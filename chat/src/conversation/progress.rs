@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::unreadable::{self, UnreadableByMember};
-use super::{Cursor, EndedDevices, Member};
+use super::{Cursor, Member, UserRecord};
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
 use crate::unreadable::UnreadableRanges;
@@ -186,14 +186,14 @@ impl Progress {
     pub(super) fn compute(
         members: &BTreeMap<UserId, Member>,
         cursors: &BTreeMap<DeviceId, Cursor>,
-        ended_devices: &BTreeMap<UserId, EndedDevices>,
+        user_records: &BTreeMap<UserId, UserRecord>,
     ) -> Self {
-        let users = ended_devices.iter().map(|(user, ended)| (user.clone(), ended.progress));
+        let users = user_records.iter().map(|(user, ended)| (user.clone(), ended.progress));
         let mut progress = Self { users: users.collect(), ..Self::default() };
         for cursor in cursors.values() {
             progress.users.entry(cursor.user.clone()).or_default().include(cursor);
         }
-        for (user, ended) in ended_devices {
+        for (user, ended) in user_records {
             if !ended.unreadable.public.is_empty() {
                 progress.unreadable_by_user.insert(user.clone(), ended.unreadable.public.clone());
             }

@@ -238,7 +238,7 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
         members,
         producers: BTreeMap::new(),
         cursors: BTreeMap::new(),
-        ended_devices: BTreeMap::new(),
+        user_records: BTreeMap::new(),
         usage: BTreeMap::new(),
         progress: Default::default(),
     };

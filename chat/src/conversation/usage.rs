@@ -94,7 +94,7 @@ pub(super) fn update_usage(
         return;
     }
     // The producer of a removed device may have held the newest copy.
-    writes.usage.extend(writes.ended_devices.clone());
+    writes.usage.extend(writes.user_record.clone());
     let mut adjust_row = |user: &UserId, charge: u64, refund: u64| {
         if charge != refund {
             adjust(user, charge, refund);

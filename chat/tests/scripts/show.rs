@@ -211,7 +211,7 @@ fn rows(writes: &WriteSet) -> Option<String> {
     rows.extend(revoked.map(|(inviter, all)| format!("{} revoked of {inviter}", all.len())));
     rows.extend(writes.producer.map(|device| format!("producer {}", device.0)));
     rows.extend(writes.cursor.map(|device| format!("cursor {}", device.0)));
-    rows.extend(writes.ended_devices.as_ref().map(|user| format!("ended devices of {user}")));
+    rows.extend(writes.user_record.as_ref().map(|user| format!("record of {user}")));
     rows.extend(writes.erased_reaction.map(|number| format!("change {number} erased")));
     (!rows.is_empty()).then(|| format!("  rows: {}", rows.join(", ")))
 }

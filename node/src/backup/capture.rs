@@ -438,7 +438,7 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Producer(..)
         | Key::Usage(..)
         | Key::Cursor(..)
-        | Key::EndedDevices(..)
+        | Key::UserRecord(..)
         | Key::Message(..)
         | Key::MessageRef(..)
         | Key::Attachment(..)

@@ -153,7 +153,7 @@ impl StateChecker<'_> {
             | Key::Usage(..)
             | Key::ChannelUsage(..)
             | Key::Cursor(..)
-            | Key::EndedDevices(..)
+            | Key::UserRecord(..)
             | Key::Message(..)
             | Key::MessageRef(..)
             | Key::Attachment(..)
@@ -259,8 +259,8 @@ impl StateChecker<'_> {
                 let cursor = row::decode_cursor(value)?;
                 self.require_seq_exists(id, cursor.delivered, "a cursor");
             }
-            Key::EndedDevices(id, _) => {
-                let delivered = row::decode_ended_devices(value)?.progress.delivered;
+            Key::UserRecord(id, _) => {
+                let delivered = row::decode_user_record(value)?.progress.delivered;
                 self.require_seq_exists(id, delivered, "an ended device");
             }
             Key::MessageRef(id, ..) => {

@@ -10,24 +10,24 @@ use std::ops::Range;
 use bytes::Bytes;
 use chat::{ConversationId, UserId};
 
-use super::encoding::{ENDED_DEVICES, FORMER_LINK, KeyBuilder, KeyReader, PENDING_CLEANUP, STATE};
+use super::encoding::{FORMER_LINK, KeyBuilder, KeyReader, PENDING_CLEANUP, STATE, USER_RECORD};
 use crate::DecodeError;
 
-/// Returns the key of what remains of a user's ended devices in a conversation.
-pub fn ended_devices(conversation: ConversationId, user: &UserId) -> Bytes {
-    let key = KeyBuilder::conversation(STATE, conversation).byte(ENDED_DEVICES);
+/// Returns the key of a user's record in a conversation.
+pub fn user_record(conversation: ConversationId, user: &UserId) -> Bytes {
+    let key = KeyBuilder::conversation(STATE, conversation).byte(USER_RECORD);
     key.bytes(user.as_str().as_bytes()).finish()
 }
 
-/// Decodes the key of a user's ended devices.
+/// Decodes the key of a user's record.
 ///
 /// # Errors
 /// If `key` is not such a key.
-pub fn decode_ended_devices(key: &[u8]) -> Result<(ConversationId, UserId), DecodeError> {
-    let field = "key.ended_devices";
+pub fn decode_user_record(key: &[u8]) -> Result<(ConversationId, UserId), DecodeError> {
+    let field = "key.user_record";
     let mut reader = KeyReader::new(key, field);
     let conversation = reader.conversation(STATE)?;
-    reader.expect(ENDED_DEVICES)?;
+    reader.expect(USER_RECORD)?;
     let user = std::str::from_utf8(reader.rest()).map_err(DecodeError::for_field(field))?;
     Ok((conversation, UserId::parse(user).map_err(DecodeError::for_field(field))?))
 }

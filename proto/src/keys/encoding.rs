@@ -86,7 +86,7 @@ pub(super) const PRODUCER: u8 = 0x02;
 pub(super) const CURSOR: u8 = 0x03;
 pub(super) const BLOCKS: u8 = 0x04;
 pub(super) const RECEIPTS: u8 = 0x05;
-pub(super) const ENDED_DEVICES: u8 = 0x07;
+pub(super) const USER_RECORD: u8 = 0x07;
 /// This and higher subkinds are not loaded with the conversation.
 pub(super) const CHANNEL_MEMBER: u8 = 0x80;
 pub(super) const CHANNEL_USAGE: u8 = 0x81;

@@ -5,11 +5,11 @@ use cluster_config::GroupId;
 
 use super::encoding::{
     ACCOUNT, APPLIED, ASSET, ASSETS, ATTACHMENT, BLOCK_LIST, BLOCKS, CHANGE, CHANGE_REF, CHANGES,
-    CHARGE, CLUSTER_CONFIG, CURSOR, DEAD_LETTER, DEPARTURE, DEVICE, ENDED_DEVICES, FENCE,
-    FORMER_LINK, GROUP_INFO, HEAD, INSTALLING, KeyReader, LAST_REPORT, LINK, MEMBER, MESSAGE,
-    MESSAGE_REF, NAME_CLAIM, OUTBOX, OVERLAY, PENDING_CLEANUP, PRODUCER, PUSH_MARK,
-    PUSH_NOTIFICATION, PUSH_REGISTRATION, PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING,
-    STATE, STORAGE, USAGE, USER,
+    CHARGE, CLUSTER_CONFIG, CURSOR, DEAD_LETTER, DEPARTURE, DEVICE, FENCE, FORMER_LINK, GROUP_INFO,
+    HEAD, INSTALLING, KeyReader, LAST_REPORT, LINK, MEMBER, MESSAGE, MESSAGE_REF, NAME_CLAIM,
+    OUTBOX, OVERLAY, PENDING_CLEANUP, PRODUCER, PUSH_MARK, PUSH_NOTIFICATION, PUSH_REGISTRATION,
+    PUSH_USER, RESERVED, RETENTION, SCRUB, SETTINGS, STAGING, STATE, STORAGE, USAGE, USER,
+    USER_RECORD,
 };
 use super::encoding::{CHANNEL_MEMBER, CHANNEL_USAGE, FEED, WEBHOOKS};
 use super::moderation;
@@ -33,8 +33,8 @@ pub enum Key {
     Cursor(ConversationId, DeviceId),
     /// The receipt summary of a large group.
     Receipts(ConversationId),
-    /// What remains of a user's ended devices in a conversation.
-    EndedDevices(ConversationId, UserId),
+    /// A user's record in a conversation.
+    UserRecord(ConversationId, UserId),
     /// A conversation that a user was in.
     FormerLink(UserId, ConversationId),
     /// An entry of the index of users with pending cleanup.
@@ -196,9 +196,7 @@ fn parse_state(key: &[u8]) -> Result<Key, DecodeError> {
         [CHANNEL_USAGE] => {
             Ok(Key::ChannelUsage(conversation, moderation::trailing_user(&mut reader)?))
         }
-        [ENDED_DEVICES] => {
-            super::decode_ended_devices(key).map(|(id, user)| Key::EndedDevices(id, user))
-        }
+        [USER_RECORD] => super::decode_user_record(key).map(|(id, user)| Key::UserRecord(id, user)),
         [CONVERSATION_USAGE] => decode_usage(key).map(|(id, user)| Key::Usage(id, user)),
         [PRODUCER] => super::decode_producer(key).map(|(id, device)| Key::Producer(id, device)),
         [CURSOR] => super::decode_cursor(key).map(|(id, device)| Key::Cursor(id, device)),

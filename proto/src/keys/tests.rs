@@ -29,7 +29,7 @@ fn sample_keys(
         (Key::ChannelUsage(id, user_id.clone()), channel_usage(id, &user_id)),
         (Key::Producer(id, device), producer(id, device)),
         (Key::Cursor(id, device), cursor(id, device)),
-        (Key::EndedDevices(id, user_id.clone()), ended_devices(id, &user_id)),
+        (Key::UserRecord(id, user_id.clone()), user_record(id, &user_id)),
         (Key::FormerLink(user_id.clone(), id), former_link(&user_id, id)),
         (Key::PendingCleanup(user_id.clone()), pending_cleanup(&user_id)),
         (Key::Blocks(id), blocks(id)),
@@ -167,7 +167,7 @@ proptest! {
             let is_state_key = matches!(
                 key,
                 Key::Head(_) | Key::Member(..) | Key::Producer(..) | Key::Cursor(..)
-                    | Key::EndedDevices(..)
+                    | Key::UserRecord(..)
                     | Key::Usage(..) | Key::Blocks(_) | Key::Receipts(_)
             );
             prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);

@@ -5,8 +5,8 @@
 use bytes::Bytes;
 use chat::{
     ChangeNumber, ChannelHead, ChannelMember, ConversationHead, ConversationKind, Cursor,
-    EncryptionState, EndedDevices, Epoch, Fingerprint, HistoryVisibility, Member, Message, Order,
-    Producer, Retention, Seq, Timestamp, UserProgress, UserUnreadable,
+    EncryptionState, Epoch, Fingerprint, HistoryVisibility, Member, Message, Order, Producer,
+    Retention, Seq, Timestamp, UserProgress, UserRecord, UserUnreadable,
 };
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -305,9 +305,9 @@ pub fn decode_cursor(bytes: &[u8]) -> Result<Cursor, DecodeError> {
     })
 }
 
-/// Encodes what remains of a user's ended devices.
-pub fn encode_ended_devices(ended: &EndedDevices) -> Bytes {
-    let row = rows::EndedDevices {
+/// Encodes a user's record.
+pub fn encode_user_record(ended: &UserRecord) -> Bytes {
+    let row = rows::UserRecord {
         delivered: ended.progress.delivered.0,
         read: ended.progress.read.0,
         public_read: ended.progress.public_read.0,
@@ -321,15 +321,15 @@ pub fn encode_ended_devices(ended: &EndedDevices) -> Bytes {
     row.encode_to_vec().into()
 }
 
-/// Decodes what remains of a user's ended devices.
+/// Decodes a user's record.
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.
-pub fn decode_ended_devices(bytes: &[u8]) -> Result<EndedDevices, DecodeError> {
-    let row = rows::EndedDevices::decode(bytes).map_err(DecodeError::for_field("ended_devices"))?;
+pub fn decode_user_record(bytes: &[u8]) -> Result<UserRecord, DecodeError> {
+    let row = rows::UserRecord::decode(bytes).map_err(DecodeError::for_field("user_record"))?;
     let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
     let foreground = Seq(row.delivered.saturating_sub(row.background));
-    Ok(EndedDevices {
+    Ok(UserRecord {
         progress: UserProgress { delivered, foreground, read, public_read },
         sent: row.sent,
         sent_up_to: Seq(row.sent_up_to),

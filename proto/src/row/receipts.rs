@@ -105,10 +105,10 @@ fn members_from_wire(
 
 #[cfg(test)]
 mod tests {
-    use chat::{EndedDevices, UnreadableRanges, UserId, UserUnreadable};
+    use chat::{UnreadableRanges, UserId, UserRecord, UserUnreadable};
 
     use super::*;
-    use crate::row::{decode_ended_devices, encode_ended_devices};
+    use crate::row::{decode_user_record, encode_user_record};
 
     #[test]
     fn unreadable_ranges_survive_in_both_of_their_rows() {
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(decode_receipts(&encode_receipts(&summary)), Ok(summary));
         let hidden = UnreadableRanges::covering([(Seq(9), Seq(11))]);
         let unreadable = UserUnreadable { public, hidden };
-        let ended = EndedDevices { unreadable, ..Default::default() };
-        assert_eq!(decode_ended_devices(&encode_ended_devices(&ended)), Ok(ended));
+        let ended = UserRecord { unreadable, ..Default::default() };
+        assert_eq!(decode_user_record(&encode_user_record(&ended)), Ok(ended));
     }
 }

@@ -40,7 +40,7 @@ fn key_kind(key: &Key) -> &'static str {
         Key::ChannelUsage(..) => "channel-usage",
         Key::Producer(..) => "producer",
         Key::Cursor(..) => "cursor",
-        Key::EndedDevices(..) => "ended-devices",
+        Key::UserRecord(..) => "user-record",
         Key::FormerLink(..) => "former-link",
         Key::PendingCleanup(_) => "pending-cleanup",
         Key::Receipts(_) => "receipts",

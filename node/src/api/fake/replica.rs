@@ -6,8 +6,8 @@ use std::sync::atomic::Ordering;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
     ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
-    DeviceId, EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer,
-    PushId, PushRegistration, Seq, StorageUsage, UserId,
+    DeviceId, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer, PushId,
+    PushRegistration, Seq, StorageUsage, UserId, UserRecord,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
@@ -84,13 +84,13 @@ impl Replica for FakeCluster {
         Ok(state.conversations.get(&id).and_then(|stored| stored.producers.get(&device).cloned()))
     }
 
-    fn ended_devices(
+    fn user_record(
         &self,
         id: ConversationId,
         user: &UserId,
-    ) -> Result<Option<EndedDevices>, StoreError> {
+    ) -> Result<Option<UserRecord>, StoreError> {
         let state = self.state.lock();
-        Ok(state.conversations.get(&id).and_then(|stored| stored.ended_devices.get(user).cloned()))
+        Ok(state.conversations.get(&id).and_then(|stored| stored.user_records.get(user).cloned()))
     }
 
     fn messages(&self, id: ConversationId, span: MessageRange) -> Result<Vec<Message>, StoreError> {

@@ -7,8 +7,8 @@ use std::ops::Range;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
     ConversationHead, ConversationId, ConversationKind, ConversationListEntry, ConversationView,
-    Cursor, Device, DeviceId, EndedDevices, Fence, HistoryVisibility, Member, Message, MessageId,
-    NameClaim, Overlay, Producer, PushId, PushRegistration, Seq, StorageUsage, UserId,
+    Cursor, Device, DeviceId, Fence, HistoryVisibility, Member, Message, MessageId, NameClaim,
+    Overlay, Producer, PushId, PushRegistration, Seq, StorageUsage, UserId, UserRecord,
 };
 use proto::row::{Account, GroupInfo, Settings};
 use store::StoreError;
@@ -82,12 +82,12 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
         id: ConversationId,
         device: DeviceId,
     ) -> Result<Option<Producer>, StoreError>;
-    /// Returns the combined progress and message count of a user's removed devices.
-    fn ended_devices(
+    /// Returns a user's record, with the progress and message count of their removed devices.
+    fn user_record(
         &self,
         id: ConversationId,
         user: &UserId,
-    ) -> Result<Option<EndedDevices>, StoreError>;
+    ) -> Result<Option<UserRecord>, StoreError>;
     /// Returns the messages in `range`, in its order.
     fn messages(&self, id: ConversationId, range: MessageRange)
     -> Result<Vec<Message>, StoreError>;
@@ -278,12 +278,12 @@ impl Replica for ShardReader {
         Self::producer(self, id, device)
     }
 
-    fn ended_devices(
+    fn user_record(
         &self,
         id: ConversationId,
         user: &UserId,
-    ) -> Result<Option<EndedDevices>, StoreError> {
-        Self::ended_devices(self, id, user)
+    ) -> Result<Option<UserRecord>, StoreError> {
+        Self::user_record(self, id, user)
     }
 
     fn messages(

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chat::{ConversationId, ConversationView, DeviceId, EndedDevices, Order, Producer, UserId};
+use chat::{ConversationId, ConversationView, DeviceId, Order, Producer, UserId, UserRecord};
 use store::StoreError;
 
 use super::{Replica, view_of_loaded};
@@ -33,7 +33,7 @@ pub(crate) struct SendCounters {
     /// The order number of each device's last message, which is how many it has sent.
     pub(super) last_orders: BTreeMap<DeviceId, Order>,
     /// The totals of the devices whose rows were removed.
-    pub(super) ended: EndedDevices,
+    pub(super) ended: UserRecord,
 }
 
 impl SendCounters {
@@ -58,7 +58,7 @@ impl SendCounters {
         }
         let Some(conversation) = replica.conversation(id)? else { return Ok(None) };
         let view = view_of_loaded(replica, id, &conversation, user)?;
-        let ended = conversation.ended_devices.get(user).cloned();
+        let ended = conversation.user_records.get(user).cloned();
         Ok(Some((view, Self::from_rows(user, conversation.producers, ended))))
     }
 
@@ -77,13 +77,13 @@ impl SendCounters {
         for &device in devices {
             producers.extend(replica.producer(id, device)?.map(|producer| (device, producer)));
         }
-        Ok(Self::from_rows(user, producers, replica.ended_devices(id, user)?))
+        Ok(Self::from_rows(user, producers, replica.user_record(id, user)?))
     }
 
     fn from_rows(
         user: &UserId,
         producers: BTreeMap<DeviceId, Producer>,
-        ended: Option<EndedDevices>,
+        ended: Option<UserRecord>,
     ) -> Self {
         let own = producers.into_iter().filter(|(_, producer)| producer.user == *user);
         let last_orders = own.map(|(device, producer)| (device, producer.last_order)).collect();

@@ -42,7 +42,7 @@ impl CacheWeight for CachedConversation {
             conversation.members.len()
                 + conversation.producers.len()
                 + conversation.cursors.len()
-                + conversation.ended_devices.len()
+                + conversation.user_records.len()
         };
         1 + self.state.as_ref().map_or(0, |state| rows(state) + state.usage.len())
     }

@@ -306,7 +306,7 @@ impl AtomicUnit {
             | Key::Cursor(id, _)
             | Key::Blocks(id)
             | Key::Receipts(id)
-            | Key::EndedDevices(id, _)
+            | Key::UserRecord(id, _)
             | Key::Usage(id, _) => Some(Self::Conversation(*id)),
             Key::User(user) | Key::Device(user, _) | Key::Link(user, _) => {
                 Some(Self::User(user.clone()))

@@ -44,8 +44,8 @@ pub(super) fn conversation(
             Key::Producer(_, device) => {
                 producers.insert(device, row::decode_producer(&value).map_err(corrupt_row)?);
             }
-            Key::EndedDevices(_, user) => {
-                ended.insert(user, row::decode_ended_devices(&value).map_err(corrupt_row)?);
+            Key::UserRecord(_, user) => {
+                ended.insert(user, row::decode_user_record(&value).map_err(corrupt_row)?);
             }
             Key::Usage(_, user) => {
                 usage.push((user, row::decode_usage(&value).map_err(corrupt_row)?));

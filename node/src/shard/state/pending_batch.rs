@@ -59,7 +59,7 @@ pub(super) struct PendingBatch {
     receipts: BTreeSet<ConversationId>,
     producers: BTreeSet<(ConversationId, DeviceId)>,
     cursors: BTreeSet<(ConversationId, DeviceId)>,
-    ended_devices: BTreeSet<(ConversationId, UserId)>,
+    user_records: BTreeSet<(ConversationId, UserId)>,
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
@@ -171,7 +171,7 @@ impl PendingBatch {
         self.members.extend(changed.members.iter().map(|user| (id, user.clone())));
         self.producers.extend(changed.producer.map(|device| (id, device)));
         self.cursors.extend(changed.cursor.map(|device| (id, device)));
-        self.ended_devices.extend(changed.ended_devices.clone().map(|user| (id, user)));
+        self.user_records.extend(changed.user_record.clone().map(|user| (id, user)));
         *self.conversations.entry(id).or_default() |= changed.head;
     }
 
@@ -435,9 +435,9 @@ impl PendingBatch {
             let cursor = conversation(id).cursors.get(device).map(row::encode_cursor);
             put_or_delete(&mut batch, keys::cursor(*id, *device), cursor);
         }
-        for (id, user) in &self.ended_devices {
-            let ended = conversation(id).ended_devices.get(user).map(row::encode_ended_devices);
-            put_or_delete(&mut batch, keys::ended_devices(*id, user), ended);
+        for (id, user) in &self.user_records {
+            let ended = conversation(id).user_records.get(user).map(row::encode_user_record);
+            put_or_delete(&mut batch, keys::user_record(*id, user), ended);
         }
         for id in &self.retention_changed {
             let retained = conversation(id).head.pending_retention().map(row::encode_retention);

@@ -73,7 +73,7 @@ pub(super) fn for_send(
     let has_sent = state.is_some_and(|state| {
         // The device may be among the ended ones, whose message ids stay used.
         state.producers.contains_key(&message.device)
-            || state.ended_devices.contains_key(&message.sender)
+            || state.user_records.contains_key(&message.sender)
     });
     if state.is_none_or(|state| state.head.last_seq == Seq(0)) {
         // An empty conversation has no deduplication keys, so its second message needs no scan.

@@ -13,8 +13,8 @@ use std::sync::Arc;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
     ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
-    DeviceId, EndedDevices, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer,
-    PushId, PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId, UserProgress,
+    DeviceId, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer, PushId,
+    PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId, UserProgress, UserRecord,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -193,13 +193,13 @@ impl ShardReader {
         self.read_row(&keys::producer(id, device), row::decode_producer)
     }
 
-    /// Returns the combined progress and message count of a user's removed devices.
-    pub(crate) fn ended_devices(
+    /// Returns a user's record, with the progress and message count of their removed devices.
+    pub(crate) fn user_record(
         &self,
         id: ConversationId,
         user: &UserId,
-    ) -> Result<Option<EndedDevices>, StoreError> {
-        self.read_row(&keys::ended_devices(id, user), row::decode_ended_devices)
+    ) -> Result<Option<UserRecord>, StoreError> {
+        self.read_row(&keys::user_record(id, user), row::decode_user_record)
     }
 
     /// Returns up to `limit` messages with `after < seq < before`; without `before` there is no

@@ -32,7 +32,7 @@ pub(super) fn key(data: &[u8]) {
         Key::ChannelUsage(id, user) => keys::channel_usage(*id, user),
         Key::Producer(id, device) => keys::producer(*id, *device),
         Key::Cursor(id, device) => keys::cursor(*id, *device),
-        Key::EndedDevices(id, user) => keys::ended_devices(*id, user),
+        Key::UserRecord(id, user) => keys::user_record(*id, user),
         Key::FormerLink(user, id) => keys::former_link(user, *id),
         Key::PendingCleanup(user) => keys::pending_cleanup(user),
         Key::Receipts(id) => keys::receipts(*id),
