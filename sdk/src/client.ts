@@ -8,11 +8,15 @@ import { Consumer } from './consumer.js'
 import type { LiveEvent } from './core.js'
 import { Engine } from './engine.js'
 import { CLOSED, invalid, localProblem, notInChannel, SIGNED_OUT, SynodError, type Problem } from './errors.js'
+import { forwardedContent, type ForwardOptions } from './forward.js'
 import { memberBatches, parseOrigin, pathSegment } from './http.js'
 import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
 import { decryptFile } from './keys/index.js'
+import { checkMentions } from './mentions.js'
 import type { Network } from './network.js'
 import { LiveQuery, shareUnchanged } from './observable.js'
+import { ProfileCache } from './profiles/cache.js'
+import { Profiles } from './profiles/profiles.js'
 import { PushSubscriber, type PushWorker } from './push-subscription.js'
 import { assetId, newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
 import { groupPath, RestClient } from './rest.js'
@@ -52,6 +56,7 @@ export class Client {
   readonly #tabs: Tabs
   readonly #push: PushSubscriber
   readonly #source: ViewSource
+  readonly #profileCache: ProfileCache
   readonly #activity = new Activity((event) => { this.#emit('typing', event); this.#changed() }, () => this.#changed())
   readonly #listeners = new Map<keyof ClientEvents, Set<(event: never) => unknown>>()
   readonly #changeListeners = new Set<() => void>()
@@ -70,6 +75,8 @@ export class Client {
   /** The conversation list and the outbox. */
   readonly conversations: Loadable<ConversationList>
   readonly keyBackup: KeyBackup
+  /** Display names, avatars and the search for users. */
+  readonly profiles: Profiles
   readonly connection: Observable<ConnectionState> = {
     subscribe: (listener) => this.on('connection', listener),
     getSnapshot: () => this.#connection,
@@ -104,6 +111,13 @@ export class Client {
       report: (error) => this.#report(error),
     }
     this.conversations = conversationList(this.#source)
+    this.#profileCache = new ProfileCache({
+      store: this.#store.profiles, me: () => (this.#closing ? undefined : this.userId), fetch: (user) => this.getUser(user), report: this.#source.report,
+    })
+    this.profiles = new Profiles({
+      cache: this.#profileCache, store: this.#store.profiles, rest: this.#rest, requireUser: () => this.#requireUser(),
+      onChanged: (user) => this.#tabs.broadcast({ kind: 'profile', userId: user }),
+    })
     this.keyBackup = keyBackup({
       source: this.#source, store: this.#store.backup, rest: this.#rest, requireUser: () => this.#requireUser(),
       onChanged: () => this.#tabs.broadcast({ kind: 'changed', updates: [] }),
@@ -149,6 +163,7 @@ export class Client {
       await this.#tabs.close()
       for (const id of this.#waiting.keys()) this.#settle({ id, problem: CLOSED })
       this.#activity.clear()
+      this.#profileCache.reset()
       this.#changed()
       this.#rest.close()
       this.#network.close()
@@ -260,13 +275,30 @@ export class Client {
   }
 
   /** Like `send`, but resolves with the message id as soon as the message is in the outbox. */
-  async enqueue(to: Peer, text: string, { custom, replyTo = 0, files = [], messageId = generateId() }: SendOptions = {}): Promise<string> {
+  async enqueue(to: Peer, text: string, { custom, replyTo = 0, files = [], mentions, messageId = generateId() }: SendOptions = {}): Promise<string> {
     const conversation = this.conversationId(to)
     if (typeof text !== 'string') throw invalid('text', 'must be a string')
     if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
     if (!Number.isSafeInteger(replyTo) || replyTo < 0) throw invalid('replyTo', 'must be the seq of a message')
     const parts = files.map((file) => ({ name: file.name, type: file.type, size: file.size, blob: file as Blob }))
-    await this.#store.enqueue({ id: messageId, conversation, peer: checkPeer(to), text, custom: copyCustom(custom), replyTo, files: parts, at: Date.now() })
+    await this.#store.enqueue({
+      id: messageId, conversation, peer: checkPeer(to), text, custom: copyCustom(custom), replyTo, files: parts, at: Date.now(),
+      mentions: checkMentions(mentions),
+    })
+    this.#tabs.outboxChanged()
+    return messageId
+  }
+
+  /**
+   * Queues a copy of a message's text and files for `to`, labelled for `isForwarded`, and resolves like
+   * `enqueue`. If either conversation is encrypted, it first downloads the files, and rejects if that fails.
+   */
+  async forward(message: Message, to: Peer, { custom, messageId = generateId() }: ForwardOptions = {}): Promise<string> {
+    const [conversation, me] = [this.conversationId(to), this.#requireUser()]
+    if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
+    const content = await forwardedContent(message, await this.#store.conversation(conversation), copyCustom(custom), (uri) => this.download(uri))
+    if (this.#requireUser() !== me) throw new SynodError(SIGNED_OUT)
+    await this.#store.enqueue({ ...content, id: messageId, conversation, peer: checkPeer(to), replyTo: 0, at: Date.now() }, { keepDraft: true })
     this.#tabs.outboxChanged()
     return messageId
   }
@@ -582,6 +614,7 @@ export class Client {
       for (const id of this.#waiting.keys()) this.#settle({ id, problem: { ...SIGNED_OUT, unknown: true } })
       this.#activity.clear()
       this.#presence.clear()
+      this.#profileCache.reset()
       this.#emit('session', { userId: session?.user })
     }
     this.#changed()
@@ -590,6 +623,7 @@ export class Client {
   #onTabEvent(event: TabEvent): void {
     if (!this.#isOpen) return
     if (event.kind === 'session') this.#reloadSession().catch((error: unknown) => this.#report(error))
+    else if (event.kind === 'profile') this.#profileCache.reload(event.userId)
     else if (event.kind === 'live') this.#onLiveEvent(event.update).catch((error: unknown) => this.#report(error))
     else {
       for (const update of event.updates) this.#onUpdate(update)
@@ -605,6 +639,7 @@ export class Client {
       return
     }
     if (update.type === 'message') this.#activity.onMessage(update.event.message)
+    if (update.type === 'message') this.#profileCache.expire(update.event.message.sender)
     this.#emit(update.type, update.event)
   }
 
@@ -618,6 +653,7 @@ export class Client {
         this.#setConnection({ status: 'online', transport: update.transport })
         // The leader may be new, and requests made while offline were dropped.
         this.#watch()
+        this.#profileCache.retryNow()
         return this.#changed()
       case 'presence':
         for (const presence of update.users) {

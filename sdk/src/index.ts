@@ -2,7 +2,10 @@
 
 export { createClient, type Client, type MessageRef } from './client.js'
 export { SynodError, type Problem } from './errors.js'
+export { canForward, isForwarded, type ForwardOptions } from './forward.js'
 export { direct, group, isValidId, type ConversationId, type Peer } from './ids.js'
+export { mentionAt, MENTIONS_MAX } from './mentions.js'
+export { AVATAR_BYTES_MAX, type FoundUsers, type Profiles } from './profiles/profiles.js'
 export type { PushWorker } from './push-subscription.js'
 export {
   assetId, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type NewDevice,

@@ -4,7 +4,7 @@ import { createContext, createElement, useContext, useEffect, useMemo, useRef, u
 import { createClient, type Client } from './client.js'
 import type { Peer } from './ids.js'
 import type {
-  ClientEvents, ClientOptions, ConnectionState, ConversationList, Observable, Presence, Timeline, TimelineOptions, TimelineSnapshot,
+  ClientEvents, ClientOptions, ConnectionState, ConversationList, Observable, Presence, Timeline, TimelineOptions, TimelineSnapshot, User,
 } from './types.js'
 
 const ClientContext = createContext<Client | undefined>(undefined)
@@ -67,6 +67,12 @@ export function useTimeline({ kind, name }: Peer, { pageSize, maxMessages }: Tim
 export function usePresence(userId: string): Presence | undefined {
   const client = useClient()
   return useObservable(useMemo(() => client.presence([userId]), [client, userId]))[userId]
+}
+
+/** Observes a user's profile. Undefined until it is known. */
+export function useProfile(userId: string): User | undefined {
+  const client = useClient()
+  return useObservable(useMemo(() => client.profiles.observe(userId), [client, userId]))
 }
 
 /** Calls the latest `listener` for each event of this type, while the component is mounted. */

@@ -106,6 +106,8 @@ export interface Message {
   uris: string[]
   /** Describes the assets among `uris`. */
   attachments?: Attachment[] | undefined
+  /** The mentioned users, sorted; absent for none. Nothing checks that those of an encrypted message are members. */
+  mentions?: string[] | undefined
   /** Greater than 0 if it was edited. */
   edits: number
   deleted: boolean
@@ -198,6 +200,7 @@ export interface PendingMessage {
   text: string
   custom?: CustomData | undefined
   replyTo: number
+  mentions?: string[] | undefined
   /** A file has its `uri` once it is uploaded. */
   files: { name: string; type: string; size: number; uri?: string | undefined }[]
   /** When it was queued. */
@@ -208,10 +211,10 @@ export interface PendingMessage {
   problem?: Problem | undefined
 }
 
-export function toPending({ id, conversation, peer, text, custom, replyTo, files, at, tried, failed }: OutgoingMessage): PendingMessage {
+export function toPending({ id, conversation, peer, text, custom, replyTo, files, mentions, at, tried, failed }: OutgoingMessage): PendingMessage {
   return {
     messageId: id, conversation, peer, text, custom, replyTo, at, files: files.map(({ name, type, size, uri }) => ({ name, type, size, uri })),
-    status: failed ? 'failed' : tried ? 'sending' : 'queued', problem: failed,
+    status: failed ? 'failed' : tried ? 'sending' : 'queued', problem: failed, mentions,
   }
 }
 
@@ -233,6 +236,7 @@ export interface OutgoingFile { name: string; type: string; size: number; blob?:
 export interface OutgoingMessage {
   id: string; conversation: ConversationId; peer: Peer; order: number; place: number
   text: string; custom?: CustomData | undefined; replyTo: number; files: OutgoingFile[]; at: number
+  mentions?: string[] | undefined
   /** The cluster may have stored it, so retries must use the same id and order number. */
   tried: boolean
   /** Set if it was refused permanently. */
@@ -390,7 +394,7 @@ export function withChange(old: Message, change: Change): Message {
   const { what } = change
   if (!('seq' in what) || what.seq !== old.seq || old.deleted) return old
   if (what.kind === 'edited') return what.text === undefined ? old : { ...old, text: what.text, edits: old.edits + 1 }
-  if (what.kind === 'deleted') return { ...old, text: '', custom: undefined, uris: [], attachments: undefined, reactions: [], deleted: true }
+  if (what.kind === 'deleted') return { ...old, text: '', custom: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], deleted: true }
   const others = old.reactions.filter((reaction) => reaction.user !== change.by)
   return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
 }
@@ -401,6 +405,7 @@ export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, 
     conversation: sent.conversation, seq, sender: me, peer: sent.peer, messageId: sent.id, at, text: sent.text, custom: sent.custom,
     uris: sent.files.flatMap((file) => file.uri ?? []), attachments: toAttachments(sent.files), replyTo: sent.replyTo,
     edits: 0, deleted: false, reactions: [], ...(sent.sealed ? { encryption: 'opened' as const } : {}), chain: '',
+    ...(sent.mentions && { mentions: sent.mentions }),
     ...(sent.relation && { relation: sent.relation }),
   }
 }

@@ -5,6 +5,7 @@ import { CLOSED, invalid, isAuthProblem, localProblem, notInChannel, SIGNED_OUT,
 import { fetchResponse, pathSegment, readError, type FetchOptions } from './http.js'
 import type { Peer } from './ids.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
+import { sanitizeMentions } from './mentions.js'
 import type { Network } from './network.js'
 import { newConversation, toAttachments, withOwnPeer, type Conversation, type CustomData, type Message, type SeqRange } from './records.js'
 import type { Session, Store } from './store.js'
@@ -350,6 +351,11 @@ export class RestClient {
     return this.#withAuth((authorization) => this.#send<T>(method, path, authorization, body))
   }
 
+  /** Sends bytes in an authenticated PUT request. */
+  async putBlob(path: string, body: Blob): Promise<void> {
+    await this.#withAuth((authorization) => this.#fetch(path, { method: 'PUT', headers: { authorization }, body, timeoutMs: CHUNK_TIMEOUT_MS }))
+  }
+
   async #send<T>(method: string, path: string, authorization: string, body?: object): Promise<T> {
     const response = await this.#sendJson(method, path, authorization, body)
     return (response.status === 204 ? undefined : await response.json()) as T
@@ -400,7 +406,7 @@ export function groupPath(name: string): string { return `/v1/groups/${pathSegme
 interface JsonMessage {
   conversationId: string; sequence: number; senderId: string; receiverId?: string; groupId?: string; messageId: string
   serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; edited?: boolean; deleted?: boolean
-  custom?: CustomData; system?: boolean; attachments?: { uri: string; name: string; type: string; size: number }[]
+  custom?: CustomData; system?: boolean; mentions?: string[]; attachments?: { uri: string; name: string; type: string; size: number }[]
   reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object; silent?: boolean }
 }
 interface JsonConversation {
@@ -416,11 +422,11 @@ function toMessage(from: JsonMessage, me: string): Message {
     conversation: from.conversationId, seq: from.sequence, sender: from.senderId,
     peer: from.groupId ? { kind: 'group', name: from.groupId } : { kind: 'direct', name: from.receiverId ?? '' },
     messageId: from.messageId, at: Date.parse(from.serverTimestamp), text: from.messageText, uris: from.attachmentURI,
-    attachments: from.attachments && toAttachments(from.attachments), custom: from.custom, system: from.system,
+    attachments: from.attachments && toAttachments(from.attachments), custom: from.custom, system: from.system, mentions: sanitizeMentions(from.mentions),
     replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
     reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
     ...(from.sealed ? { encryption: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),
-    ...(from.sealed && { text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, reactions: [], silent: from.sealed.silent }),
+    ...(from.sealed && { text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], silent: from.sealed.silent }),
   }, me)
 }
 

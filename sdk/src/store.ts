@@ -9,6 +9,7 @@ import type { StoreRecord } from './core.js'
 import { invalid, localProblem, SynodError } from './errors.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
 import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
+import { ProfileStore } from './profiles/store.js'
 import { expireBefore, forgetBefore, onDeleted, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
 import {
@@ -42,6 +43,7 @@ export class Store {
   readonly #run: RunTransaction = (mode, body) => this.storage.transaction(mode, (tx) => body(openTables(tx)))
   readonly backup = new BackupStore(this.#run)
   readonly contacts = new ContactStore(this.#run)
+  readonly profiles = new ProfileStore(this.#run)
 
   constructor(private readonly storage: ClientStorage) {}
 
@@ -147,7 +149,7 @@ export class Store {
    * Adds a message to the outbox and assigns its order number. Durable on return. Repeating a
    * pending message has no effect, and a failed one is replaced.
    */
-  enqueue(draft: Omit<OutgoingMessage, 'order' | 'place' | 'tried'>): Promise<void> {
+  enqueue(draft: Omit<OutgoingMessage, 'order' | 'place' | 'tried'>, { keepDraft = false } = {}): Promise<void> {
     return this.#run('durable', async (tx) => {
       const pending = await tx.outbox.get(draft.id)
       if (pending && !pending.failed) {
@@ -156,7 +158,7 @@ export class Store {
       }
       const row = (await tx.conversations.get(draft.conversation)) ?? newConversation(draft.conversation, draft.peer)
       await tx.outbox.put({ ...draft, order: row.nextOrder, place: await nextPosition(tx), tried: false })
-      await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1, draft: '', at: Math.max(row.at, draft.at) })
+      await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1, draft: keepDraft ? row.draft : '', at: Math.max(row.at, draft.at) })
     })
   }
 

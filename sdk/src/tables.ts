@@ -4,6 +4,7 @@ import type { BackupState, QueuedEntry } from './backup/queue.js'
 import type { Problem } from './errors.js'
 import type { ConversationId, Peer } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
+import type { ProfileRow } from './profiles/store.js'
 import type { Change, Conversation, Message, MessageOp, OutgoingMessage } from './records.js'
 import type { StoredRelation } from './relations.js'
 import { TABLES, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
@@ -98,6 +99,7 @@ export function openTables(tx: Transaction) {
     relations: openTable<StoredRelation>(tx, 'relations', (row) => row.key),
     contacts: openTable<Contact>(tx, 'contacts', (row) => row.user),
     backupQueue: openTable<QueuedEntry>(tx, 'backupQueue', (row) => `${row.action} ${row.id}`),
+    profiles: openTable<ProfileRow>(tx, 'profiles', (row) => row.userId),
     meta: {
       get: <Key extends keyof Meta>(key: Key) => tx.get('meta', key) as Promise<Meta[Key] | undefined>,
       put: <Key extends keyof Meta>(key: Key, value: Meta[Key]) => tx.put('meta', key, value),

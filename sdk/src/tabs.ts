@@ -16,6 +16,7 @@ export type TabEvent =
   | { kind: 'changed'; updates: StoreUpdate[] }
   | { kind: 'live'; update: LiveEvent }
   | { kind: 'session' }
+  | { kind: 'profile'; userId: string }
 
 /** What a tab asks of the leader. */
 type LeaderRequest = { request: CoreEvent } | { outboxChanged: true } | { probe: true } | { tab: string; watch: string[] }

@@ -44,6 +44,8 @@ export interface SendOptions {
   replyTo?: number
   /** Attachments. They are uploaded first, and an interrupted upload resumes. */
   files?: File[]
+  /** Up to 64 user ids. By convention the text has `@<user id>` for each. An edit does not change them. */
+  mentions?: string[]
   /** Defaults to a random id. The cluster stores one message for each device and id. */
   messageId?: string
 }
@@ -243,7 +245,8 @@ export interface Group {
 }
 /** Members in ascending order of their ids. `next` is the `after` of the next page; null at the end. */
 export interface MemberPage { members: Member[]; next: string | null }
-export interface User { userId: string; displayName: string; custom?: CustomData }
+/** A public profile. `displayName` may be empty. `avatar` is the version of the image, and absent without one. */
+export interface User { userId: string; displayName: string; avatar?: string | undefined; custom?: CustomData }
 /** A session of this user. Its times are in RFC 3339. */
 export interface Device { deviceId: string; deviceName: string; createdAt: string; lastSeen: string; current: boolean }
 export interface Settings { hideRead: boolean; hidePresence: boolean }

@@ -5,8 +5,9 @@ import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/p
 import type { Problem } from './errors.js'
 import * as pb from './generated/frames_pb.js'
 import { fromHex, toHex, type ConversationId } from './ids.js'
+import { sanitizeMentions } from './mentions.js'
 import {
-  parseCustom, toAttachments, type Attachment, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload,
+  assetId, parseCustom, toAttachments, type Attachment, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload,
   type MessageOp, type Relation, type SeqRange,
 } from './records.js'
 import type { PartialMessage, Presence } from './types.js'
@@ -104,6 +105,7 @@ function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.Messa
     text: message.text, custom: message.custom ? JSON.stringify(message.custom) : '', clientTimestamp: new Date(message.at).toISOString(),
     attachment: uris.length > 0, attachmentUris: uris, replyTo: BigInt(message.replyTo),
     attachments: toAttachments(message.files).map(({ asset, name, type, size }) => ({ asset: fromHex(asset), name, mediaType: type, size: BigInt(size) })),
+    mentions: message.mentions ?? [],
     relation: message.relation && { ...message.relation, kind: RELATION_KINDS[message.relation.kind], seq: BigInt(message.relation.seq) },
   }
 }
@@ -123,7 +125,7 @@ function toEncryptedBody({ files, at, relation }: OutgoingMessage, { epoch, mess
     const value = { ...handshake, change: BigInt(handshake.change) }
     return { sealed: { epoch: BigInt(epoch), content: { case: 'handshake', value } } }
   }
-  const uris = files.flatMap((file) => file.uri?.split('#')[0] ?? [])
+  const uris = files.flatMap((file) => file.uri?.split('#')[0] ?? []).filter(assetId)
   return {
     clientTimestamp: new Date(at).toISOString(), attachment: uris.length > 0, attachmentUris: uris,
     sealed: { epoch: BigInt(epoch), content: { case: 'message', value: message ?? new Uint8Array() }, silent: relation !== undefined },
@@ -141,10 +143,13 @@ function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undef
 }
 
 /** Ignores `system`, which the cluster cannot check inside a ciphertext. */
-export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'relation'> {
-  const { text, custom, attachmentUris, attachments, replyTo, relation } = fromBinary(pb.MessageBodySchema, bytes)
+export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'mentions' | 'relation'> {
+  const { text, custom, attachmentUris, attachments, replyTo, mentions, relation } = fromBinary(pb.MessageBodySchema, bytes)
   if (relation) return { text, uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
-  return { text, custom: parseCustom(custom), uris: attachmentUris.slice(0, ATTACHMENTS_MAX), attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo) }
+  return {
+    text, custom: parseCustom(custom), uris: attachmentUris.slice(0, ATTACHMENTS_MAX), attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo),
+    mentions: sanitizeMentions(mentions),
+  }
 }
 
 function toProtoChange(tag: bigint, op: MessageOp): MessageInitShape<typeof pb.ChangeMessageSchema> {
@@ -232,6 +237,7 @@ function message(from: pb.Message): Message {
     messageId: from.messageId, at: Number(from.atMs), text: body?.text ?? '', uris: body?.attachmentUris ?? [],
     attachments: fromProtoAttachments(body?.attachments), custom: parseCustom(body?.custom), system: body?.system || undefined,
     replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
+    mentions: sanitizeMentions(body?.mentions),
     reactions: (state?.reactions ?? []).map(({ user, text }) => ({ user, text })),
     chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
     ...(body?.sealed?.silent && { silent: true }),

@@ -4,7 +4,7 @@ import { openDB, type IDBPDatabase, type IDBPTransaction } from 'idb'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
 /** Raising the version discards the stored data. */
-const SCHEMA_VERSION = 4
+const SCHEMA_VERSION = 5
 
 /** Returns the storage in the IndexedDB database `name`, which all tabs of an origin share. */
 export function indexedDbStorage(name: string): ClientStorage {

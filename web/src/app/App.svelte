@@ -3,16 +3,19 @@
   on wide screens.
 -->
 <script lang="ts">
+  import { untrack } from 'svelte'
   import type { Chat } from './chat.svelte'
   import { formatProblem } from './format'
   import Sidebar from './sidebar/Sidebar.svelte'
   import SignIn from './account/SignIn.svelte'
   import ConversationView from './conversation/ConversationView.svelte'
+  import { setPeople } from './people/people.svelte'
   import { t } from './i18n'
 
   const { chat }: { chat: Chat } = $props()
+  setPeople(untrack(() => chat.people))
   const unread = $derived(chat.conversations.reduce((sum, row) => sum + row.unread, 0))
-  const title = $derived(chat.open ? t('app.titleOpen', { conversation: chat.open.title }) : t('app.title'))
+  const title = $derived(chat.open ? t('app.titleOpen', { conversation: chat.titleOf(chat.open) }) : t('app.title'))
 </script>
 
 <svelte:head><title>{unread > 0 ? t('app.titleUnread', { unread, title }) : title}</title></svelte:head>
@@ -27,7 +30,7 @@
       {:else}
         <div class="empty">
           <img src="/icon.svg" alt="" width="56" height="56" />
-          <h1>{t('app.greeting', { name: chat.me })}</h1>
+          <h1>{t('app.greeting', { name: chat.nameOf(chat.me) })}</h1>
           <p class="soft">{t('app.chooseConversation')}</p>
         </div>
       {/if}
@@ -44,7 +47,7 @@
   .suspended { grid-column: 1 / -1; padding: 0.7rem 1rem; border-bottom: 1px solid var(--line); background: var(--panel); font-weight: 600; text-align: center; }
   .content { min-width: 0; min-height: 0; display: grid; background: var(--paper); }
   .empty { place-self: center; text-align: center; display: grid; justify-items: center; gap: 0.4rem; padding: 2rem; }
-  h1 { font-size: 1.4rem; margin-top: 0.6rem; }
+  h1 { font-size: 1.4rem; margin-top: 0.6rem; overflow-wrap: anywhere; }
   @media (max-width: 44rem) {
     .page { grid-template-columns: 1fr; }
     .page:not(.reading) .content { display: none; }

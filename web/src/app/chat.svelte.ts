@@ -8,6 +8,7 @@ import {
 import { timeline, type TimelineItem } from './conversation/timeline'
 import { formatProblem, messageSummary } from './format'
 import { t } from './i18n'
+import { People } from './people/people.svelte'
 
 /** The most messages rendered at a time. Distant ones are dropped and reloaded on demand. */
 const SHOWN_MAX = 300
@@ -49,6 +50,7 @@ export class Chat {
   readonly hasGap = $derived(this.view?.loading ?? false)
   readonly items: TimelineItem[] = $derived(this.view ? timeline({ ...this.view, me: this.me, online: this.online, readBefore: this.readBefore }) : [])
 
+  readonly people: People
   /** Resolves once the stored conversations have been read. */
   readonly ready: Promise<void>
   #opened: { id: string; timeline: Timeline; unsubscribe(): void } | undefined
@@ -59,6 +61,7 @@ export class Chat {
   readonly #incoming: Message[] = []
 
   constructor(readonly client: Client) {
+    this.people = new People(client)
     this.ready = new Promise((resolve) => client.conversations.subscribe(({ conversations, pending }) => {
       this.conversations = conversations
       this.waiting = pending
@@ -110,16 +113,22 @@ export class Chat {
   #announce(message: Message): void {
     if (message.conversation !== this.open?.id || !this.atEnd || this.#incoming.push(message) > 1) return
     queueMicrotask(() => {
-      const lines = this.#incoming.splice(0).map((one) => t('log.announcement', { sender: one.sender, text: messageSummary(one) }))
+      const lines = this.#incoming.splice(0).map((one) => t('log.announcement', { sender: this.nameOf(one.sender), text: messageSummary(one) }))
       this.announcement = lines.join('. ')
     })
   }
 
   /** Returns a user's display name, or the id until the name is known. Reactive. */
-  nameOf(userId: string): string { return userId }
+  nameOf(userId: string): string { return this.people.nameOf(userId) }
+
+  /** Returns a user's name with the id, for a sentence in which it matters who is meant. Reactive. */
+  labelOf(userId: string): string { return this.people.labelOf(userId) }
 
   /** Returns a conversation's title: a group's name, or the other user's. Reactive. */
   titleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.nameOf(peer.name) : title }
+
+  /** Returns the text in which a search for a conversation looks. Reactive. */
+  searchableTitleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.labelOf(peer.name) : title }
 
   /** Opens a conversation through the URL fragment, so that the back button works. */
   show(peer: Peer | undefined): void {
@@ -153,6 +162,7 @@ export class Chat {
       this.view = undefined
       return
     }
+    if (peer.kind === 'direct') this.client.profiles.refresh(peer.name)
     const timeline = this.client.timeline(peer, { maxMessages: SHOWN_MAX })
     const unsubscribe = timeline.subscribe((view) => {
       if (this.open?.id !== id) this.readBefore = view.conversation.unread > 0 ? view.conversation.read : 0

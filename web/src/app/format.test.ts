@@ -1,5 +1,6 @@
 import { expect, test } from 'vitest'
-import { formatDay, formatShortDate, initial, splitLinks } from './format'
+import { formatDay, formatShortDate, initial } from './format'
+import { splitLinks } from './message/links'
 
 test.each([
   ['', 'https://en.wikipedia.org/wiki/Raft_(algorithm)', ''],

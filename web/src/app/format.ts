@@ -2,6 +2,7 @@
 
 import { assetId, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
 import { isTextKey, t } from './i18n'
+import { plainText } from './message/markup'
 
 const clock = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit' })
 const weekday = new Intl.DateTimeFormat(undefined, { weekday: 'short' })
@@ -62,44 +63,15 @@ export function formatProblem({ code, detail }: Problem): string {
 }
 
 /** Returns a one-line summary, for previews and quotes. */
-export function messageSummary({ deleted, encryption, text, uris, attachments }: Message): string {
+export function messageSummary({ deleted, encryption, text, mentions, uris, attachments }: Message): string {
   if (deleted) return t('preview.deleted')
   if (encryption === 'invalid') return t('preview.invalidHandshake')
   if (encryption && encryption !== 'opened') return t('preview.encrypted')
-  return text || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
+  return plainText(text, mentions) || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
 }
 
 /** Returns the first character of a name as a reader sees it, such as a whole flag, in upper case. */
 export const initial = (name: string): string => graphemes.segment(name).containing(0)?.segment.toUpperCase() ?? ''
-
-/** Characters that end a link. Punctuation outside ASCII does, since a space need not follow it. */
-const LINK_END = /[\s<>"…\p{Bidi_Control}]|(?!\p{ASCII})[\p{Terminal_Punctuation}\p{Quotation_Mark}\p{Ps}\p{Pe}]/u
-
-/** Returns the link that `text` starts with, without the sentence's punctuation and brackets. */
-function leadingLink(text: string): string {
-  let [end, depth] = [0, 0]
-  for (let at = 0; at < text.length; at += 1) {
-    const char = text.charAt(at)
-    if ('([{'.includes(char)) depth += 1
-    if (')]}'.includes(char)) depth -= 1
-    if (depth < 0 || LINK_END.test(char)) break
-    if (!".,;:!?'([{".includes(char)) end = at + 1
-  }
-  return text.slice(0, end)
-}
-
-/** Splits text into plain parts and http(s) links. Nothing is interpreted as markup. */
-export function splitLinks(text: string): { text: string; href?: string }[] {
-  const parts = []
-  let done = 0
-  for (const { index } of text.matchAll(/https?:\/\//gi)) {
-    if (index < done) continue
-    const link = leadingLink(text.slice(index))
-    parts.push({ text: text.slice(done, index) }, URL.canParse(link) ? { text: link, href: link } : { text: link })
-    done = index + link.length
-  }
-  return [...parts, { text: text.slice(done) }].filter((part) => part.text)
-}
 
 /**
  * Describes the file at `uri`; older messages do so in its fragment. The server cannot check an

@@ -7,6 +7,7 @@
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { stripPhotoMetadata } from './pictures'
+  import MentionSuggestions from './MentionSuggestions.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
   import { formatSize, messageSummary } from '../format'
   import { t } from '../i18n'
@@ -25,7 +26,8 @@
   let savedDraft: string | undefined
   let files = $state.raw<File[]>([])
   let problem = $state('')
-  let area: HTMLTextAreaElement
+  let area = $state<HTMLTextAreaElement>()!
+  let suggestions = $state<MentionSuggestions>()
   let picker: HTMLInputElement
   let saveTimer: ReturnType<typeof setTimeout> | undefined
   const tooLong = $derived(text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX)
@@ -72,7 +74,7 @@
     stopTyping()
     try {
       if (edited) return await chat.client.edit(edited, body)
-      await chat.client.enqueue(peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached })
+      await chat.client.enqueue(peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached, mentions: suggestions?.mentionsIn(body) })
       sent()
     } catch (error) {
       if (error instanceof SynodError) return chat.showError(error)
@@ -90,7 +92,7 @@
     editing = undefined
   }
   function onKeydown(event: KeyboardEvent) {
-    if (event.isComposing || event.keyCode === IME_KEY_CODE) return
+    if (event.isComposing || event.keyCode === IME_KEY_CODE || suggestions?.handleKey(event)) return
     if (event.key === 'Enter' && !event.shiftKey) void send(event)
     if (event.key === 'Escape') cancel()
   }
@@ -110,9 +112,10 @@
 <svelte:window ondragover={(event) => event.preventDefault()} ondrop={(event) => { event.preventDefault(); void add(event.dataTransfer?.files) }} />
 
 <form onsubmit={send}>
+  {#if peer.kind === 'group'}<MentionSuggestions bind:this={suggestions} {chat} {conversation} {area} {text} disabled={editing !== undefined} />{/if}
   {#if replying || editing}
     <p class="about small">
-      <MessagePreview who={editing ? t('composer.editing') : t('composer.replyingTo', { name: replying?.sender ?? '' })} what={messageSummary((editing ?? replying)!)} />
+      <MessagePreview who={editing ? t('composer.editing') : t('composer.replyingTo', { name: replying ? chat.nameOf(replying.sender) : '' })} what={messageSummary((editing ?? replying)!)} />
       <button type="button" class="icon" onclick={cancel} aria-label={t('ui.cancel')}><Icon name="close" size={16} /></button>
     </p>
   {/if}
@@ -129,7 +132,7 @@
     <input type="file" multiple hidden bind:this={picker} onchange={async () => { await add(picker.files); picker.value = '' }} />
     <button type="button" class="icon" onclick={() => picker.click()} aria-label={t('composer.addFiles')} disabled={editing !== undefined}><Icon name="clip" /></button>
     <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onpaste={onPaste} onblur={stopTyping}
-      rows="1" dir="auto" placeholder={t('composer.placeholder')} aria-label={t('composer.label', { conversation: conversation.title })}></textarea>
+      rows="1" dir="auto" placeholder={t('composer.placeholder')} aria-label={t('composer.label', { conversation: chat.titleOf(conversation) })}></textarea>
     <button class="icon main" disabled={empty || tooLong} aria-label={editing ? t('composer.save') : t('composer.send')}><Icon name="send" /></button>
   </div>
 </form>

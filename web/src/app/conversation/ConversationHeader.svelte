@@ -4,6 +4,7 @@
   import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
   import ConversationDetails from '../details/ConversationDetails.svelte'
+  import ConversationName from '../common/ConversationName.svelte'
   import Encryption from '../encryption/Encryption.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { formatPresence } from '../format'
@@ -16,7 +17,7 @@
   const typist = $derived(chat.typing.get(conversation.id))
   const subtitle = $derived.by(() => {
     if (chat.showOffline) return t('header.offline')
-    if (typist) return peer.kind === 'group' ? t('header.memberTyping', { name: typist }) : t('header.typing')
+    if (typist) return peer.kind === 'group' ? t('header.memberTyping', { name: chat.nameOf(typist) }) : t('header.typing')
     if (peer.kind === 'group') return t('header.members', { count: conversation.memberCount })
     return chat.online ? formatPresence(chat.presence[peer.name]) : ''
   })
@@ -24,9 +25,9 @@
 
 <header>
   <button class="icon back" onclick={() => chat.show(undefined)} aria-label={t('header.back')}><Icon name="back" /></button>
-  <Avatar name={conversation.title} group={peer.kind === 'group'} />
+  <Avatar user={peer.kind === 'direct' ? peer.name : undefined} name={conversation.title} group={peer.kind === 'group'} />
   <div class="who">
-    <h1 class="cut"><bdi>{conversation.title}</bdi></h1>
+    <h1 class="cut"><ConversationName {conversation} /></h1>
     <p class="cut small soft">{subtitle}</p>
   </div>
   {#if !conversation.left && peer.name !== chat.me && conversation.kind !== 'channel'}

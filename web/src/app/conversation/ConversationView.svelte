@@ -17,7 +17,7 @@
   function edit(message: Message) { replying = undefined; editing = message; composer?.focus() }
 </script>
 
-<section aria-label={t('conversation.label', { title: conversation.title })}>
+<section aria-label={t('conversation.label', { title: chat.titleOf(conversation) })}>
   <ConversationHeader {chat} {conversation} />
   <MessageLog bind:this={log} {chat} {conversation} {reply} {edit} />
   {#if chat.notice}<p class="note problem" role="alert">{chat.notice}</p>{/if}

@@ -3,7 +3,8 @@
 import { expect, test } from 'vitest'
 import type { Message, PendingMessage } from '@synod/sdk'
 import { timeline, type TimelineInput } from './timeline'
-import { formatShortDate, formatDay, fileMetadata, splitLinks, messageSummary } from '../format'
+import { formatShortDate, formatDay, fileMetadata, messageSummary } from '../format'
+import { splitLinks } from '../message/links'
 
 const peer = { kind: 'direct' as const, name: 'bob' }
 const NOON = new Date(2026, 5, 10, 12).getTime()

@@ -10,7 +10,7 @@
   const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
 </script>
 
-<PagedSheet title={conversation.title} backLabel={t('settings.back')} {close}>
+<PagedSheet title={chat.titleOf(conversation)} backLabel={t('settings.back')} {close}>
   {#if conversation.peer.kind === 'direct'}
     <ContactSection {chat} {conversation} />
   {:else}

@@ -1,13 +1,15 @@
 <!-- One message with its delivery state, content and actions. -->
 <script lang="ts">
-  import type { Conversation, Message } from '@synod/sdk'
+  import { isForwarded, type Conversation, type Message } from '@synod/sdk'
   import Attachment from './Attachment.svelte'
+  import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
   import MessageActions from './MessageActions.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
   import MessageText from './MessageText.svelte'
   import type { TimelineItem } from '../conversation/timeline'
+  import UserName from '../common/UserName.svelte'
   import { formatDateTime, formatSize, formatTime, messageSummary } from '../format'
   import { t } from '../i18n'
 
@@ -27,10 +29,13 @@
 
 <article class:own class:follows data-state={item.state} id={stored && `message-${stored.seq}`} tabindex="-1">
   <div class="bubble">
-    {#if !own && !follows && conversation.peer.kind === 'group'}<p class="sender small"><bdi>{stored?.sender}</bdi></p>{/if}
+    {#if stored && !own && !follows && conversation.peer.kind === 'group'}
+      <p class="sender small"><Avatar user={stored.sender} size="tiny" /><UserName user={stored.sender} /></p>
+    {/if}
+    {#if isForwarded(item.message)}<p class="forwarded small soft"><Icon name="forward" size={14} /> {t('bubble.forwarded')}</p>{/if}
     {#if item.message.replyTo > 0 && !deleted}
       <button class="quote small" onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}>
-        {#if item.repliedTo}<MessagePreview who={item.repliedTo.sender} what={messageSummary(item.repliedTo)} />{:else}{t('bubble.earlierMessage')}{/if}
+        {#if item.repliedTo}<MessagePreview who={chat.nameOf(item.repliedTo.sender)} what={messageSummary(item.repliedTo)} />{:else}{t('bubble.earlierMessage')}{/if}
       </button>
     {/if}
     {#if deleted}
@@ -46,7 +51,7 @@
         <progress value={chat.progress.get(outgoing.messageId) ?? 0} aria-label={t('bubble.upload')}></progress>
       {/if}
       {#if item.message.text}
-        <MessageText text={item.message.text} />
+        <MessageText text={item.message.text} mentions={item.message.mentions} me={chat.me} />
       {/if}
     {/if}
     <p class="foot small soft">
@@ -65,6 +70,7 @@
   .own { grid-template-columns: 1fr auto minmax(0, auto); }
   .bubble { grid-row: 1; max-width: min(38rem, 74vw); padding: 0.5rem 0.85rem 0.35rem; border-radius: var(--round); background: var(--panel); border: 1px solid var(--line); overflow-wrap: anywhere; }
   .own .bubble { grid-column: 3; background: var(--own); border-color: transparent; }
+  .sender, .forwarded { display: flex; align-items: center; gap: 0.4rem; margin-bottom: 0.15rem; }
   .sender { font-weight: 600; color: var(--accent); }
   .sealed, .file { display: flex; align-items: center; gap: 0.4rem; }
   article:focus-visible { outline: none; }

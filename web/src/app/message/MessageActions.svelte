@@ -4,8 +4,9 @@
 -->
 <script lang="ts">
   import { tick } from 'svelte'
-  import type { Conversation, Message, PendingMessage } from '@synod/sdk'
+  import { canForward, type Conversation, type Message, type PendingMessage } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
+  import ForwardDialog from './ForwardDialog.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { formatList, formatNumber, formatProblem } from '../format'
   import { t } from '../i18n'
@@ -18,6 +19,7 @@
   const REACTIONS = ['👍', '❤️', '😂', '😮', '😢', '🙏']
 
   let open = $state(false)
+  let isForwarding = $state(false)
   let more: HTMLButtonElement | undefined = $state()
   let tools: HTMLElement | undefined = $state()
   const hasComposer = $derived(conversation.kind !== 'channel' || conversation.canPost)
@@ -50,8 +52,9 @@
 {#if reactions.length > 0}
   <div class="reactions">
     {#each reactions as [text, users] (text)}
-      <button class="small" onclick={() => react(text)} aria-pressed={users.includes(chat.me)} aria-label={t('actions.reactedBy', { reaction: text, users: formatList(users) })}
-        title={formatList(users)}>{text} {formatNumber(users.length)}</button>
+      {@const names = formatList(users.map((user) => chat.labelOf(user)))}
+      <button class="small" onclick={() => react(text)} aria-pressed={users.includes(chat.me)} aria-label={t('actions.reactedBy', { reaction: text, users: names })}
+        title={names}>{text} {formatNumber(users.length)}</button>
     {/each}
   </div>
 {/if}
@@ -61,10 +64,12 @@
       {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label={t('actions.react', { reaction: text })}>{text}</button>{/each}
     {/if}
     {#if hasComposer}<button onclick={() => { open = false; reply(stored) }}>{t('actions.reply')}</button>{/if}
+    {#if canForward(stored)}<button onclick={() => { open = false; more?.focus(); isForwarding = true }}>{t('actions.forward')}</button>{/if}
     {#if hasComposer && own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>{t('actions.edit')}</button>{/if}
     {#if own}<button class="bad" onclick={() => finish(chat.client.delete(stored))}>{t('actions.delete')}</button>{/if}
   </div>
 {/if}
+{#if isForwarding && stored && canForward(stored)}<ForwardDialog {chat} message={stored} close={() => { isForwarding = false }} />{/if}
 {#if outgoing?.problem}
   <div class="tools" role="alert">
     <span class="problem small">{formatProblem(outgoing.problem)}</span>

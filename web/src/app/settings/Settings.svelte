@@ -4,6 +4,7 @@
   import DevicesSection from './DevicesSection.svelte'
   import PagedSheet from '../../ui/PagedSheet.svelte'
   import PrivacySection from './PrivacySection.svelte'
+  import ProfileSection from './ProfileSection.svelte'
   import SheetPage from '../../ui/SheetPage.svelte'
   import SignOutSection from './SignOutSection.svelte'
   import { t } from '../i18n'
@@ -12,6 +13,8 @@
 </script>
 
 <PagedSheet title={t('settings.title')} backLabel={t('settings.back')} {close}>
+  <ProfileSection {chat} />
+
   <SheetPage title={t('devices.title')} icon="devices"><DevicesSection {chat} /></SheetPage>
 
   <SheetPage title={t('privacy.title')} icon="eye"><PrivacySection {chat} /></SheetPage>

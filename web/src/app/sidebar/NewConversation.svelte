@@ -2,14 +2,14 @@
 <script lang="ts">
   import type { Chat } from '../chat.svelte'
   import { NAME_LENGTH_MAX } from '../format'
+  import PeoplePicker from '../common/PeoplePicker.svelte'
   import Sheet from '../../ui/Sheet.svelte'
   import { t } from '../i18n'
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
-  let names = $state('')
+  let people = $state<string[]>([])
   let title = $state('')
   let problem = $state('')
-  const people = $derived([...new Set(names.split(/[\s,;]+/).filter(Boolean))])
   const isGroup = $derived(people.length > 1 || title.trim() !== '')
 
   async function submit(event: SubmitEvent) {
@@ -18,10 +18,7 @@
       if (isGroup) {
         chat.show(await chat.client.createGroup(title.trim() || people.join(', ').slice(0, NAME_LENGTH_MAX), people.filter((name) => name !== chat.me)))
       } else {
-        const name = people[0]!
-        const isKnown = chat.conversations.some(({ peer }) => peer.kind === 'direct' && peer.name === name)
-        if (!isKnown) await chat.client.getUser(name)
-        chat.show({ kind: 'direct', name })
+        chat.show({ kind: 'direct', name: people[0]! })
       }
     })
     if (!problem) close()
@@ -30,9 +27,7 @@
 
 <Sheet title={t('newConversation.title')} {close}>
   <form onsubmit={submit}>
-    <label>{t('newConversation.participants')}
-      <input bind:value={names} required autocapitalize="none" spellcheck="false" placeholder={t('newConversation.participantsPlaceholder')} />
-    </label>
+    <PeoplePicker {chat} bind:selected={people} label={t('newConversation.participants')} />
     <label>{t('newConversation.groupName')}
       <input bind:value={title} maxlength={NAME_LENGTH_MAX} />
     </label>

@@ -5,10 +5,12 @@
   import NewConversation from './NewConversation.svelte'
   import Boundary from '../common/Boundary.svelte'
   import type { Chat } from '../chat.svelte'
+  import ConversationName from '../common/ConversationName.svelte'
   import Settings from '../settings/Settings.svelte'
   import Icon from '../../ui/Icon.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
   import { formatShortDate, formatDateTime, formatNumber, messageSummary } from '../format'
+  import { plainText } from '../message/markup'
   import { containsText } from './search'
   import { t } from '../i18n'
 
@@ -17,7 +19,7 @@
   let query = $state('')
   let found = $state.raw<Message[] | undefined>()
   let problem = $state('')
-  const names = $derived(chat.conversations.filter((row) => containsText(row.title, query.trim())))
+  const names = $derived(chat.conversations.filter((row) => !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())))
   const waiting = $derived(chat.waiting.filter((message) => message.status !== 'failed').length)
 
   /** Debounced search. */
@@ -38,20 +40,22 @@
 
   function preview({ id, lastMessage, peer }: Conversation): { who?: string; what: string } {
     const next = chat.waiting.findLast((message) => message.conversation === id)
-    if (next) return { who: t('sidebar.you'), what: next.text || next.files[0]?.name || '' }
+    if (next) return { who: t('sidebar.you'), what: plainText(next.text, next.mentions) || next.files[0]?.name || '' }
     if (!lastMessage) return { what: t('sidebar.noMessages') }
-    const who = lastMessage.system ? '' : lastMessage.sender === chat.me ? t('sidebar.you') : peer.kind === 'group' ? lastMessage.sender : ''
+    const who = lastMessage.system ? '' : lastMessage.sender === chat.me ? t('sidebar.you') : peer.kind === 'group' ? chat.nameOf(lastMessage.sender) : ''
     return { who, what: messageSummary(lastMessage) }
   }
 
   function titleOf(message: Message): string {
-    return chat.conversations.find((row) => row.id === message.conversation)?.title ?? message.peer.name
+    const row = chat.conversations.find(({ id }) => id === message.conversation)
+    return row ? chat.titleOf(row) : message.peer.name
   }
 </script>
 
 <nav class="sidebar" aria-label={t('sidebar.label')}>
   <header>
-    <h1 class="cut">{chat.me}</h1>
+    <Avatar user={chat.me} size="small" />
+    <h1 class="cut"><bdi>{chat.nameOf(chat.me)}</bdi></h1>
     <button class="icon" onclick={() => { sheet = 'settings' }} aria-label={t('settings.title')}><Icon name="gear" /></button>
     <button class="icon" onclick={() => { sheet = 'new' }} aria-label={t('sidebar.newConversation')}><Icon name="plus" /></button>
   </header>
@@ -68,8 +72,9 @@
         <li>
           <Boundary what="conversation">
             <a href="#{row.peer.kind === 'group' ? '+' : '@'}{encodeURIComponent(row.peer.name)}" aria-current={chat.open?.id === row.id ? 'page' : undefined}>
-              <Avatar name={row.title} group={row.peer.kind === 'group'} online={chat.online && chat.presence[row.peer.name]?.online} />
-              <span class="cut title" class:unread={row.unread > 0}><bdi>{row.title}</bdi></span>
+              <Avatar user={row.peer.kind === 'direct' ? row.peer.name : undefined} name={row.title} group={row.peer.kind === 'group'}
+                online={chat.online && chat.presence[row.peer.name]?.online} />
+              <span class="cut title" class:unread={row.unread > 0}><ConversationName conversation={row} /></span>
               <time class="small soft" datetime={new Date(row.at).toISOString()}>{formatShortDate(row.at)}</time>
               <span class="small soft preview">
                 {#if chat.typing.get(row.id)}<em>{t('sidebar.typing')}</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><MessagePreview who={t('sidebar.draft')} what={row.draft} /></span>{:else}<MessagePreview {...preview(row)} />{/if}
@@ -90,7 +95,7 @@
             <Boundary what="message">
               <button class="found" onclick={() => chat.seek(message)} title={formatDateTime(message.at)}>
                 <span class="cut"><bdi>{titleOf(message)}</bdi> <span class="small soft">{formatShortDate(message.at)}</span></span>
-                <span class="small soft"><MessagePreview who={message.sender === chat.me ? t('sidebar.you') : message.sender} what={message.text} /></span>
+                <span class="small soft"><MessagePreview who={message.sender === chat.me ? t('sidebar.you') : chat.nameOf(message.sender)} what={plainText(message.text, message.mentions)} /></span>
               </button>
             </Boundary>
           </li>
@@ -106,7 +111,7 @@
 <style>
   .sidebar { display: flex; flex-direction: column; min-height: 0; border-inline-end: 1px solid var(--line); background: var(--panel); }
   header { display: flex; align-items: center; gap: 0.2rem; padding: 0.7rem 0.8rem 0.4rem 1.1rem; }
-  h1 { flex: 1; font-size: 1.2rem; }
+  h1 { flex: 1; margin-inline-start: 0.4rem; font-size: 1.2rem; }
   h2 { padding: 0.9rem 1.1rem 0.3rem; font-weight: 600; }
   input { margin: 0.2rem 0.8rem 0.6rem; }
   .away { display: flex; align-items: center; justify-content: space-between; margin: 0 0.8rem 0.5rem; padding: 0.25rem 0.3rem 0.25rem 0.8rem; border-radius: 0.6rem; background: var(--raised); font-size: 0.9rem; }

@@ -133,7 +133,7 @@ scenario('removed members cannot read later messages, and added members can', as
   const [zed, abby, bix, cyd] = await Promise.all([join('zed'), join('abby'), join('bix'), join('cyd')])
   for (const other of ['abby', 'bix', 'cyd']) await waitForKeyPackages(zed, other)
   await zed.page.getByRole('button', { name: 'New conversation' }).click()
-  await zed.page.getByLabel('Participants').fill('abby, bix')
+  await zed.pick('abby', 'bix')
   await zed.page.getByLabel('Group name').fill('Quiet')
   await zed.page.getByRole('button', { name: 'Create group' }).click()
   await zed.page.getByRole('heading', { name: 'Quiet' }).waitFor()

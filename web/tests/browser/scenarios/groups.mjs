@@ -5,7 +5,7 @@ import { account, join, scenario, screenshot } from '../support/harness.mjs'
 scenario('a group is created and extended, and shows its membership changes', async () => {
   const [jan, kim, lou] = await Promise.all([join('jan'), join('kim'), account('lou')])
   await jan.page.getByRole('button', { name: 'New conversation' }).click()
-  await jan.page.getByLabel('Participants').fill('kim')
+  await jan.pick('kim')
   await jan.page.getByLabel('Group name').fill('Lunch')
   await jan.page.getByRole('button', { name: 'Create group' }).click()
   await jan.page.getByRole('heading', { name: 'Lunch' }).waitFor()

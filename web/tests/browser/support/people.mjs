@@ -57,6 +57,16 @@ export class Person {
   async openDirect(name, page = this.page) { await page.evaluate((hash) => { location.hash = hash }, `@${name}`) }
   async openGroup(title) { await this.page.getByRole('link', { name: title }).click() }
 
+  /** Chooses users by id in the people picker of the open dialog. */
+  async pick(...names) {
+    const field = this.page.getByRole('dialog').locator('.picker input')
+    for (const name of names) {
+      await field.fill(name)
+      await field.press('Enter')
+      await this.page.getByRole('list', { name: 'Chosen people' }).getByText(name).first().waitFor()
+    }
+  }
+
   async send(text, page = this.page) {
     await page.getByRole('textbox', { name: /^Message to/ }).fill(text)
     await page.keyboard.press('Enter')

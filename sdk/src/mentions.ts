@@ -1,0 +1,38 @@
+// Mentions. A message lists the mentioned users in `mentions`, and by convention its text has
+// `@<user id>` for each of them.
+
+import { invalid } from './errors.js'
+import { isValidId } from './ids.js'
+
+/** The cluster's limit, which it cannot enforce inside an encrypted message. */
+export const MENTIONS_MAX = 64
+
+/** Before the `@` of an e-mail address or of a path. */
+const BEFORE_NON_MENTION = /[A-Za-z0-9@/]/
+/** The rest of a longer id. Punctuation that no letter or digit follows belongs to the sentence. */
+const ID_CONTINUATION = /[._\-=+/|@]{0,8}[A-Za-z0-9]/y
+
+/** Returns which of `userIds` the `@` at `index` of `text` mentions; the longest, if several fit. */
+export function mentionAt(text: string, index: number, userIds: readonly string[]): string | undefined {
+  if (text[index] !== '@' || BEFORE_NON_MENTION.test(text.charAt(index - 1))) return undefined
+  let found: string | undefined
+  for (const userId of userIds) {
+    if (userId.length <= (found?.length ?? 0) || !text.startsWith(userId, index + 1)) continue
+    ID_CONTINUATION.lastIndex = index + 1 + userId.length
+    if (!ID_CONTINUATION.test(text)) found = userId
+  }
+  return found
+}
+
+/** Returns a received list without what the cluster would refuse; undefined if that leaves nothing. */
+export function sanitizeMentions(mentions: readonly string[] = []): string[] | undefined {
+  const valid = [...new Set(mentions.slice(0, MENTIONS_MAX).filter(isValidId))]
+  return valid.length > 0 ? valid.sort() : undefined
+}
+
+/** Returns a caller's list as the cluster stores it: sorted, and without duplicates. */
+export function checkMentions(mentions: readonly string[] = []): string[] | undefined {
+  const distinct = Array.isArray(mentions) ? [...new Set<string>(mentions)] : undefined
+  if (!distinct?.every(isValidId) || distinct.length > MENTIONS_MAX) throw invalid('mentions', `must be at most ${MENTIONS_MAX} user ids`)
+  return sanitizeMentions(distinct)
+}

@@ -1,0 +1,200 @@
+// A cache of users' profiles. An observed profile is read from the storage first, and then fetched
+// in the background. The cluster does not announce changes, so profiles are fetched again by age.
+
+import { SynodError } from '../errors.js'
+import { shareUnchanged } from '../observable.js'
+import type { Observable, User } from '../types.js'
+import { PROFILES_MAX, type ProfileRow, type ProfileStore } from './store.js'
+
+/** Concurrent requests. A browser has six connections to an HTTP/1.1 host, and other calls need some. */
+export const REQUESTS_MAX = 4
+/** The age at which an observed profile is fetched again: always, when an observer starts, and after `expire`. */
+const MAX_AGE_MS = { observed: 15 * 60_000, subscribed: 60_000, expired: 10_000 }
+/** The delay before a failed profile is requested again. */
+const RETRY_DELAY_MS = 30_000
+/** The pause of all requests after a batch that failed entirely, or was rate limited. */
+const PAUSE_MS = 5_000
+
+export interface ProfileSource {
+  readonly store: ProfileStore
+  /** The signed-in user; undefined while signed out or closed. */
+  me(): string | undefined
+  fetch(userId: string): Promise<User>
+  report(error: unknown): void
+}
+
+interface Entry {
+  readonly userId: string
+  readonly listeners: Set<{ listener(profile: User | undefined): void }>
+  profile: User | undefined
+  /** 0 if it was never fetched. */
+  fetchedAt: number
+  maxAge: number
+  retryAt: number
+  /** The storage has been read. */
+  isLoaded: boolean
+  /** Counts updates, so that a slow response does not replace a newer one. */
+  revision: number
+}
+
+const INITIAL = { profile: undefined, fetchedAt: 0, maxAge: MAX_AGE_MS.subscribed, retryAt: 0, isLoaded: false }
+
+function dueAt({ fetchedAt, maxAge, retryAt }: Entry): number { return Math.max(fetchedAt && fetchedAt + maxAge, retryAt) }
+
+export class ProfileCache {
+  readonly #entries = new Map<string, Entry>()
+  readonly #unloaded = new Set<Entry>()
+  #isFetching = false
+  #pausedUntil = 0
+  #timer: ReturnType<typeof setTimeout> | undefined
+
+  constructor(private readonly source: ProfileSource) {}
+
+  observe(userId: string): Observable<User | undefined> {
+    return {
+      getSnapshot: () => this.#entries.get(userId)?.profile,
+      subscribe: (listener) => {
+        const [entry, subscription] = [this.#entry(userId), { listener }]
+        entry.listeners.add(subscription)
+        entry.maxAge = Math.min(entry.maxAge, MAX_AGE_MS.subscribed)
+        if (entry.isLoaded) this.#schedule(0)
+        else this.#load(entry)
+        return () => { if (entry.listeners.delete(subscription)) this.#schedule(0) }
+      },
+    }
+  }
+
+  /** Fetches a profile soon if it is observed, but not more often than every ten seconds. */
+  expire(userId: string): void {
+    const entry = this.#entries.get(userId)
+    if (!entry || entry.maxAge === MAX_AGE_MS.expired) return
+    entry.maxAge = MAX_AGE_MS.expired
+    this.#schedule(0)
+  }
+
+  /** Records profiles that another request of `me` returned. */
+  async put(me: string, profiles: User[]): Promise<void> {
+    if (me === this.source.me()) await this.#save(me, profiles.map((profile) => ({ userId: profile.userId, profile, fetchedAt: Date.now() })))
+  }
+
+  /** Reads a profile from the storage again, after another tab changed it. */
+  reload(userId: string): void {
+    const entry = this.#entries.get(userId)
+    if (entry) this.#load(entry)
+  }
+
+  /** Repeats failed requests now. */
+  retryNow(): void {
+    this.#pausedUntil = 0
+    for (const entry of this.#entries.values()) entry.retryAt = 0
+    this.#schedule(0)
+  }
+
+  /** Forgets all profiles, because another user or none is signed in. Observers stay subscribed. */
+  reset(): void {
+    clearTimeout(this.#timer)
+    for (const entry of [...this.#entries.values()]) {
+      this.#publish(entry, undefined)
+      Object.assign(entry, INITIAL)
+      if (entry.listeners.size > 0) this.#load(entry)
+    }
+  }
+
+  #entry(userId: string): Entry {
+    const known = this.#entries.get(userId)
+    if (known) return known
+    for (const old of this.#entries.values()) {
+      if (this.#entries.size < PROFILES_MAX) break
+      if (old.listeners.size === 0) this.#entries.delete(old.userId)
+    }
+    const entry = { ...INITIAL, userId, listeners: new Set<never>(), revision: 0 }
+    this.#entries.set(userId, entry)
+    return entry
+  }
+
+  /** The entries that are requested together are read in one transaction. */
+  #load(entry: Entry): void {
+    if (this.#unloaded.size === 0) queueMicrotask(() => void this.#loadAll())
+    this.#unloaded.add(entry)
+  }
+
+  async #loadAll(): Promise<void> {
+    const [entries, me] = [[...this.#unloaded], this.source.me()]
+    this.#unloaded.clear()
+    if (!me) return
+    const rows = await this.source.store.get(entries.map(({ userId }) => userId)).catch((error: unknown) => this.source.report(error))
+    if (me !== this.source.me()) return
+    for (const [at, entry] of entries.entries()) {
+      const row = rows?.[at]
+      entry.isLoaded = true
+      if (!row || row.fetchedAt < entry.fetchedAt) continue
+      entry.fetchedAt = Math.min(row.fetchedAt, Date.now()) // The clock may have been set back.
+      this.#publish(entry, row.profile)
+    }
+    this.#schedule(0)
+  }
+
+  #schedule(delay: number): void {
+    clearTimeout(this.#timer)
+    if (!this.#isFetching && delay !== Infinity && this.source.me()) this.#timer = setTimeout(() => void this.#fetchDue(), delay)
+  }
+
+  /** Fetches the observed profiles that are due, unknown ones first, and then sleeps until the next one is. */
+  async #fetchDue(): Promise<void> {
+    this.#isFetching = true
+    let wakeAt = Infinity
+    for (let me = this.source.me(); me; me = this.source.me()) {
+      const observed = [...this.#entries.values()].filter(({ isLoaded, listeners }) => isLoaded && listeners.size > 0)
+      const next = observed.sort((a, b) => dueAt(a) - dueAt(b)).slice(0, REQUESTS_MAX)
+      const now = Date.now()
+      wakeAt = next[0] ? Math.max(dueAt(next[0]), this.#pausedUntil) : Infinity
+      if (wakeAt > now) break
+      await this.#fetchBatch(me, next.filter((entry) => dueAt(entry) <= now))
+    }
+    this.#isFetching = false
+    this.#schedule(wakeAt - Date.now())
+  }
+
+  async #fetchBatch(me: string, entries: Entry[]): Promise<void> {
+    const revisions = entries.map(({ revision }) => revision)
+    const rows = await Promise.all(entries.map((entry) => this.#fetchOne(entry)))
+    if (rows.every((row) => !row)) this.#pausedUntil = Math.max(this.#pausedUntil, Date.now() + PAUSE_MS)
+    const current = rows.flatMap((row, at) => (row && entries[at]!.revision === revisions[at] ? row : []))
+    if (me === this.source.me()) await this.#save(me, current)
+  }
+
+  /** Returns undefined if the request failed. */
+  async #fetchOne(entry: Entry): Promise<ProfileRow | undefined> {
+    const { userId } = entry
+    try {
+      return { userId, profile: await this.source.fetch(userId), fetchedAt: Date.now() }
+    } catch (error) {
+      const problem = error instanceof SynodError ? error.problem : undefined
+      if (problem?.code === 'no_such_user') return { userId, profile: undefined, fetchedAt: Date.now() }
+      if (problem?.code === 'rate_limited') this.#pausedUntil = Date.now() + Math.max(PAUSE_MS, problem.retryAfter)
+      entry.retryAt = Date.now() + RETRY_DELAY_MS
+      return undefined
+    }
+  }
+
+  async #save(me: string, rows: ProfileRow[]): Promise<void> {
+    if (rows.length === 0) return
+    // The write starts first, so that it precedes the write of an avatar that a listener downloads.
+    const written = this.source.store.put(me, rows).catch((error: unknown) => this.source.report(error))
+    for (const { userId, profile, fetchedAt } of rows) {
+      const entry = Object.assign(this.#entry(userId), { fetchedAt, maxAge: MAX_AGE_MS.observed, retryAt: 0, isLoaded: true })
+      this.#publish(entry, profile)
+    }
+    await written
+  }
+
+  #publish(entry: Entry, profile: User | undefined): void {
+    const previous = entry.profile
+    entry.revision += 1
+    entry.profile = shareUnchanged(previous, profile)
+    if (entry.profile === previous) return
+    for (const { listener } of [...entry.listeners]) {
+      try { listener(entry.profile) } catch (error) { this.source.report(error) }
+    }
+  }
+}

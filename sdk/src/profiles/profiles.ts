@@ -1,0 +1,102 @@
+// `client.profiles`: display names, avatars and the search for users.
+
+import { invalid } from '../errors.js'
+import { pathSegment } from '../http.js'
+import type { RestClient } from '../rest.js'
+import type { Observable, User } from '../types.js'
+import { REQUESTS_MAX, type ProfileCache } from './cache.js'
+import type { ProfileStore } from './store.js'
+
+/** The cluster's limit for an avatar. */
+export const AVATAR_BYTES_MAX = 64 << 10
+
+export interface FoundUsers {
+  /** The user whose id is the query comes first. */
+  users: User[]
+  /** False if the cluster's policy lets a search find only an exact id. */
+  searchEnabled: boolean
+  /** Some accounts were not searched. A whole id is still found, unless `unavailable`. */
+  incomplete: boolean
+  /** A part of the cluster did not answer. */
+  unavailable?: boolean
+}
+
+export interface ProfilesHost {
+  readonly cache: ProfileCache
+  readonly store: ProfileStore
+  readonly rest: Pick<RestClient, 'call' | 'download' | 'putBlob'>
+  /** Returns the signed-in user, or throws. */
+  requireUser(): string
+  /** Tells all tabs that this user's stored profile changed. */
+  onChanged(userId: string): void
+}
+
+/** Users' public profiles. Anyone can choose any display name, so show the id too where identity matters. */
+export class Profiles {
+  readonly #host: ProfilesHost
+  /** The last download of each of the queues that run in parallel. */
+  readonly #queues: Promise<unknown>[] = Array.from({ length: REQUESTS_MAX }, () => Promise.resolve())
+
+  /** @internal */
+  constructor(host: ProfilesHost) { this.#host = host }
+
+  /**
+   * Returns a user's profile, which is undefined until it is known and if there is no such user. While
+   * subscribed to, it is read from the storage and then fetched: every 15 minutes, and soon after a
+   * message of that user. At most four requests run at a time, however many profiles are observed.
+   */
+  observe(userId: string): Observable<User | undefined> { return this.#host.cache.observe(userId) }
+
+  /** Fetches an observed profile again, within ten seconds. Call it when a user is shown prominently. */
+  refresh(userId: string): void { this.#host.cache.expire(userId) }
+
+  /** Returns the image of a profile's `avatar`; undefined without one. Each version is downloaded once, and stored. */
+  async avatar({ userId, avatar }: Pick<User, 'userId' | 'avatar'>): Promise<Blob | undefined> {
+    const { store, rest } = this.#host
+    const path = `/v1/users/${pathSegment('userId', userId)}/avatar`
+    if (!avatar) return undefined
+    const [row] = await store.get([userId])
+    if (row?.image && row.profile?.avatar === avatar) return row.image
+    const download = this.#queues.shift()!.then(() => rest.download(path))
+    this.#queues.push(download.catch(() => {}))
+    const image = await download
+    await store.putImage(userId, avatar, image)
+    return image
+  }
+
+  /** Sets this user's display name; an empty one removes it. Rejects with `too_large` above 256 bytes. */
+  async setDisplayName(displayName: string): Promise<void> {
+    if (typeof displayName !== 'string') throw invalid('displayName', 'must be a string')
+    await this.#changeOwn(() => this.#host.rest.call('PUT', '/v1/users/me/profile', { displayName }))
+  }
+
+  /** Sets this user's avatar to a PNG, JPEG or WebP image of at most `AVATAR_BYTES_MAX`; `null` removes it. */
+  async setAvatar(image: Blob | null): Promise<void> {
+    const [{ rest }, path] = [this.#host, '/v1/users/me/avatar']
+    if (image !== null && !(image?.size <= AVATAR_BYTES_MAX)) throw invalid('image', 'must be a Blob of at most 64 KiB, or null')
+    await this.#changeOwn(() => (image ? rest.putBlob(path, image) : rest.call('DELETE', path)))
+  }
+
+  /**
+   * Finds up to `limit` users (20 by default, at most 50): by exact id, and where the cluster allows
+   * it by the start of an id or of a word of the display name. The profiles are added to the cache.
+   */
+  async findUsers(query: string, { limit = 20 }: { limit?: number } = {}): Promise<FoundUsers> {
+    const me = this.#host.requireUser()
+    if (typeof query !== 'string' || !query.trim()) throw invalid('query', 'must be a string that is not empty')
+    const found = await this.#host.rest.call<FoundUsers>('GET', `/v1/users?${new URLSearchParams({ query, limit: String(limit) })}`)
+    await this.#host.cache.put(me, found.users)
+    return found
+  }
+
+  async #changeOwn(change: () => Promise<unknown>): Promise<void> {
+    const { cache, rest } = this.#host
+    const me = this.#host.requireUser()
+    await change()
+    // The cluster normalises a name, so the profile is read back. The change stands if that fails.
+    const profile = await rest.call<User>('GET', `/v1/users/${pathSegment('userId', me)}`).catch(() => undefined)
+    if (!profile) return cache.expire(me)
+    await cache.put(me, [profile])
+    this.#host.onChanged(me)
+  }
+}

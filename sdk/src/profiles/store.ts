@@ -1,0 +1,55 @@
+// The stored profiles and avatars, which let a client show names while it is offline.
+
+import type { RunTransaction, Tables } from '../tables.js'
+import type { User } from '../types.js'
+
+/** What the cluster answered at `fetchedAt`. `profile` is undefined if the user does not exist. */
+export interface ProfileRow {
+  userId: string
+  profile: User | undefined
+  fetchedAt: number
+  /** The image of `profile.avatar`, once it was downloaded. */
+  image?: Blob | undefined
+}
+
+/** The most profiles to keep; the least recently fetched are evicted first. */
+export const PROFILES_MAX = 2_000
+/** Eviction reads the whole table, so it runs only once in this many written rows. */
+const EVICTION_INTERVAL = 200
+
+/** A response can arrive after its user signed out, and must then leave no trace. */
+async function isSignedIn(tx: Tables, me: string): Promise<boolean> { return (await tx.meta.get('session'))?.user === me }
+
+export class ProfileStore {
+  #untilEviction = 0
+
+  constructor(private readonly run: RunTransaction) {}
+
+  get(userIds: string[]): Promise<(ProfileRow | undefined)[]> {
+    return this.run('read', (tx) => Promise.all(userIds.map((userId) => tx.profiles.get(userId))))
+  }
+
+  /** Stores profiles that `me` fetched. An image is kept while its version is current. */
+  put(me: string, rows: ProfileRow[]): Promise<void> {
+    return this.run('write', async (tx) => {
+      if (!(await isSignedIn(tx, me))) return
+      for (const row of rows) {
+        const old = await tx.profiles.get(row.userId)
+        await tx.profiles.put({ ...row, image: old?.profile?.avatar === row.profile?.avatar ? old?.image : undefined })
+      }
+      this.#untilEviction -= rows.length
+      if (this.#untilEviction > 0) return
+      this.#untilEviction = EVICTION_INTERVAL
+      const newestFirst = (await tx.profiles.getAll()).sort((a, b) => b.fetchedAt - a.fetchedAt)
+      for (const { userId } of newestFirst.slice(PROFILES_MAX)) await tx.profiles.delete(userId)
+    })
+  }
+
+  /** Stores an avatar's image, unless the stored profile has another version. */
+  putImage(userId: string, version: string, image: Blob): Promise<void> {
+    return this.run('write', async (tx) => {
+      const row = await tx.profiles.get(userId)
+      if (row?.profile?.avatar === version) await tx.profiles.put({ ...row, image })
+    })
+  }
+}

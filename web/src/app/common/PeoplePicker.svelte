@@ -1,0 +1,143 @@
+<!--
+  Chooses people among the user's contacts and those that the cluster finds. Enter chooses the marked
+  person, and in the empty field submits the surrounding form. A list of whole ids can be pasted.
+-->
+<script lang="ts">
+  import type { FoundUsers } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import { matchPeople } from '../people/matching'
+  import PeopleList, { moveActive } from '../people/PeopleList.svelte'
+  import UserName from './UserName.svelte'
+  import { t } from '../i18n'
+
+  interface Props {
+    chat: Chat
+    /** The ids of the chosen users. */
+    selected: string[]
+    label?: string
+    /** Users who are not offered, such as the members of a group. */
+    exclude?: string[]
+  }
+  let { chat, selected = $bindable(), label = t('picker.label'), exclude = [] }: Props = $props()
+  const DEBOUNCE_MS = 250
+  const OPTIONS_MAX = 20
+  const SUGGESTIONS_MAX = 4
+  /** The most pasted ids that are looked up at once. The others stay in the field. */
+  const PASTED_MAX = 100
+
+  const id = $props.id()
+  let input: HTMLInputElement
+  let text = $state('')
+  /** The option that the arrow keys moved to. */
+  let marked = $state<string>()
+  let result = $state.raw<{ query: string; found: FoundUsers | undefined; problem: string }>()
+  let isExactOnly = $state(false)
+
+  const toQuery = (typed: string) => typed.trim().replace(/^@/, '')
+  const query = $derived(toQuery(text))
+  const current = $derived(result?.query === query ? result : undefined)
+  const found = $derived(current?.found?.users.map(({ userId }) => userId) ?? [])
+  const contacts = $derived(chat.conversations.flatMap(({ peer }) => (peer.kind === 'direct' ? peer.name : [])))
+  const options = $derived.by(() => {
+    const known = query ? matchPeople(contacts, query, (user) => chat.nameOf(user)) : contacts
+    const exact = found.filter((user) => user.toLowerCase() === query.toLowerCase())
+    const offered = [...new Set([...exact, ...known, ...found])].filter((user) => !selected.includes(user) && !exclude.includes(user))
+    return offered.slice(0, query ? OPTIONS_MAX : SUGGESTIONS_MAX)
+  })
+  const active = $derived(marked ? options.indexOf(marked) : query && options.length > 0 ? 0 : -1)
+  const status = $derived.by(() => {
+    if (!query) return ''
+    if (!current) return t('picker.searching')
+    if (current.problem) return current.problem
+    if (current.found?.unavailable) return t('picker.unavailable')
+    if (options.length === 0) return found.length > 0 ? t('picker.alreadyThere') : t('picker.nobody')
+    return current.found?.incomplete ? t('picker.incomplete') : ''
+  })
+
+  $effect(() => {
+    const wanted = query
+    if (!wanted) return
+    const timer = setTimeout(() => search(wanted), DEBOUNCE_MS)
+    return () => clearTimeout(timer)
+  })
+  // A form must not be submitted without a person whose name was typed but not chosen.
+  $effect(() => input.setCustomValidity(query ? t('picker.unfinished') : ''))
+
+  async function search(wanted: string) {
+    if (result?.query === wanted && !result.problem) return
+    let users: FoundUsers | undefined
+    const problem = await chat.attempt(async () => {
+      users = await chat.client.profiles.findUsers(wanted, { limit: OPTIONS_MAX })
+      isExactOnly = !users.searchEnabled
+    })
+    if (wanted === query) result = { query: wanted, found: users, problem }
+  }
+  function choose(...users: string[]) {
+    selected = [...new Set([...selected, ...users])]
+    text = ''
+    marked = undefined
+  }
+  /** Chooses the whole ids in the field, which commas separate, and leaves the rest there. */
+  async function chooseTypedIds() {
+    const typed = text
+    const terms = typed.split(/[,;]/).map(toQuery).filter(Boolean)
+    const ids: string[] = []
+    for (const term of terms.slice(0, PASTED_MAX)) {
+      const exists = contacts.includes(term) || await chat.client.getUser(term).then(({ userId }) => userId === term, () => false)
+      if (text !== typed) return
+      if (exists && !exclude.includes(term)) ids.push(term)
+    }
+    if (ids.length === 0) return
+    choose(...ids)
+    text = terms.filter((term) => !ids.includes(term)).join(', ')
+  }
+  async function chooseActive() {
+    if (!marked && /[,;]/.test(text)) return chooseTypedIds()
+    const wanted = query
+    // The user with exactly this id, who may not be listed yet, precedes a contact with a similar name.
+    if (!marked && !contacts.includes(wanted)) await search(wanted)
+    if (wanted === query && options[active]) choose(options[active])
+  }
+  function onKeydown(event: KeyboardEvent) {
+    if (event.isComposing) return
+    const moved = moveActive(event.key, active, options.length)
+    if (moved !== undefined) marked = options[moved]
+    else if (event.key === 'Enter' && (query || active >= 0)) void chooseActive()
+    else if (event.key === 'Backspace' && !text && !event.repeat) selected = selected.slice(0, -1)
+    else return
+    event.preventDefault()
+  }
+  function remove(user: string) {
+    selected = selected.filter((other) => other !== user)
+    input.focus()
+  }
+</script>
+
+<div class="picker">
+  <label for="{id}-input">{label}</label>
+  <input id="{id}-input" bind:this={input} bind:value={text} oninput={() => { marked = undefined }} onkeydown={onKeydown}
+    onblur={() => { if (document.hasFocus()) void chooseTypedIds() }}
+    role="combobox" aria-autocomplete="list" aria-expanded={options.length > 0} aria-controls="{id}-list" aria-describedby="{id}-status"
+    aria-activedescendant={active >= 0 ? `${id}-list-${active}` : undefined}
+    dir="auto" autocomplete="off" autocapitalize="none" spellcheck="false" placeholder={t('picker.placeholder')} />
+  {#if selected.length > 0}
+    <ul class="chosen" aria-label={t('picker.chosen')}>
+      {#each selected as user (user)}
+        <li>
+          <UserName {user} />
+          <button type="button" onclick={() => remove(user)} aria-label={t('picker.remove', { name: chat.labelOf(user) })}><Icon name="close" size={14} /></button>
+        </li>
+      {/each}
+    </ul>
+  {/if}
+  {#if options.length > 0}<PeopleList id="{id}-list" label={t('picker.options')} users={options} {active} {choose} />{/if}
+  <p id="{id}-status" class="small soft" role="status">{status} {query && isExactOnly ? t('picker.exactOnly') : ''}</p>
+</div>
+
+<style>
+  .picker { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.3rem; flex: 1; min-width: 0; }
+  .chosen { display: flex; flex-wrap: wrap; gap: 0.3rem; }
+  li { display: flex; align-items: center; max-width: 100%; padding-inline-start: 0.7rem; border-radius: 1rem; background: var(--raised); }
+  button { display: grid; place-items: center; flex: none; padding: 0; border-radius: 50%; }
+</style>

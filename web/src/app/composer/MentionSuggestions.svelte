@@ -1,0 +1,97 @@
+<!--
+  Suggests members after an `@` in a group's composer, and tells which of them a text mentions. The
+  arrow keys move, Enter and Tab choose, and Escape closes the list.
+-->
+<script lang="ts">
+  import { MENTIONS_MAX, type Conversation } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import { mentionedIn } from '../message/markup'
+  import { matchPeople } from '../people/matching'
+  import PeopleList, { moveActive } from '../people/PeopleList.svelte'
+  import { mentionQuery } from './mention-query'
+  import { t } from '../i18n'
+
+  interface Props {
+    chat: Chat; conversation: Conversation; area: HTMLTextAreaElement | undefined
+    /** The text in `area`. */
+    text: string
+    /** An edit cannot change whom a message mentions. */
+    disabled: boolean
+  }
+  const { chat, conversation, area, text, disabled }: Props = $props()
+  const OPTIONS_MAX = 5
+  const id = $props.id()
+  let fetched = $state.raw<string[]>()
+  /** Undefined while `area` lacks the focus. */
+  let caret = $state<number>()
+  let marked = $state<string>()
+  /** The index of the `@` whose list was closed. */
+  let dismissed = $state<number>()
+
+  const groupId = $derived(conversation.peer.name)
+  const memberCount = $derived(conversation.memberCount)
+  /** Recent senders come first. Offline, they are the only known members. */
+  const members = $derived.by(() => {
+    const senders = (chat.view?.messages ?? []).map(({ sender }) => sender).reverse()
+    const current = new Set(fetched ?? senders)
+    return [...new Set([...senders.filter((user) => current.has(user)), ...current])]
+  })
+  const typed = $derived(caret === undefined || disabled ? undefined : mentionQuery(text, caret))
+  const options = $derived.by(() => {
+    if (!typed || typed.start === dismissed) return []
+    return matchPeople(members.filter((user) => user !== chat.me), typed.query, (user) => chat.nameOf(user)).slice(0, OPTIONS_MAX)
+  })
+  const active = $derived(Math.max(0, options.indexOf(marked ?? '')))
+
+  $effect(() => {
+    void memberCount
+    if (!chat.online) return
+    let isCurrent = true
+    chat.client.getGroup(groupId).then((group) => { if (isCurrent) fetched = group.members.map(({ userId }) => userId) }, () => {})
+    return () => { isCurrent = false }
+  })
+  $effect(() => { if (!typed) dismissed = marked = undefined })
+  $effect(() => {
+    if (!area || options.length === 0) return
+    const attributes = { 'aria-autocomplete': 'list', 'aria-controls': id, 'aria-activedescendant': `${id}-${active}` }
+    for (const [name, value] of Object.entries(attributes)) area.setAttribute(name, value)
+    return () => { for (const name of Object.keys(attributes)) area.removeAttribute(name) }
+  })
+
+  /** Returns the members that `body` mentions. */
+  export function mentionsIn(body: string): string[] { return mentionedIn(body, members).slice(0, MENTIONS_MAX) }
+
+  /** Returns whether the key was meant for the list. */
+  export function handleKey(event: KeyboardEvent): boolean {
+    if (options.length === 0 || event.shiftKey) return false
+    const moved = moveActive(event.key, active, options.length)
+    // Enter sends a message that ends with a whole id.
+    const isComplete = event.key === 'Enter' && options[active] === typed?.query
+    if (moved !== undefined) marked = options[moved]
+    else if ((event.key === 'Enter' && !isComplete) || event.key === 'Tab') choose(options[active]!)
+    else if (event.key === 'Escape') dismissed = typed?.start
+    else return false
+    event.preventDefault()
+    event.stopPropagation()
+    return true
+  }
+
+  function choose(user: string) {
+    if (!area || !typed) return
+    const end = area.selectionEnd + (text[area.selectionEnd] === ' ' ? 1 : 0)
+    area.setRangeText(`@${user} `, typed.start, end, 'end')
+    area.dispatchEvent(new Event('input', { bubbles: true }))
+  }
+  function trackCaret() { caret = area && document.activeElement === area ? area.selectionEnd : undefined }
+</script>
+
+<svelte:document onselectionchange={trackCaret} oninput={trackCaret} onfocusin={trackCaret} onclick={trackCaret} />
+
+{#if options.length > 0}
+  <div class="anchor"><div class="popup"><PeopleList {id} label={t('mentions.options')} users={options} {active} {choose} /></div></div>
+{/if}
+
+<style>
+  .anchor { position: relative; }
+  .popup { position: absolute; bottom: 0.4rem; z-index: 2; width: min(24rem, 100%); padding: 0.3rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%); }
+</style>

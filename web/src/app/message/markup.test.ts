@@ -1,0 +1,74 @@
+// Tests of message formatting. `show` writes a tree in a compact notation.
+
+import { expect, test } from 'vitest'
+import type { Inline } from './inline-markup'
+import { hiddenHost } from './links'
+import { mentionedIn, parseMarkup, plainText, type Block } from './markup'
+
+function show(nodes: (Block | Inline)[]): string {
+  return nodes.map((node) => {
+    if (node.kind === 'text') return node.text
+    if (node.kind === 'paragraph') return show(node.children)
+    if (node.kind === 'mention') return `mention{${node.user}}`
+    if (node.kind === 'link') return `link{${node.text === node.href ? '' : `${node.text}|`}${node.href}}`
+    if (node.kind === 'list') return node.items.map(({ number, children }) => `li${number ?? ''}{${show(children)}}`).join('')
+    return `${node.kind}{${'children' in node ? show(node.children) : node.text}}`
+  }).join('')
+}
+
+test.each([
+  ['**bold**, *italic*, _italic_ and ~~gone~~.', 'strong{bold}, em{italic}, em{italic} and s{gone}.'],
+  ['(***both***)', '(em{strong{both}})'],
+  ['这是**重点**内容', '这是strong{重点}内容'],
+  ['run `a *b* https://c.org`', 'run code{a *b* https://c.org}'],
+  ['see\n```js\n  a *b*\n\nc\n```\nthen', 'seepre{  a *b*\n\nc}then'],
+  ['```one\ntwo```', 'pre{one\ntwo}'],
+  ['> a\n>\n> > *b*\nreply', 'quote{a\nquote{em{b}}}reply'],
+  ['- a\n  - b\n* c\nend', 'li{ali{b}}li{c}end'],
+  ['3. a\n3. b', 'li3{a}li3{b}'],
+  ['**https://a.org/_b_/c**.', 'strong{link{https://a.org/_b_/c}}.'],
+  ['https://a.org/*b*_', 'link{https://a.org/*b*_}'],
+  ['[the \u202e  docs](https://a.org/b_(c))!', 'link{the docs|https://a.org/b_(c)}!'],
+  ['![alt](https://a.org/b.png)', '!link{alt|https://a.org/b.png}'],
+  ['[a](https://b.org c)', '[a](link{https://b.org} c)'],
+  ['**@_al_**, @nobody `@_al_` https://a.org/@_al_', 'strong{mention{_al_}}, @nobody code{@_al_} link{https://a.org/@_al_}'],
+])('%j is formatted', (text, expected) => { expect(show(parseMarkup(text, ['_al_']))).toBe(expected) })
+
+test.each([
+  'snake_case_name and __init__', '2*3*4', '2 * 3 * 4', 'x**2 + y**2', '(a+b)*(c+d)*(e)', 'rm *.rs *.ts src/**/*.js', '~/a and ~/b, ~5~',
+  '1.', '1. Mai', '- me', '-1\n-2', '2024. A year\n2025. Another', '    indented\n\tlines  \n\n\n  stay', '\n', '# title\n---\n===', '***', '>_<', '>', '>5',
+  '<b>x</b> &amp; <script>', '¯\\_(ツ)_/¯', 'C:\\dir\\*.txt \\\\host', '(*_*) -_- ^_^ -_-', '*a\nb*', 'it`s\nthat`s', '```\nunclosed', '```\n```',
+  '[a](javascript:alert(1))', '[a](data:text/html,b)', '[a](//b.org)', '[a]: b', '| a |\n|---|',
+])('%j stays as typed', (text) => { expect(parseMarkup(text)).toEqual([{ kind: 'paragraph', children: [{ kind: 'text', text }] }]) })
+
+test.each([
+  ['https://a.org/b', 'https://a.org/b', undefined],
+  ['HTTPS://A.org', 'HTTPS://A.org', undefined],
+  ['docs', 'https://a.org/b', 'a.org'],
+  ['https://bank.org', 'https://evil.org', 'evil.org'],
+  ['https://evil.org.bank.org', 'https://evil.org', 'evil.org'],
+  ['https://bank.org@evil.org/', 'https://bank.org@evil.org/', 'evil.org'],
+  ['https://аpple.com', 'https://аpple.com', 'xn--pple-43d.com'],
+])('the link %s to %s also shows the host %s', (text, href, host) => { expect(hiddenHost(text, href)).toBe(host) })
+
+test.each([
+  '> ', '- ', '- a\n', '> a\nb\n', '*a* ', '*a\n', '[', '`', '@_al_ ', '```a\n', '```\na\n```\n', 'http://a ', '[a](http://', '\n', '*a _a ',
+].map((unit) => unit.repeat(65_000 / unit.length) + 'a').concat(`${'*a '.repeat(400)}${'a* '.repeat(400)}`))('pathological text %# gives a small, shallow tree', (text) => {
+  let [count, deepest] = [0, 0]
+  const visit = (node: object, depth: number) => {
+    count += 1
+    deepest = Math.max(deepest, depth)
+    for (const child of Object.values(node).filter(Array.isArray).flat()) visit(child, depth + 1)
+  }
+  for (const block of parseMarkup(text, ['_al_'])) visit(block, 1)
+  expect(count).toBeLessThan(3_000)
+  expect(deepest).toBeLessThan(13)
+})
+
+test('a preview has no markup, and shows the target of a link', () => {
+  expect(plainText('**a** `b` [c](https://d.org)\n- e\n- f\n```\ng\n```')).toBe('a b c (https://d.org)\n• e\n• f\ng')
+})
+
+test('members are mentioned in any block, but not in code', () => {
+  expect(mentionedIn('@a `@b` @x\n> *@c*\n- @d\n- @a', ['a', 'b', 'c', 'd'])).toEqual(['a', 'c', 'd'])
+})

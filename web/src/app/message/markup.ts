@@ -1,0 +1,144 @@
+// Parses a message's text into a tree of blocks, which `MessageText` renders as elements.
+//
+// Blocks are recognised line by line. CommonMark's block rules would drop blank lines and indentation,
+// renumber lists, and pull the line after a quote into it.
+
+import { parseInline, type Inline } from './inline-markup'
+import { splitLinks } from './links'
+
+export type Block =
+  | { kind: 'paragraph'; children: Inline[] }
+  | { kind: 'pre'; text: string }
+  | { kind: 'quote'; children: Block[] }
+  /** The items of an ordered list have the `number` that was typed. */
+  | { kind: 'list'; items: { number: number | undefined; children: Block[] }[] }
+
+const DEPTH_MAX = 3
+/** What one message may contain, which bounds the parsing time and the number of elements. The rest stays as typed. */
+const BUDGET = { lines: 1_000, markers: 1_000, links: 200, blocks: 300, fences: 30 }
+const FENCE = '```'
+const QUOTE = /^>(?: |$)/
+const ITEM = /^(?:[-*•]|([1-9]\d{0,2})\.) (?=\S)/
+const ITEM_CONTINUATION = /^ {2,4}(?=.*\S)/
+
+/** A block, and the index of the line after it. */
+type Match = { block: Block; end: number } | undefined
+
+function indexFrom(lines: string[], start: number, isEnd: (line: string) => boolean): number {
+  let at = start
+  while (at < lines.length && !isEnd(lines[at]!)) at += 1
+  return at
+}
+
+class Parser {
+  readonly #left = { ...BUDGET }
+
+  constructor(private readonly mentions: readonly string[]) {}
+
+  blocks(lines: string[], depth: number, isInList = false): Block[] {
+    const blocks: Block[] = []
+    for (let at = 0; at < lines.length;) {
+      if (!this.#spend('lines')) {
+        appendLine(blocks, [{ kind: 'text', text: lines.slice(at).join('\n') }])
+        break
+      }
+      const match = this.#pre(lines, at) ?? (depth < DEPTH_MAX ? this.#quote(lines, at, depth) ?? this.#list(lines, at, depth, isInList) : undefined)
+      if (match) blocks.push(match.block)
+      else appendLine(blocks, this.#line(lines[at]!))
+      at = match?.end ?? at + 1
+    }
+    return blocks
+  }
+
+  #spend(what: keyof typeof BUDGET, count = 1): boolean {
+    if (count > this.#left[what]) return false
+    this.#left[what] -= count
+    return true
+  }
+
+  #line(text: string): Inline[] {
+    const [markers, links] = [text.match(/[*_~`@[]/g)?.length ?? 0, text.match(/https?:\/\//gi)?.length ?? 0]
+    if (markers + links === 0 || !this.#spend('links', links)) return [{ kind: 'text', text }]
+    if (this.#spend('markers', markers)) return parseInline(text, this.mentions)
+    return splitLinks(text).map(({ text, href }) => (href ? { kind: 'link', text, href } : { kind: 'text', text }))
+  }
+
+  #pre(lines: string[], start: number): Match {
+    const first = lines[start]!
+    if (!first.startsWith(FENCE) || first.includes('`', FENCE.length) || !this.#spend('fences')) return undefined
+    const close = indexFrom(lines, start + 1, (line) => line.trimEnd().endsWith(FENCE))
+    if (close === lines.length) return undefined
+    const [head, tail] = [first.slice(FENCE.length), lines[close]!.trimEnd().slice(0, -FENCE.length)]
+    const body = lines.slice(start + 1, close)
+    const isLanguage = !tail && body.length > 0 && /^[\w+#-]{1,20}$/.test(head.trim())
+    const text = [...(head.trim() && !isLanguage ? [head] : []), ...body, ...(tail.trim() ? [tail] : [])].join('\n')
+    return text.trim() ? { block: { kind: 'pre', text }, end: close + 1 } : undefined
+  }
+
+  #quote(lines: string[], start: number, depth: number): Match {
+    if (!/^> +\S/.test(lines[start]!) || !this.#spend('blocks')) return undefined
+    const end = indexFrom(lines, start, (line) => !QUOTE.test(line))
+    return { block: { kind: 'quote', children: this.blocks(lines.slice(start, end).map((line) => line.slice(2)), depth + 1) }, end }
+  }
+
+  /** A single line such as "1. Mai" or "- me" is a list only inside another list. */
+  #list(lines: string[], start: number, depth: number, isInList: boolean): Match {
+    const items: { number: number | undefined; lines: string[] }[] = []
+    let end = start
+    while (end < lines.length) {
+      const [marker, digits] = ITEM.exec(lines[end]!) ?? []
+      if (!marker || (items[0] && !items[0].number !== !digits) || !this.#spend('blocks')) break
+      const next = indexFrom(lines, end + 1, (line) => !ITEM_CONTINUATION.test(line))
+      const indent = ITEM_CONTINUATION.exec(lines[end + 1] ?? '')?.[0] ?? ''
+      const rest = lines.slice(end + 1, next).map((line) => (line.startsWith(indent) ? line.slice(indent.length) : line.trimStart()))
+      items.push({ number: digits ? Number(digits) : undefined, lines: [lines[end]!.slice(marker.length), ...rest] })
+      end = next
+    }
+    if (items.length < (isInList ? 1 : 2)) return undefined
+    return { block: { kind: 'list', items: items.map((item) => ({ number: item.number, children: this.blocks(item.lines, depth + 1, true) })) }, end }
+  }
+}
+
+/** Continues the last block if it is a paragraph, and otherwise starts one. */
+function appendLine(blocks: Block[], line: Inline[]): void {
+  const last = blocks.at(-1)
+  if (last?.kind === 'paragraph') append(last.children, [{ kind: 'text', text: '\n' }, ...line])
+  else blocks.push({ kind: 'paragraph', children: append([], line) })
+}
+
+/** Appends nodes, and joins adjacent texts. */
+function append(nodes: Inline[], more: Inline[]): Inline[] {
+  for (const node of more) {
+    const last = nodes.at(-1)
+    if (node.kind === 'text' && last?.kind === 'text') nodes[nodes.length - 1] = { kind: 'text', text: last.text + node.text }
+    else nodes.push(node)
+  }
+  return nodes
+}
+
+/** Parses a message's text. `@id` is a mention only for the users in `mentions`. */
+export function parseMarkup(text: string, mentions: readonly string[] = []): Block[] { return new Parser(mentions).blocks(text.split('\n'), 0) }
+
+function toText(node: Block | Inline): string {
+  switch (node.kind) {
+    case 'text': case 'code': case 'pre': return node.text
+    case 'link': return node.text === node.href ? node.href : `${node.text} (${node.href})`
+    case 'mention': return `@${node.user}`
+    case 'quote': return `> ${node.children.map(toText).join('\n')}`
+    case 'list': return node.items.map(({ number, children }) => `${number ? `${number}.` : '•'} ${children.map(toText).join('\n')}`).join('\n')
+    default: return node.children.map(toText).join('')
+  }
+}
+
+/** Returns a message's text without its formatting, for previews. */
+export function plainText(text: string, mentions?: readonly string[]): string { return parseMarkup(text, mentions).map(toText).join('\n') }
+
+/** Returns those of `members` whom the text mentions outside code, in order. */
+export function mentionedIn(text: string, members: readonly string[]): string[] {
+  const visit = (node: Block | Inline): string[] => {
+    if (node.kind === 'mention') return [node.user]
+    if (node.kind === 'list') return node.items.flatMap(({ children }) => children.flatMap(visit))
+    return 'children' in node ? node.children.flatMap(visit) : []
+  }
+  return [...new Set(parseMarkup(text, members).flatMap(visit))]
+}

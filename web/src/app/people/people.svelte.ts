@@ -1,0 +1,86 @@
+// Users' names and avatars as Svelte state. A profile is observed while an effect reads it.
+
+import { createContext } from 'svelte'
+import { createSubscriber, SvelteMap } from 'svelte/reactivity'
+import type { Client, User } from '@synod/sdk'
+import { t } from '../i18n'
+
+/** A file of 64 KiB can decode to gigabytes. Larger avatars are not shown. */
+const AVATAR_SIDE_PX_MAX = 2048
+
+export class People {
+  readonly #client: Client
+  readonly #readers = new Map<string, () => User | undefined>()
+  /** Object URLs, by user. */
+  readonly #avatarUrls = new SvelteMap<string, string>()
+  /** The avatar version that was last requested, by user. */
+  readonly #avatarVersions = new Map<string, string | undefined>()
+  /** Makes the effects that load avatars run again after a reconnect. */
+  readonly #trackConnection: () => void
+
+  constructor(client: Client) {
+    this.#client = client
+    this.#trackConnection = createSubscriber((update) => client.on('connection', update))
+    client.on('session', () => {
+      for (const userId of [...this.#avatarUrls.keys()]) this.#setAvatarUrl(userId, undefined)
+      this.#avatarVersions.clear()
+    })
+  }
+
+  profile(userId: string): User | undefined {
+    let read = this.#readers.get(userId)
+    if (!read) {
+      const { subscribe, getSnapshot } = this.#client.profiles.observe(userId)
+      const track = createSubscriber(subscribe)
+      read = () => { track(); return getSnapshot() }
+      this.#readers.set(userId, read)
+    }
+    return read()
+  }
+
+  /** Returns the display name, or the id if there is none or it is not known yet. */
+  nameOf(userId: string): string { return this.profile(userId)?.displayName || userId }
+
+  /** Returns the name and the id as one text, for a sentence in which it matters who is meant. */
+  labelOf(userId: string): string {
+    const name = this.nameOf(userId)
+    // The isolates keep a right-to-left name from reordering the sentence.
+    return name === userId ? userId : t('people.label', { name: `\u2068${name}\u2069`, userId })
+  }
+
+  /** Returns the URL of the image that `loadAvatar` has loaded. */
+  avatarUrl(userId: string): string | undefined { return this.#avatarUrls.get(userId) }
+
+  /** Loads the current version of a user's avatar. Call it in an effect. */
+  loadAvatar(userId: string): void {
+    this.#trackConnection()
+    const avatar = this.profile(userId)?.avatar
+    if (this.#avatarVersions.get(userId) === avatar) return
+    this.#avatarVersions.set(userId, avatar)
+    const isCurrent = () => this.#avatarVersions.get(userId) === avatar
+    this.#client.profiles.avatar({ userId, avatar }).then((image) => image && toSafeUrl(image)).then(
+      (url) => { if (isCurrent()) this.#setAvatarUrl(userId, url); else if (url) URL.revokeObjectURL(url) },
+      () => { if (isCurrent()) this.#avatarVersions.set(userId, '') }, // No version is empty, so the next call loads it again.
+    )
+  }
+
+  #setAvatarUrl(userId: string, url: string | undefined): void {
+    const old = this.#avatarUrls.get(userId)
+    if (old) URL.revokeObjectURL(old)
+    if (url) this.#avatarUrls.set(userId, url)
+    else this.#avatarUrls.delete(userId)
+  }
+}
+
+/** Returns an object URL, unless the image is damaged or too large. Loading reads its size without decoding it. */
+async function toSafeUrl(blob: Blob): Promise<string | undefined> {
+  const image = new Image()
+  await new Promise((resolve) => Object.assign(image, { onload: resolve, onerror: resolve, src: URL.createObjectURL(blob) }))
+  const side = Math.max(image.naturalWidth, image.naturalHeight)
+  if (side > 0 && side <= AVATAR_SIDE_PX_MAX) return image.src
+  URL.revokeObjectURL(image.src)
+  return undefined
+}
+
+/** Gives components that have no `chat` the page's `People`. */
+export const [getPeople, setPeople] = createContext<People>()
