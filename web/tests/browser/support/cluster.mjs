@@ -1,5 +1,6 @@
 // A real three-node cluster on default settings, set up as an operator would. `SYNOD_BINARY` is the
-// program that runs it, on thirty ports from `SYNOD_PORT_BASE`.
+// program that runs it, on thirty ports from `SYNOD_PORT_BASE`. On an overloaded machine,
+// `SYNOD_SHARDS` lowers the number of shards, and with it the work of idle nodes.
 
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -13,6 +14,7 @@ import { until } from './until.mjs'
 
 const BINARY = process.env.SYNOD_BINARY ?? 'synod'
 const PORT_BASE = Number(process.env.SYNOD_PORT_BASE ?? 17_700)
+const SHARDS = process.env.SYNOD_SHARDS
 const NODES = [1, 2, 3]
 /** Allows for bootstrapping on a busy machine. */
 const STARTUP_TIMEOUT_MS = 120_000
@@ -65,7 +67,8 @@ export async function startCluster() {
     for (const node of NODES) {
       const listen = ['client', 'peer', 'operations', 'plain'].map((name, at) => `${name} = "127.0.0.1:${ports[node - 1] + at}"`)
       await mkdir(join(data, `node-${node}`))
-      await writeFile(config(node), ['data = "data"', '[listen]', ...listen].join('\n'))
+      const shards = SHARDS && node === 1 ? ['[cluster]', `shards = ${SHARDS}`] : []
+      await writeFile(config(node), ['data = "data"', '[listen]', ...listen, ...shards].join('\n'))
     }
     const { client, ca: caFile, joinToken, claim } = JSON.parse(await synod('init', '--config', config(1), '--json'))
     await start(1)
@@ -76,6 +79,8 @@ export async function startCluster() {
     const urls = ports.map((port) => `https://127.0.0.1:${port}`)
     return {
       data, ports, urls, ca, apiKey, kill, stop,
+      /** Returns the end of the nodes' output. */
+      log: () => log,
       /** The address at which a node serves its embedded page, without TLS. */
       plainUrl,
       /** Runs a command as an operator, and returns its output. */

@@ -160,6 +160,7 @@ async function runOne(run, killsNodes) {
       const shown = await page.locator('body').ariaSnapshot({ timeout: 2_000 }).catch(() => 'nothing')
       console.log(`${name}'s page shows:\n${shown.slice(-3_000)}\n${errors.join('\n')}`)
     }
+    console.log(`The nodes logged:\n${cluster.log().slice(-2_000)}`)
     throw error
   }
   for (const { name, errors } of people) assert.deepEqual(errors, [], `${name}'s browser logged errors: ${errors}`)
