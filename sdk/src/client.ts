@@ -8,17 +8,18 @@ import { Consumer } from './consumer.js'
 import type { LiveEvent } from './core.js'
 import { Engine } from './engine.js'
 import { CLOSED, invalid, localProblem, notInChannel, SIGNED_OUT, SynodError, type Problem } from './errors.js'
+import { Files, type DownloadOptions } from './files/files.js'
+import { toOutgoingFile } from './files/uploader.js'
 import { forwardedContent, type ForwardOptions } from './forward.js'
 import { memberBatches, parseOrigin, pathSegment } from './http.js'
 import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
-import { decryptFile } from './keys/index.js'
 import { checkMentions } from './mentions.js'
 import type { Network } from './network.js'
 import { LiveQuery, shareUnchanged } from './observable.js'
 import { ProfileCache } from './profiles/cache.js'
 import { Profiles } from './profiles/profiles.js'
 import { PushSubscriber, type PushWorker } from './push-subscription.js'
-import { assetId, newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
+import { newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
 import { groupPath, RestClient } from './rest.js'
 import { search } from './search.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
@@ -34,7 +35,6 @@ import type {
 /** Names a stored message. A `Message` is one. */
 export interface MessageRef { conversation: ConversationId; seq: number }
 
-const CACHED_FILE_BYTES_MAX = 4 << 20
 /** Minimum interval between typing indicators, which stay valid somewhat longer. */
 const TYPING_INTERVAL_MS = 3_000
 /** Minimum interval between the partials of one answer. */
@@ -77,6 +77,8 @@ export class Client {
   readonly keyBackup: KeyBackup
   /** Display names, avatars and the search for users. */
   readonly profiles: Profiles
+  /** Downloads and plays attachments. */
+  readonly files: Files
   readonly connection: Observable<ConnectionState> = {
     subscribe: (listener) => this.on('connection', listener),
     getSnapshot: () => this.#connection,
@@ -98,6 +100,7 @@ export class Client {
       onSessionChanged: () => this.#tabs.broadcast({ kind: 'session' }),
     })
     this.#push = new PushSubscriber(this.#rest)
+    this.files = new Files(this.#rest, this.#store)
     const client = this
     this.#source = {
       store: this.#store, activity: this.#activity,
@@ -230,17 +233,8 @@ export class Client {
     return search(this.#store, this.#rest, this.#requireUser(), query, options)
   }
 
-  /** Returns the decrypted contents of one of a message's `uris`. Small files are cached. */
-  async download(uri: string): Promise<Blob> {
-    const asset = assetId(uri)
-    // The sender chooses the URI, and the request carries this user's token.
-    if (!asset) throw invalid('uri', 'must be the URI of a file in this cluster')
-    const cached = await this.#store.file(uri)
-    if (cached) return cached
-    const blob = await decryptFile(await this.#rest.download(uri.split('#')[0]!), uri)
-    if (blob.size <= CACHED_FILE_BYTES_MAX) await this.#store.cacheFile(uri, blob, Date.now())
-    return blob
-  }
+  /** Returns the decrypted contents of one of a message's `uris`; see `Files.download`. */
+  download(uri: string, options?: DownloadOptions): Promise<Blob> { return this.files.download(uri, options) }
 
   /** Returns the presence of these users, by user id. They are watched while it is subscribed to. */
   presence(users: string[]): Observable<Record<string, Presence | undefined>> {
@@ -280,7 +274,7 @@ export class Client {
     if (typeof text !== 'string') throw invalid('text', 'must be a string')
     if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
     if (!Number.isSafeInteger(replyTo) || replyTo < 0) throw invalid('replyTo', 'must be the seq of a message')
-    const parts = files.map((file) => ({ name: file.name, type: file.type, size: file.size, blob: file as Blob }))
+    const parts = files.map(toOutgoingFile)
     await this.#store.enqueue({
       id: messageId, conversation, peer: checkPeer(to), text, custom: copyCustom(custom), replyTo, files: parts, at: Date.now(),
       mentions: checkMentions(mentions),
@@ -337,7 +331,7 @@ export class Client {
     this.#tabs.outboxChanged()
   }
 
-  /** Removes a pending message that failed or was not attempted yet. Returns whether it did. */
+  /** Removes a pending message that failed or was not attempted yet, and cancels its upload. Returns whether it did. */
   async discard(messageId: string): Promise<boolean> {
     const message = (await this.#store.outbox()).messages.find((item) => item.id === messageId)
     if (!message || !(await this.#store.discard(messageId))) return false
@@ -661,7 +655,7 @@ export class Client {
           this.#emit('presence', presence)
         }
         return
-      case 'progress': return this.#emit('progress', { messageId: update.id, fraction: update.part })
+      case 'progress': return this.#emit('progress', update.progress)
       case 'typing': return update.user === this.userId ? undefined : this.#activity.setTyping(update.conversation, update.user, update.on)
       case 'partial': {
         const { partial } = update

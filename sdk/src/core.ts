@@ -12,7 +12,7 @@ import { isAuthProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
 import { withChange, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp, type SeqRange } from './records.js'
-import type { PartialMessage, Presence } from './types.js'
+import type { PartialMessage, Presence, UploadProgress } from './types.js'
 import type { ClientFrame, ServerFrame } from './wire.js'
 
 export type CoreEvent =
@@ -86,8 +86,7 @@ export type Action =
 export type LiveEvent =
   /** `problem` says why the connection is off, if that is known. */
   | { kind: 'connection'; state: 'on' | 'off'; retryAt: number; transport?: 'webtransport' | 'websocket'; origin?: string; problem?: Problem | undefined }
-  /** Upload progress of a message's attachments, from 0 to 1. */
-  | { kind: 'progress'; id: string; part: number }
+  | { kind: 'progress'; progress: UploadProgress }
   | { kind: 'typing'; conversation: ConversationId; user: string; on: boolean }
   | { kind: 'presence'; users: Presence[] }
   | { kind: 'partial'; partial: PartialMessage }

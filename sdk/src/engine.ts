@@ -5,8 +5,9 @@ import { BackupSync } from './backup/sync.js'
 import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core.js'
 import { connect, type Connection } from './connection.js'
 import { localProblem, SynodError } from './errors.js'
+import { Uploader } from './files/uploader.js'
 import type { ConversationId } from './ids.js'
-import { generateFileKey, Keys, loadMls, encryptFile, type KeyResponse, type KeyRequest } from './keys/index.js'
+import { Keys, loadMls, type KeyResponse, type KeyRequest } from './keys/index.js'
 import type { Network } from './network.js'
 import { needsRole, type ChannelHead, type Conversation, type Message, type OutgoingMessage } from './records.js'
 import type { RestClient } from './rest.js'
@@ -40,6 +41,7 @@ export interface EngineListener {
 
 export class Engine {
   readonly #core = new Core(Math.random)
+  readonly #uploader: Uploader
   #events: CoreEvent[] = []
   /** Connections whose `opened` events are still queued, in order. */
   readonly #opened: Connection[] = []
@@ -69,6 +71,7 @@ export class Engine {
       onChanged: () => listener.onStoreChanged([]), onContactsChanged: () => this.reloadOutbox(), onError: (error) => listener.onError(error),
     })
     this.#backup.wake()
+    this.#uploader = new Uploader(store, rest, (update) => listener.onLiveEvent(update))
     this.dispatch({ kind: 'tick' })
     void this.#loadCrypto()
   }
@@ -111,6 +114,7 @@ export class Engine {
     this.#backup.stop()
     clearTimeout(this.#timer)
     clearTimeout(this.#listTimer)
+    this.#uploader.stop()
     for (const conn of this.#opened) conn.close()
     this.#disconnect()
     await this.#running
@@ -151,6 +155,7 @@ export class Engine {
       this.#outboxDirty = false
       const { messages, ops } = await this.store.outbox()
       keys.contacts = await this.store.contacts.all()
+      this.#uploader.cancelDiscarded(messages)
       for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
       events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
     } else {
@@ -419,25 +424,12 @@ export class Engine {
   }
 
   async #upload(message: OutgoingMessage): Promise<void> {
-    try {
-      for (const [at, file] of message.files.entries()) {
-        if (file.uri || !file.blob) continue
-        // Until the keys are loaded, it is unknown whether to encrypt.
-        if (!this.#keys) throw new SynodError(KEYS_PENDING)
-        // An upload resumes only if its key, or lack of one, is unchanged.
-        const key = this.#keys.hasKeys(message.conversation) ? file.upload?.key || generateFileKey() : ''
-        const uri = await this.rest.upload(key ? await encryptFile(file.blob, key) : file.blob, key ? { name: '', type: '' } : file, {
-          resumeFrom: file.upload?.key === key ? file.upload.at : undefined,
-          onCreated: (upload) => this.store.saveUploadState(message.id, at, { at: upload, key }),
-          onProgress: (part) => this.listener.onLiveEvent({ kind: 'progress', id: message.id, part: (at + part) / message.files.length }),
-        })
-        await this.store.finishUpload(message.id, at, key ? `${uri}#key=${key}` : uri)
-      }
-      this.dispatch({ kind: 'uploaded', message })
-    } catch (error) {
-      const problem = error instanceof SynodError ? error.problem : localProblem('internal', String(error))
-      this.dispatch({ kind: 'uploaded', message, problem })
-    }
+    const problem = await this.#uploader.upload(message, () => {
+      // Until the keys are loaded, it is unknown whether to encrypt.
+      if (!this.#keys) throw new SynodError(KEYS_PENDING)
+      return this.#keys.hasKeys(message.conversation)
+    })
+    this.dispatch({ kind: 'uploaded', message, problem })
   }
 }
 

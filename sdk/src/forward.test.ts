@@ -45,3 +45,9 @@ test('a link leaves an encrypted conversation without its fragment, and enters o
 test.each<Partial<Message>>([{ deleted: true }, { encryption: 'before' }, { text: '', uris: [] }])('a message with %j is refused', async (fields) => {
   await expect(copy({ ...plain, ...fields }, target())).rejects.toMatchObject({ code: 'invalid_request', field: 'message' })
 })
+
+test('a picture keeps its dimensions, whether it is shared or uploaded again', async () => {
+  const picture = { ...plain, uris: [`${PATH}#width=9&height=16`] }
+  expect((await copy(picture, target())).files).toMatchObject([{ uri: picture.uris[0] }])
+  expect((await copy(picture, target({ encrypted: true }))).files).toMatchObject([{ width: 9, height: 16 }])
+})

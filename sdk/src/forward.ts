@@ -5,6 +5,7 @@
 // never leaves its conversation, and the cluster cannot link an encrypted copy to its original by id.
 
 import { invalid } from './errors.js'
+import { isEncryptedFile, mediaInfo } from './files/uri.js'
 import { assetId, isReadable, type Conversation, type CustomData, type Message, type OutgoingFile } from './records.js'
 
 /** The field of `custom` that is `true` in a forwarded message. */
@@ -39,12 +40,12 @@ export async function forwardedContent(
       continue
     }
     const { name = '', type = '', size = 0 } = message.attachments?.find((attachment) => attachment.asset === asset) ?? {}
-    if (isTargetPlain && !message.encryption && !uri.includes('#')) {
+    if (isTargetPlain && !message.encryption && !isEncryptedFile(uri)) {
       files.push({ name, type, size, uri })
     } else {
       const blob = await download(uri)
       // The sender of an encrypted message can claim any type, but an upload needs a valid one.
-      files.push({ name, type: /^[\w.+-]+\/[\w.+-]+/.exec(type)?.[0] ?? '', size: blob.size, blob })
+      files.push({ name, type: /^[\w.+-]+\/[\w.+-]+/.exec(type)?.[0] ?? '', size: blob.size, blob, ...mediaInfo(uri) })
     }
   }
   return { text: message.text, custom: { ...custom, [FORWARDED_FIELD]: true }, files }

@@ -2,6 +2,11 @@
 
 export { createClient, type Client, type MessageRef } from './client.js'
 export { SynodError, type Problem } from './errors.js'
+export type { DownloadOptions, Files } from './files/files.js'
+export { describeFile, openPicture, type FileUrl, type Picture } from './files/inspect.js'
+export type { PlayerOptions } from './files/player.js'
+export { isEncryptedFile, mediaInfo, type FileToSend, type MediaInfo } from './files/uri.js'
+export { canRecordVoice, recordVoice, type VoiceRecording } from './files/voice.js'
 export { canForward, isForwarded, type ForwardOptions } from './forward.js'
 export { direct, group, isValidId, type ConversationId, type Peer } from './ids.js'
 export { mentionAt, MENTIONS_MAX } from './mentions.js'

@@ -5,6 +5,7 @@
 // milliseconds since the Unix epoch.
 
 import type { Problem } from './errors.js'
+import type { MediaInfo } from './files/uri.js'
 import type { ConversationId, Peer } from './ids.js'
 
 /** The application's own data: a JSON object. */
@@ -67,6 +68,9 @@ export function isRelation({ relation, silent, encryption }: Message): boolean {
 
 /** Whether the message is a handshake or a relation, which is never a preview or unread. */
 export function isControl(message: Message): boolean { return isHandshake(message) || isRelation(message) }
+
+/** Larger files are not kept for offline use. */
+export const CACHED_FILE_BYTES_MAX = 4 << 20
 
 /** Describes an uploaded file. `asset` is its id in hexadecimal, and `size` is in bytes. */
 export interface Attachment { asset: string; name: string; type: string; size: number }
@@ -202,7 +206,7 @@ export interface PendingMessage {
   replyTo: number
   mentions?: string[] | undefined
   /** A file has its `uri` once it is uploaded. */
-  files: { name: string; type: string; size: number; uri?: string | undefined }[]
+  files: (MediaInfo & { name: string; type: string; size: number; uri?: string | undefined })[]
   /** When it was queued. */
   at: number
   /** A `queued` message was never attempted. A `sending` one may be stored, and cannot be discarded. */
@@ -213,7 +217,7 @@ export interface PendingMessage {
 
 export function toPending({ id, conversation, peer, text, custom, replyTo, files, mentions, at, tried, failed }: OutgoingMessage): PendingMessage {
   return {
-    messageId: id, conversation, peer, text, custom, replyTo, at, files: files.map(({ name, type, size, uri }) => ({ name, type, size, uri })),
+    messageId: id, conversation, peer, text, custom, replyTo, at, files: files.map(({ blob: _, upload: __, ...file }) => file),
     status: failed ? 'failed' : tried ? 'sending' : 'queued', problem: failed, mentions,
   }
 }
@@ -227,7 +231,7 @@ export function withOwnPeer(message: Message, me: string): Message {
 export interface Upload { at: string; key: string }
 
 /** An attachment of an outgoing message. `upload` is set during the upload, `uri` after it. */
-export interface OutgoingFile { name: string; type: string; size: number; blob?: Blob; uri?: string; upload?: Upload }
+export interface OutgoingFile extends MediaInfo { name: string; type: string; size: number; blob?: Blob; uri?: string; upload?: Upload }
 
 /**
  * A message in the outbox. Its id and order number are assigned before the first attempt; `place`

@@ -184,7 +184,7 @@ class Uploads {
     if (method === 'PATCH' && Number(headers.get('upload-offset')) !== here.length) return problem(409, 'offset_mismatch')
     const broken = this.breaks.shift()
     const received = new Uint8Array(await (body as Blob).slice(0, broken).arrayBuffer())
-    this.all[at] = Uint8Array.from([...here, ...received])
+    this.all[at] = Buffer.concat([here, received])
     if (broken !== undefined) throw new TypeError('the network is gone')
     return new Response(null, { status: method === 'POST' ? 201 : 204, headers: { location: `/v1/uploads/2-${at}` } })
   }

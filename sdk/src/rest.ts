@@ -2,8 +2,9 @@
 
 import type { WebTransportInfo } from './connection.js'
 import { CLOSED, invalid, isAuthProblem, localProblem, notInChannel, SIGNED_OUT, SynodError } from './errors.js'
-import { fetchResponse, pathSegment, readError, type FetchOptions } from './http.js'
+import { fetchResponse, pathSegment, readError, unreachable, type FetchOptions } from './http.js'
 import type { Peer } from './ids.js'
+import type { ByteSource } from './keys/file.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
 import { sanitizeMentions } from './mentions.js'
 import type { Network } from './network.js'
@@ -35,6 +36,8 @@ const BYTES_PER_MS_MIN = 4
 /** An upload's bytes are on one node. These retries last long enough for that node to restart. */
 const OFFSET_ATTEMPTS_MAX = 5
 const OFFSET_RETRY_DELAY_MS = 3_000
+/** How long the cluster's size limit is used before it is fetched again. */
+const UPLOAD_LIMIT_TTL_MS = 10_000
 const TUS_HEADERS = { 'tus-resumable': '1.0.0' }
 /** The most conversations to list. Others appear when their messages arrive. */
 const LISTED_MAX = 1_000
@@ -44,7 +47,7 @@ const HISTORY_PAGE_MAX = 100
 const NOT_ENCRYPTED_CODES = new Set(['not_encrypted', 'no_such_conversation', 'not_found'])
 
 /** `baseUrl` defaults to the client's. */
-type RequestOptions = RequestInit & FetchOptions & { baseUrl?: string }
+type RequestOptions = RequestInit & Pick<FetchOptions, 'timeoutMs'> & { baseUrl?: string }
 
 /** Upload callbacks. `resumeFrom` is the path that an earlier attempt passed to `onCreated`. */
 export interface UploadOptions {
@@ -53,10 +56,12 @@ export interface UploadOptions {
   onCreated(at: string): Promise<void>
   /** Receives the fraction uploaded, from 0 to 1. */
   onProgress(part: number): void
+  signal?: AbortSignal
 }
 
 export class RestClient {
   #rejectedToken = ''
+  #uploadLimit: { bytes: number; at: number } | undefined
   /** Where requests go: the connected node's origin, while there is one. */
   baseUrl: string
 
@@ -273,26 +278,54 @@ export class RestClient {
     }
   }
 
-  async download(uri: string): Promise<Blob> {
-    const response = await this.#withAuth((authorization) => this.#fetch(uri, { headers: { authorization }, timeoutMs: CHUNK_TIMEOUT_MS, isStream: true }))
-    return response.blob()
+  /** Returns the body of a small resource. */
+  async download(path: string): Promise<Blob> {
+    return (await this.#withAuth((authorization) => this.#fetch(path, { headers: { authorization } }))).blob()
+  }
+
+  /** Returns an asset's bytes from `from` up to `to` or its end, and its whole size. */
+  async downloadRange(asset: string, from: number, to: number, signal?: AbortSignal): Promise<{ bytes: Blob; size: number }> {
+    const response = await this.#withAuth((authorization) => {
+      const headers = { authorization, range: `bytes=${from}-${to - 1}` }
+      return this.#fetch(`/v1.0/asset/${asset}`, { headers, signal, cache: 'no-store', timeoutMs: CHUNK_TIMEOUT_MS })
+    }).catch((error: unknown) => {
+      // No range of an empty file exists.
+      if (from === 0 && error instanceof SynodError && error.code === 'range_not_satisfiable') return new Response()
+      throw error
+    })
+    const bytes = await response.blob()
+    if (response.status !== 206) return { bytes: bytes.slice(from, to), size: bytes.size }
+    const size = Number(response.headers.get('content-range')?.split('/')[1])
+    if (bytes.size !== Math.min(to, size) - from) throw unreachable(new Error('the response does not have the requested range'))
+    return { bytes, size }
+  }
+
+  /** Returns the size in bytes of the largest asset; while the cluster is unreachable, the last known one. */
+  async uploadLimit(): Promise<number | undefined> {
+    if (Date.now() - (this.#uploadLimit?.at ?? 0) > UPLOAD_LIMIT_TTL_MS) {
+      const response = await this.#fetch('/v1/uploads', { method: 'OPTIONS' }).catch(() => undefined)
+      const bytes = Number(response?.headers.get('tus-max-size'))
+      if (bytes > 0) this.#uploadLimit = { bytes, at: Date.now() }
+    }
+    return this.#uploadLimit?.bytes
   }
 
   /** Uploads a file in chunks (tus 1.0), resuming an earlier attempt. Returns the asset's URI. */
-  async upload(blob: Blob, { name, type }: { name: string; type: string }, { resumeFrom, onCreated, onProgress }: UploadOptions): Promise<string> {
+  async upload(blob: ByteSource, { name, type }: { name: string; type: string }, options: UploadOptions): Promise<string> {
+    const { resumeFrom, onCreated, onProgress, signal } = options
     let at = resumeFrom ?? ''
     let received = resumeFrom ? await this.#uploadOffset(resumeFrom) : undefined
     if (received === undefined) {
       const filename = btoa(String.fromCharCode(...new TextEncoder().encode(name)))
       const extraHeaders = { 'upload-length': String(blob.size), 'upload-metadata': `filetype ${btoa(type || 'application/octet-stream')},filename ${filename}` }
-      const response = await this.#uploadChunk('POST', '/v1/uploads', blob, 0, extraHeaders)
+      const response = await this.#uploadChunk('POST', '/v1/uploads', blob, 0, extraHeaders, signal)
       at = new URL(response.headers.get('location') ?? '', this.baseUrl).pathname
       await onCreated(at)
       received = CHUNK_BYTES
     }
     while (received < blob.size) {
       onProgress(received / blob.size)
-      await this.#uploadChunk('PATCH', at, blob, received, { 'upload-offset': String(received) })
+      await this.#uploadChunk('PATCH', at, blob, received, { 'upload-offset': String(received) }, signal)
       received += CHUNK_BYTES
     }
     return `/v1.0/asset/${at.slice(at.lastIndexOf('-') + 1)}`
@@ -303,13 +336,13 @@ export class RestClient {
     return this.#withAuth((authorization) => this.#fetch(upload, { method: 'DELETE', headers: { ...TUS_HEADERS, authorization } }))
   }
 
-  #uploadChunk(method: string, path: string, blob: Blob, from: number, extraHeaders: Record<string, string>): Promise<Response> {
-    const body = blob.slice(from, from + CHUNK_BYTES)
+  async #uploadChunk(method: string, path: string, blob: ByteSource, from: number, extraHeaders: Record<string, string>, signal?: AbortSignal) {
+    const body = await blob.slice(from, from + CHUNK_BYTES)
     return this.#withAuth((authorization) => {
       const headers = { ...TUS_HEADERS, ...extraHeaders, authorization, 'content-type': 'application/offset+octet-stream' }
       // The POST cannot be resumed, because only its response has the upload's URL, so it gets time to finish.
       const timeoutMs = CHUNK_TIMEOUT_MS + (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0)
-      return this.#fetch(path, { method, headers, body, timeoutMs })
+      return this.#fetch(path, { method, headers, body, timeoutMs, signal })
     })
   }
 
@@ -374,9 +407,9 @@ export class RestClient {
   }
 
   /** Returns the response whatever its status. */
-  async #fetchRaw(path: string, { baseUrl: at = this.baseUrl, timeoutMs, isStream, ...init }: RequestOptions): Promise<Response> {
+  async #fetchRaw(path: string, { baseUrl: at = this.baseUrl, timeoutMs, ...init }: RequestOptions): Promise<Response> {
     if (this.#closed.signal.aborted) throw new SynodError(CLOSED)
-    return fetchResponse(this.options.network, at + path, init, { timeoutMs, isStream })
+    return fetchResponse(this.options.network, at + path, init, { timeoutMs })
   }
 }
 

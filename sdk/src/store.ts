@@ -7,13 +7,14 @@ import { activeBackup } from './backup/queue.js'
 import { BackupStore } from './backup/store.js'
 import type { StoreRecord } from './core.js'
 import { invalid, localProblem, SynodError } from './errors.js'
+import { attachmentUri, fileKey } from './files/uri.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
 import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
 import { ProfileStore } from './profiles/store.js'
 import { expireBefore, forgetBefore, onDeleted, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
 import {
-  toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
+  CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
   withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
   type SeqRange,
 } from './records.js'
@@ -228,20 +229,20 @@ export class Store {
     return this.#run('write', (tx) => updateOutgoing(tx, id, (old) => ({ ...old, files: old.files.map((file, other) => (other === at ? { ...file, upload } : file)) })))
   }
 
-  /** Records an uploaded attachment's URI and moves its bytes to the file cache. */
+  /** Records an uploaded attachment's URI and moves its bytes, if they are few, to the file cache. */
   finishUpload(id: string, at: number, uri: string): Promise<void> {
     return this.#run('durable', async (tx) => {
       const message = await tx.outbox.get(id)
       const file = message?.files[at]
       if (!message || !file) return
       const { blob, upload: _, ...metadata } = file
-      if (blob) await cacheFile(tx, uri, blob, message.at)
+      if (blob && blob.size <= CACHED_FILE_BYTES_MAX) await cacheFile(tx, uri, blob, message.at)
       message.files[at] = { ...metadata, uri }
       await tx.outbox.put(message)
     })
   }
 
-  async file(uri: string): Promise<Blob | undefined> { return (await this.#run('read', (tx) => tx.files.get(assetPath(uri))))?.blob }
+  async file(uri: string): Promise<Blob | undefined> { return (await this.#run('read', (tx) => tx.files.get(cacheKey(uri))))?.blob }
 
   cacheFile(uri: string, blob: Blob, at: number): Promise<void> { return this.#run('write', (tx) => cacheFile(tx, uri, blob, at)) }
 
@@ -285,11 +286,11 @@ export class Store {
   }
 }
 
-/** Returns an asset's URI without its query and fragment. */
-function assetPath(uri: string): string { return uri.split(/[?#]/)[0] ?? uri }
+/** Includes the key, so that a message that names an asset with a wrong one cannot replace its contents. */
+function cacheKey(uri: string): string { return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {}) }
 
 async function cacheFile(tx: Tables, uri: string, blob: Blob, at: number): Promise<void> {
-  await tx.files.put({ uri: assetPath(uri), blob, at })
+  await tx.files.put({ uri: cacheKey(uri), blob, at })
   for (const old of (await tx.files.getAll()).sort((a, b) => b.at - a.at).slice(FILES_MAX)) await tx.files.delete(old.uri)
 }
 

@@ -2,6 +2,7 @@
 // Unix epoch.
 
 import type { Problem, SynodError } from './errors.js'
+import type { FileToSend } from './files/uri.js'
 import type { ConversationId } from './ids.js'
 import type { Change, Conversation, CustomData, Message, PendingMessage, SeqRange } from './records.js'
 import type { ClientStorage } from './storage/storage.js'
@@ -42,8 +43,8 @@ export interface SendOptions {
   custom?: CustomData
   /** The `seq` of the message that this one answers. */
   replyTo?: number
-  /** Attachments. They are uploaded first, and an interrupted upload resumes. */
-  files?: File[]
+  /** Attachments. They are uploaded first, and an interrupted upload resumes. See also `describeFile`. */
+  files?: (File | FileToSend)[]
   /** Up to 64 user ids. By convention the text has `@<user id>` for each. An edit does not change them. */
   mentions?: string[]
   /** Defaults to a random id. The cluster stores one message for each device and id. */
@@ -133,6 +134,16 @@ export interface Presence {
 /** `message` is the result of the change; undefined if this device does not have the message. */
 export interface MessageChangeEvent { conversation: ConversationId; seq: number; by: string; message: Message | undefined }
 
+/** How much of a pending message's files is uploaded. Fractions are of bytes, from 0 to 1. */
+export interface UploadProgress {
+  messageId: string
+  /** Of all its files. */
+  fraction: number
+  /** The position in `files` of the file that is being uploaded. Those before it are complete. */
+  fileIndex: number
+  fileFraction: number
+}
+
 /** Event names and their payloads. Every tab gets every event. */
 export interface ClientEvents {
   /** A message from another device arrived; `own` if that device is this user's. History is no event. */
@@ -150,8 +161,7 @@ export interface ClientEvents {
   receipt: { conversation: ConversationId; delivered: number; read: number; unreadable: SeqRange[] }
   /** `changed` comes with the `change`. `left` also means a removal or a deleted group. */
   conversation: { type: 'added' | 'changed' | 'left'; conversation: Conversation; change?: Change }
-  /** The part of a pending message's files that is uploaded, from 0 to 1. */
-  progress: { messageId: string; fraction: number }
+  progress: UploadProgress
   connection: ConnectionState
   /** A user signed in, or with undefined signed out, possibly in another tab. */
   session: { userId: string | undefined }

@@ -1,26 +1,64 @@
 // Attachment encryption. Each file has its own key, carried in the URI fragment inside the
 // encrypted message.
+//
+// A file is a series of AES-256-GCM segments (the STREAM construction), so that neither side holds
+// more than a segment in memory. See docs/reference/files.md, Encrypted files.
 
+import { localProblem, SynodError } from '../errors.js'
 import { fromHex, toHex } from '../ids.js'
 
 const KEY_BYTES = 32
-/** Each key encrypts only one file, so a fixed nonce is safe. */
-const NONCE = new Uint8Array(12)
+const TAG_BYTES = 16
+/** The size of each encrypted segment but the last. */
+export const SEGMENT_BYTES = 1 << 20
+const PLAINTEXT_BYTES = SEGMENT_BYTES - TAG_BYTES
+
+/** Bytes that are read in parts. A `Blob` is one. */
+export interface ByteSource { size: number; slice(from: number, to: number): Blob | Promise<Blob> }
 
 /** Generates a key for one file, in hexadecimal. */
 export function generateFileKey(): string { return toHex(crypto.getRandomValues(new Uint8Array(KEY_BYTES))) }
 
-/** Encrypts a file deterministically, so that an interrupted upload can resume. */
-export async function encryptFile(file: Blob, key: string): Promise<Blob> {
-  const cryptoKey = await crypto.subtle.importKey('raw', fromHex(key), 'AES-GCM', false, ['encrypt'])
-  return new Blob([await crypto.subtle.encrypt({ name: 'AES-GCM', iv: NONCE }, cryptoKey, await file.arrayBuffer())])
+/** Returns the size of the largest file whose ciphertext has at most `bytes` bytes. */
+export function plaintextSize(bytes: number): number {
+  return Math.floor(bytes / SEGMENT_BYTES) * PLAINTEXT_BYTES + Math.max(0, (bytes % SEGMENT_BYTES) - TAG_BYTES)
 }
 
-/** Decrypts a file if its URI has a key; otherwise returns it unchanged. */
-export async function decryptFile(file: Blob, uri: string): Promise<Blob> {
-  const metadata = new URLSearchParams(uri.split('#')[1] ?? '')
-  const raw = metadata.get('key')
-  if (!raw) return file
-  const key = await crypto.subtle.importKey('raw', fromHex(raw), 'AES-GCM', false, ['decrypt'])
-  return new Blob([await crypto.subtle.decrypt({ name: 'AES-GCM', iv: NONCE }, key, await file.arrayBuffer())])
+/** Encrypts a file on demand and deterministically, so that an interrupted upload can resume. */
+export function encryptFile(file: Blob, key: string): ByteSource {
+  const count = Math.max(1, Math.ceil(file.size / PLAINTEXT_BYTES))
+  return {
+    size: file.size + count * TAG_BYTES,
+    async slice(from, to) {
+      const first = Math.floor(from / SEGMENT_BYTES)
+      const segments: ArrayBuffer[] = []
+      for (let index = first; index < count && index * SEGMENT_BYTES < to; index += 1) {
+        const plaintext = await file.slice(index * PLAINTEXT_BYTES, (index + 1) * PLAINTEXT_BYTES).arrayBuffer()
+        segments.push(await crypto.subtle.encrypt(algorithm(index, index === count - 1), await importKey(key), plaintext))
+      }
+      return new Blob(segments).slice(from - first * SEGMENT_BYTES, to - first * SEGMENT_BYTES)
+    },
+  }
+}
+
+/** Decrypts one segment. Rejects with `damaged_file` if the key, the bytes or the position is wrong. */
+export async function decryptSegment(segment: Blob, key: string, index: number, isLast: boolean): Promise<Blob> {
+  const ciphertext = await segment.arrayBuffer()
+  try {
+    return new Blob([await crypto.subtle.decrypt(algorithm(index, isLast), await importKey(key), ciphertext)])
+  } catch (cause) {
+    throw new SynodError(localProblem('damaged_file', 'The file cannot be decrypted.'), { cause })
+  }
+}
+
+function importKey(key: string): Promise<CryptoKey> {
+  return crypto.subtle.importKey('raw', fromHex(key), 'AES-GCM', false, ['encrypt', 'decrypt'])
+}
+
+/** Each key encrypts only one file, so the position alone makes a nonce unique. */
+function algorithm(index: number, isLast: boolean): AesGcmParams {
+  const iv = new Uint8Array(12)
+  new DataView(iv.buffer).setUint32(7, index)
+  iv[11] = isLast ? 0 : 1
+  return { name: 'AES-GCM', iv }
 }

@@ -2,7 +2,6 @@
 
 export type { StoredIdentity, StoredGroup } from './group-state.js'
 export type { KeyResponse, KeyRequest, PublishedPackage } from './requests.js'
-export { generateFileKey, encryptFile, decryptFile } from './file.js'
 export { MEMBERSHIP } from './group-state.js'
 export { Keys } from './keys.js'
 

@@ -31,8 +31,6 @@ export class Chat {
   presence = $state.raw<Record<string, Presence | undefined>>({})
   /** By conversation. */
   readonly typing = new SvelteMap<string, string>()
-  /** By message. */
-  readonly progress = new SvelteMap<string, number>()
   /** Text for screen readers. */
   announcement = $state('')
   readBefore = $state(0)
@@ -71,7 +69,6 @@ export class Chat {
     client.on('session', () => this.#onSession())
     client.on('connection', (state) => this.#onConnection(state))
     client.on('message', ({ message, own }) => { if (!own) this.#announce(message) })
-    client.on('progress', ({ messageId, fraction }) => this.progress.set(messageId, fraction))
     client.on('typing', ({ conversation, user, typing }) => {
       if (typing) this.typing.set(conversation, user)
       else if (this.typing.get(conversation) === user) this.typing.delete(conversation)

@@ -1,6 +1,6 @@
 // Formatting of times, sizes, problems and messages for display.
 
-import { assetId, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
+import { assetId, mediaInfo, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
 import { isTextKey, t } from './i18n'
 import { plainText } from './message/markup'
 
@@ -47,7 +47,8 @@ export function formatPresence(presence: Presence | undefined, now = Date.now())
 }
 
 export function formatSize(bytes: number): string {
-  const [size, unit] = bytes >= 1 << 20 ? [bytes / (1 << 20), 'megabyte'] : [Math.max(1, bytes / 1024), 'kilobyte']
+  const [size, unit] = bytes >= 1 << 30 ? [bytes / (1 << 30), 'gigabyte']
+    : bytes >= 1 << 20 ? [bytes / (1 << 20), 'megabyte'] : [Math.max(1, bytes / 1024), 'kilobyte']
   return new Intl.NumberFormat(undefined, { style: 'unit', unit: unit as string, maximumFractionDigits: 1 }).format(size as number)
 }
 
@@ -57,7 +58,8 @@ export function formatDuration(seconds: number): string {
 }
 
 /** Returns the catalogue's text for a problem's code, or else the server's own description. */
-export function formatProblem({ code, detail }: Problem): string {
+export function formatProblem({ code, detail, field, expected }: Problem): string {
+  if (code === 'too_large' && field === 'files') return t('files.overLimit', { limit: formatSize(expected) })
   const key = `problem.${code}`
   return isTextKey(key) ? t(key) : `${capitalize(detail)}${/[.!?]$/.test(detail) ? '' : '.'}`
 }
@@ -67,6 +69,7 @@ export function messageSummary({ deleted, encryption, text, mentions, uris, atta
   if (deleted) return t('preview.deleted')
   if (encryption === 'invalid') return t('preview.invalidHandshake')
   if (encryption && encryption !== 'opened') return t('preview.encrypted')
+  if (!text && uris[0] && mediaInfo(uris[0]).voice) return t('voice.note')
   return plainText(text, mentions) || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
 }
 
@@ -80,7 +83,12 @@ export const initial = (name: string): string => graphemes.segment(name).contain
 export function fileMetadata(uri: string, attachments: Attachment[] = []): { name: string; type: string; size: number } {
   const { name = '', type = '', size } = attachments.find(({ asset }) => asset === assetId(uri))
     ?? Object.fromEntries(new URLSearchParams(uri.split('#')[1] ?? ''))
-  return { name: name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '') || t('attachment.unnamed'), type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
+  return { name: cleanFileName(name), type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
+}
+
+/** Removes the characters that could disguise a file's extension. A name that is too long keeps its end. */
+export function cleanFileName(name: string): string {
+  return name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '').slice(-255) || t('attachment.unnamed')
 }
 
 function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }

@@ -3,19 +3,20 @@
 -->
 <script lang="ts">
   import { onMount, tick, untrack } from 'svelte'
-  import { SynodError, type Conversation, type Message } from '@synod/sdk'
+  import { canRecordVoice, SynodError, type Conversation, type FileToSend, type Message } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
-  import { stripPhotoMetadata } from './pictures'
+  import FileTray from './FileTray.svelte'
   import MentionSuggestions from './MentionSuggestions.svelte'
+  import { SelectedFiles } from './selected-files.svelte'
+  import VoiceRecorder from './VoiceRecorder.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
-  import { formatSize, messageSummary } from '../format'
+  import { messageSummary } from '../format'
   import { t } from '../i18n'
 
   interface Props { chat: Chat; conversation: Conversation; replying: Message | undefined; editing: Message | undefined; sent: () => void }
   let { chat, conversation, replying = $bindable(), editing = $bindable(), sent }: Props = $props()
   const TEXT_BYTES_MAX = 64 << 10
-  const FILES_MAX = 32
   /** Marks a key that an input method handled. Safari clears `isComposing` before the last one. */
   const IME_KEY_CODE = 229
 
@@ -24,16 +25,17 @@
   let text = $state(untrack(() => conversation.draft))
   /** The draft, saved while a message is being edited. */
   let savedDraft: string | undefined
-  let files = $state.raw<File[]>([])
+  const files = untrack(() => new SelectedFiles(chat.client, () => conversation.encrypted === true))
+  let isRecording = $state(false)
   let problem = $state('')
   let area = $state<HTMLTextAreaElement>()!
   let suggestions = $state<MentionSuggestions>()
   let picker: HTMLInputElement
   let saveTimer: ReturnType<typeof setTimeout> | undefined
   const tooLong = $derived(text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX)
-  const empty = $derived(!text.trim() && (files.length === 0 || editing !== undefined))
+  const empty = $derived(!text.trim() && (files.isEmpty || editing !== undefined))
 
-  export function focus() { area.focus() }
+  export function focus() { area?.focus() }
 
   $effect(() => {
     if (editing) {
@@ -62,14 +64,15 @@
 
   async function send(event?: Event) {
     event?.preventDefault()
+    // The user should see why a file was refused before the rest is sent.
+    if (files.isPreparing && !editing && !(await files.prepared())) return
     if (empty || tooLong) return
     clearTimeout(saveTimer)
     saveTimer = undefined
     // Blank lines around the text are dropped, but the first line keeps its indentation.
-    const [body, repliedTo, edited, attached] = [text.trimEnd().replace(/^\s*\n/, ''), replying, editing, files]
+    const [body, repliedTo, edited, attached] = [text.trimEnd().replace(/^\s*\n/, ''), replying, editing, editing ? [] : files.take()]
     text = ''
     problem = ''
-    if (!edited) files = []
     cancel()
     stopTyping()
     try {
@@ -82,7 +85,7 @@
       problem = t('composer.noStorage')
       replying = repliedTo
       editing = edited
-      if (!edited) files = [...attached, ...files]
+      files.items = [...attached, ...files.items]
       await tick()
       text = edited || !text ? body : `${body}\n${text}`
     }
@@ -96,20 +99,21 @@
     if (event.key === 'Enter' && !event.shiftKey) void send(event)
     if (event.key === 'Escape') cancel()
   }
-  async function add(more: FileList | null | undefined) {
-    if (!more || editing) return
-    const added = await Promise.all([...more].map(stripPhotoMetadata))
-    files = [...files, ...added].slice(0, FILES_MAX)
-  }
-  function onPaste(event: ClipboardEvent) {
-    const data = event.clipboardData
-    // Office programs put a picture of the copied text on the clipboard too.
-    const isRichText = data?.types.includes('text/html') && data.getData('text/plain').trim() !== ''
-    if (data?.files.length && !isRichText) { event.preventDefault(); void add(data.files) }
+  /** Sends a voice note by itself. If that fails, it becomes a file of the next message. */
+  async function sendVoiceNote(note: FileToSend | undefined) {
+    if (matchMedia('(hover: hover)').matches) focus()
+    if (!note) return
+    const replyTo = replying?.seq ?? 0
+    replying = undefined
+    try {
+      await chat.client.enqueue(peer, '', { replyTo, files: [note] })
+      sent()
+    } catch {
+      problem = t('composer.noStorage')
+      files.items = [...files.items, note]
+    }
   }
 </script>
-
-<svelte:window ondragover={(event) => event.preventDefault()} ondrop={(event) => { event.preventDefault(); void add(event.dataTransfer?.files) }} />
 
 <form onsubmit={send}>
   {#if peer.kind === 'group'}<MentionSuggestions bind:this={suggestions} {chat} {conversation} {area} {text} disabled={editing !== undefined} />{/if}
@@ -119,21 +123,18 @@
       <button type="button" class="icon" onclick={cancel} aria-label={t('ui.cancel')}><Icon name="close" size={16} /></button>
     </p>
   {/if}
-  {#if files.length > 0}
-    <ul class="small">
-      {#each files as file, at (file)}
-        <li><Icon name="file" size={16} /> <span class="cut">{file.name}</span> <span class="soft size">{formatSize(file.size)}</span>
-          <button type="button" class="icon" onclick={() => { files = files.filter((_, other) => other !== at) }} aria-label={t('composer.removeFile', { name: file.name })}><Icon name="close" size={16} /></button></li>
-      {/each}
-    </ul>
-  {/if}
+  <FileTray {files} disabled={editing !== undefined || isRecording} {focus} />
   {#if tooLong || problem}<p class="problem small" role="alert">{tooLong ? t('composer.tooLong') : problem}</p>{/if}
-  <div class="row">
-    <input type="file" multiple hidden bind:this={picker} onchange={async () => { await add(picker.files); picker.value = '' }} />
+  <div class="row" class:recording={isRecording}>
+    <input type="file" multiple hidden bind:this={picker} onchange={() => { files.add([...picker.files ?? []]); picker.value = ''; focus() }} />
     <button type="button" class="icon" onclick={() => picker.click()} aria-label={t('composer.addFiles')} disabled={editing !== undefined}><Icon name="clip" /></button>
-    <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onpaste={onPaste} onblur={stopTyping}
+    <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onblur={stopTyping}
       rows="1" dir="auto" placeholder={t('composer.placeholder')} aria-label={t('composer.label', { conversation: chat.titleOf(conversation) })}></textarea>
-    <button class="icon main" disabled={empty || tooLong} aria-label={editing ? t('composer.save') : t('composer.send')}><Icon name="send" /></button>
+    {#if isRecording || (empty && !editing && canRecordVoice())}
+      <VoiceRecorder bind:isRecording bind:problem done={sendVoiceNote} />
+    {:else}
+      <button class="icon main" disabled={empty || tooLong} aria-label={editing ? t('composer.save') : t('composer.send')}><Icon name="send" /></button>
+    {/if}
   </div>
 </form>
 
@@ -142,7 +143,5 @@
   .row { display: flex; align-items: flex-end; gap: 0.5rem; }
   textarea { flex: 1; min-width: 0; resize: none; field-sizing: content; max-height: 40dvh; min-height: 2.6rem; border-radius: 1.3rem; padding: 0.55rem 1rem; }
   .about { display: flex; align-items: center; justify-content: space-between; gap: 0.5rem; padding-inline-start: 0.8rem; border-inline-start: 3px solid var(--accent); margin-bottom: 0.4rem; }
-  ul { display: flex; flex-wrap: wrap; gap: 0.4rem; margin-bottom: 0.4rem; }
-  .size { flex: none; }
-  li { display: flex; align-items: center; gap: 0.35rem; max-width: 18rem; padding-inline-start: 0.6rem; border-radius: 0.6rem; background: var(--raised); }
+  .recording > :global(:not(.recorder)) { display: none; }
 </style>

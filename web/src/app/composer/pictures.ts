@@ -1,6 +1,9 @@
 // Downscales photos and strips their metadata, such as place and time, before sending.
 
-const SIDE_PX_MAX = 2560
+/** A limit on the area, and not on the longer side, keeps a panorama sharp. */
+const PIXELS_MAX = 2560 * 1920
+/** Every browser's canvas can be this long. */
+const SIDE_PX_MAX = 16_384
 const QUALITY = 0.85
 
 /**
@@ -10,8 +13,9 @@ export async function stripPhotoMetadata(file: File): Promise<File> {
   if (file.type !== 'image/jpeg') return file
   try {
     const bitmap = await createImageBitmap(file)
-    const scale = Math.min(1, SIDE_PX_MAX / Math.max(bitmap.width, bitmap.height))
-    const canvas = new OffscreenCanvas(Math.round(bitmap.width * scale), Math.round(bitmap.height * scale))
+    const { width, height } = bitmap
+    const scale = Math.min(1, Math.sqrt(PIXELS_MAX / (width * height)), SIDE_PX_MAX / Math.max(width, height))
+    const canvas = new OffscreenCanvas(Math.max(1, Math.round(width * scale)), Math.max(1, Math.round(height * scale)))
     canvas.getContext('2d')?.drawImage(bitmap, 0, 0, canvas.width, canvas.height)
     bitmap.close()
     const blob = await canvas.convertToBlob({ type: file.type, quality: QUALITY })

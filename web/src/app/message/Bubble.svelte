@@ -1,16 +1,17 @@
 <!-- One message with its delivery state, content and actions. -->
 <script lang="ts">
   import { isForwarded, type Conversation, type Message } from '@synod/sdk'
-  import Attachment from './Attachment.svelte'
+  import Attachments from '../media/Attachments.svelte'
   import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
   import MessageActions from './MessageActions.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
   import MessageText from './MessageText.svelte'
+  import PendingFiles from '../media/PendingFiles.svelte'
   import type { TimelineItem } from '../conversation/timeline'
   import UserName from '../common/UserName.svelte'
-  import { formatDateTime, formatSize, formatTime, messageSummary } from '../format'
+  import { formatDateTime, formatTime, messageSummary } from '../format'
   import { t } from '../i18n'
 
   interface Props {
@@ -43,13 +44,8 @@
     {:else if unreadable}
       <p class="soft sealed"><Icon name="lock" size={16} /> {t(`bubble.unreadable.${unreadable}`)}</p>
     {:else}
-      {#each stored?.uris ?? [] as uri, at (`${at} ${uri}`)}<Attachment {chat} {uri} attachments={stored?.attachments} />{/each}
-      {#each outgoing?.files ?? [] as file, at (at)}
-        <p class="file"><Icon name="file" /> <span class="cut">{file.name}</span> <span class="small soft">{formatSize(file.size)}</span></p>
-      {/each}
-      {#if outgoing?.files.some((file) => !file.uri) && !outgoing.problem}
-        <progress value={chat.progress.get(outgoing.messageId) ?? 0} aria-label={t('bubble.upload')}></progress>
-      {/if}
+      {#if stored?.uris.length}<Attachments {chat} message={stored} />{/if}
+      {#if outgoing?.files.length}<PendingFiles {chat} message={outgoing} />{/if}
       {#if item.message.text}
         <MessageText text={item.message.text} mentions={item.message.mentions} me={chat.me} />
       {/if}
@@ -72,7 +68,7 @@
   .own .bubble { grid-column: 3; background: var(--own); border-color: transparent; }
   .sender, .forwarded { display: flex; align-items: center; gap: 0.4rem; margin-bottom: 0.15rem; }
   .sender { font-weight: 600; color: var(--accent); }
-  .sealed, .file { display: flex; align-items: center; gap: 0.4rem; }
+  .sealed { display: flex; align-items: center; gap: 0.4rem; }
   article:focus-visible { outline: none; }
   article:focus-visible .bubble { outline: 2px solid var(--accent); }
   .quote { display: block; max-width: 100%; min-height: 0; margin: 0.1rem 0 0.3rem; padding: 0 0.6rem; border-radius: 0; text-align: start; border-inline-start: 3px solid var(--accent); color: var(--soft); }
@@ -80,5 +76,4 @@
   .own .bubble :global(.soft) { color: light-dark(#4a5653, #b9c6c1); }
   .state.read { color: var(--accent); }
   .state.failed { color: var(--bad); }
-  progress { width: 100%; height: 0.4rem; }
 </style>

@@ -1,7 +1,9 @@
 // The page while a node dies.
 
 import assert from 'node:assert/strict'
+import { makeVideo } from '../support/files.mjs'
 import { cluster, join, proxy, scenario } from '../support/harness.mjs'
+import { playFrom } from '../support/media.mjs'
 
 scenario('users do not notice a killed node', async () => {
   const [sam, tom] = await Promise.all([join('sam', { udp: true }), join('tom')])
@@ -13,9 +15,13 @@ scenario('users do not notice a killed node', async () => {
   await una.seesState('my node lives', 'delivered')
   await sam.openDirect('tom')
   await tom.openDirect('sam')
+  await sam.page.locator('form input[type=file]').setInputFiles({ name: 'clip.webm', mimeType: 'video/webm', buffer: await makeVideo(sam.page, 240, 12 << 20) })
   await sam.send('before')
   await tom.sees('before')
+  const video = tom.page.locator('video')
+  await playFrom(video, 0)
   await cluster.kill(node)
+  await playFrom(video, 220)
   await sam.send('during')
   await tom.send('me too')
   await tom.sees('during')

@@ -1,0 +1,35 @@
+// Identifies pictures, audio and video by their first bytes.
+//
+// A blob URL has the origin of the page, so a blob whose type is HTML or SVG could run a script when
+// it is opened. The type of a blob therefore never comes from the sender. A playlist is not listed
+// here, because a player would fetch the addresses in it.
+
+export const UNKNOWN_TYPE = 'application/octet-stream'
+/** The bytes that `sniffType` reads. */
+export const SNIFF_BYTES = 16
+
+/** A container that may hold either audio or video is listed as video. */
+const SIGNATURES: [RegExp, string][] = [
+  [/^\x89PNG\r\n\x1a\n/, 'image/png'],
+  [/^\xff\xd8\xff/, 'image/jpeg'],
+  [/^GIF8[79]a/, 'image/gif'],
+  [/^RIFF.{4}WEBP/s, 'image/webp'],
+  [/^.{4}ftypavi[fs]/s, 'image/avif'],
+  [/^BM.{4}\0{4}/s, 'image/bmp'],
+  [/^\x1a\x45\xdf\xa3/, 'video/webm'],
+  [/^\0.{3}(ftyp|moov|free|wide)/s, 'video/mp4'],
+  [/^OggS\0/, 'audio/ogg'],
+  [/^RIFF.{4}WAVE/s, 'audio/wav'],
+  [/^fLaC/, 'audio/flac'],
+  [/^\xff[\xf0\xf1\xf8\xf9]/, 'audio/aac'],
+  [/^(ID3[\x02-\x04]|\xff[\xe2\xe3\xf2-\xf5\xfa-\xfd])/, 'audio/mpeg'],
+]
+
+/** Returns the media type of the content, or `UNKNOWN_TYPE`. */
+export async function sniffType(blob: Blob): Promise<string> {
+  const head = String.fromCharCode(...new Uint8Array(await blob.slice(0, SNIFF_BYTES).arrayBuffer()))
+  return SIGNATURES.find(([signature]) => signature.test(head))?.[1] ?? UNKNOWN_TYPE
+}
+
+/** Returns the same bytes with the type that `sniffType` finds. */
+export async function withSniffedType(blob: Blob): Promise<Blob> { return blob.slice(0, blob.size, await sniffType(blob)) }

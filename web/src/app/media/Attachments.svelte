@@ -1,0 +1,34 @@
+<!-- The files of a stored message: its pictures first, then the rest. A URI outside the cluster is a link and loads nothing. -->
+<script lang="ts">
+  import type { Message } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import AudioPlayer from './AudioPlayer.svelte'
+  import FileList from './FileList.svelte'
+  import FileRow from './FileRow.svelte'
+  import { attachedFile } from './files'
+  import Thumbnail from './Thumbnail.svelte'
+  import VideoPlayer from './VideoPlayer.svelte'
+  import Viewer from './Viewer.svelte'
+
+  const { chat, message }: { chat: Chat; message: Pick<Message, 'uris' | 'attachments'> } = $props()
+  const files = $derived(message.uris.map((uri) => attachedFile(uri, message.attachments)))
+  const pictures = $derived(files.filter(({ kind }) => kind === 'picture'))
+  /** The position in `pictures` at which the viewer was opened. */
+  let viewed = $state<number>()
+</script>
+
+<FileList>
+  {#snippet tiles()}
+    {#each pictures as file, at (`${at} ${file.uri}`)}<Thumbnail {chat} {file} isTile={pictures.length > 1} open={() => { viewed = at }} />{/each}
+  {/snippet}
+  {#each files as file, at (`${at} ${file.uri}`)}
+    {#if file.kind === 'video'}<VideoPlayer {chat} {file} />
+    {:else if file.kind === 'audio'}<AudioPlayer {chat} {file} />
+    {:else if file.kind === 'file'}<FileRow {chat} {file} />
+    {:else if file.kind === 'link'}
+      {#if /^https?:\/\//.test(file.uri) && URL.canParse(file.uri)}<a href={file.uri} target="_blank" rel="noopener noreferrer">{file.uri}</a>
+      {:else}<p class="soft">{file.uri}</p>{/if}
+    {/if}
+  {/each}
+</FileList>
+{#if viewed !== undefined && viewed < pictures.length}<Viewer {chat} {pictures} first={viewed} close={() => { viewed = undefined }} />{/if}

@@ -1,0 +1,46 @@
+<!-- A picture in a message. It loads when it is nearly in view, and opens the viewer. -->
+<script lang="ts">
+  import { untrack } from 'svelte'
+  import { SynodError } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import { formatSize } from '../format'
+  import { t } from '../i18n'
+  import { frameSize, type AttachedFile } from './files'
+  import Frame from './Frame.svelte'
+  import { PictureLoader } from './picture.svelte'
+  import { whenNear } from './transfer.svelte'
+
+  const { chat, file, isTile, open }: { chat: Chat; file: AttachedFile; isTile: boolean; open: () => void } = $props()
+  /** A larger picture is downloaded only by the viewer. */
+  const AUTOMATIC_BYTES_MAX = 12 << 20
+  const loader = new PictureLoader()
+  const size = $derived(frameSize(file, isTile ? 'tile' : 'single'))
+  const failure = $derived(loader.error instanceof SynodError ? loader.error : undefined)
+  const isLarge = $derived(file.size > AUTOMATIC_BYTES_MAX)
+
+  function load() {
+    if (!isLarge) loader.load((options) => chat.client.download(file.uri, { ...options, maxBytes: AUTOMATIC_BYTES_MAX }))
+  }
+  $effect(() => { if (chat.online) untrack(() => { if (failure?.retryable) load() }) })
+</script>
+
+<Frame {size}>
+  <button onclick={open} aria-label={t('media.view', { name: file.name })} {@attach whenNear(load)}>
+    {#if loader.picture}
+      <img src={loader.picture.url} alt={file.name} draggable="false" />
+    {:else}
+      <Icon name={loader.error && failure?.code !== 'too_large' ? 'failed' : 'picture'} />
+      {#if size.width >= 120 && size.height >= 100}
+        <span class="cut small" dir="auto">{file.name}</span>
+        {#if isLarge}<span class="small">{formatSize(file.size)}</span>
+        {:else if failure?.code !== 'too_large'}<span class="small">{loader.problem}</span>{/if}
+      {/if}
+    {/if}
+  </button>
+</Frame>
+
+<style>
+  button { display: flex; flex-direction: column; align-items: center; justify-content: center; padding: 0; color: var(--soft); cursor: zoom-in; }
+  span { max-width: 90%; }
+</style>

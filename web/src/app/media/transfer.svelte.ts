@@ -1,0 +1,77 @@
+// The state of a component's download, and helpers to start one.
+
+import { onDestroy } from 'svelte'
+import type { Attachment } from 'svelte/attachments'
+import { SynodError, type Client, type DownloadOptions } from '@synod/sdk'
+import { formatProblem } from '../format'
+import { t } from '../i18n'
+import type { AttachedFile } from './files'
+
+/** The browser has begun to read a saved file by then. */
+const SAVE_URL_LIFETIME_MS = 30_000
+
+/** One download at a time. Create it while a component initialises; it is cancelled with the component. */
+export class Transfer {
+  isRunning = $state(false)
+  /** From 0 to 1; undefined while nothing is being downloaded. */
+  fraction = $state<number>()
+  error = $state.raw<unknown>()
+  #controller: AbortController | undefined
+
+  constructor() { onDestroy(() => this.cancel()) }
+
+  /** The failure in plain words; empty if there is none. */
+  get problem(): string {
+    if (!this.error) return ''
+    if (!(this.error instanceof SynodError)) return t('media.failed')
+    return ['not_found', 'asset_not_accessible'].includes(this.error.code) ? t('media.gone') : formatProblem(this.error.problem)
+  }
+
+  /** Cancels the previous call, and returns whether this one succeeded. Its signal aborts at the next `run` or `cancel`. */
+  async run(call: (options: DownloadOptions & { signal: AbortSignal }) => Promise<unknown>): Promise<boolean> {
+    this.cancel()
+    const { signal } = (this.#controller = new AbortController())
+    this.isRunning = true
+    this.error = undefined
+    try {
+      await call({ signal, onProgress: (fraction) => { if (!signal.aborted && this.isRunning) this.fraction = fraction } })
+      return !signal.aborted
+    } catch (error) {
+      if (!signal.aborted) this.error = error
+      return false
+    } finally {
+      if (!signal.aborted) this.#reset()
+    }
+  }
+
+  cancel(): void {
+    this.#controller?.abort()
+    this.#reset()
+  }
+
+  #reset(): void {
+    this.isRunning = false
+    this.fraction = undefined
+  }
+}
+
+/** Downloads a file to the user's disk. It is never opened, whatever its type. */
+export async function saveFile(client: Client, { uri, name }: AttachedFile, options: DownloadOptions): Promise<void> {
+  const blob = await client.download(uri, options)
+  const href = URL.createObjectURL(blob.slice(0, blob.size, 'application/octet-stream'))
+  Object.assign(document.createElement('a'), { href, download: name }).click()
+  setTimeout(() => URL.revokeObjectURL(href), SAVE_URL_LIFETIME_MS)
+}
+
+/** Calls `onNear` when the element first comes within a screen of the visible part of the log. */
+export function whenNear(onNear: () => void): Attachment {
+  return (element) => {
+    const observer = new IntersectionObserver((entries) => {
+      if (!entries.some(({ isIntersecting }) => isIntersecting)) return
+      observer.disconnect()
+      onNear()
+    }, { root: element.closest('[role=log]'), rootMargin: '100% 0px' })
+    observer.observe(element)
+    return () => observer.disconnect()
+  }
+}
