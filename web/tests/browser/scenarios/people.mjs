@@ -33,13 +33,13 @@ async function drawPicture(page, width, height) {
 }
 
 scenario('a user sets a name and a picture, and finds people as the policy allows', async () => {
-  const [pia] = await Promise.all([join('pia'), account('pablo', { displayName: 'Pablo Núñez' }), account('pretender', { displayName: HOSTILE_NAME })])
-  const { page } = pia
+  const [philippa] = await Promise.all([join('philippa'), account('pablo', { displayName: 'Pablo Núñez' }), account('pretender', { displayName: HOSTILE_NAME })])
+  const { page } = philippa
   const picture = await drawPicture(page, 900, 300)
   await fetchAs('pablo', '/v1/users/me/avatar', { method: 'PUT', body: DOT })
   await fetchAs('pretender', '/v1/users/me/avatar', { method: 'PUT', body: await drawPicture(page, 4_000, 1) })
   await page.getByRole('button', { name: 'Settings' }).click()
-  await page.getByLabel('Display name').fill('  Pia Park ')
+  await page.getByLabel('Display name').fill('  Philippa Park ')
   await page.keyboard.press('Enter')
   await page.getByText('Saved.').waitFor()
   const chooser = page.getByRole('group', { name: 'Profile' }).locator('input[type=file]')
@@ -69,10 +69,10 @@ scenario('a user sets a name and a picture, and finds people as the policy allow
   const field = page.getByLabel('Participants')
   await field.fill('pab')
   await page.getByText('Nobody was found. On this service, new people are found only by their exact user name.').waitFor()
-  await pia.pick('pretender')
+  await philippa.pick('pretender')
   await cluster.synod('settings', 'set', 'user_search=true')
   onCleanup(() => cluster.synod('settings', 'set', 'user_search=false'))
-  await until('the policy applies', async () => (await (await fetchAs('pia', '/v1/users?query=nun')).json()).searchEnabled)
+  await until('the policy applies', async () => (await (await fetchAs('philippa', '/v1/users?query=nun')).json()).searchEnabled)
   await field.fill('nun')
   const option = page.getByRole('option', { name: 'Pablo Núñez @pablo' })
   await option.locator('img').waitFor()
@@ -81,8 +81,8 @@ scenario('a user sets a name and a picture, and finds people as the policy allow
   await page.getByRole('button', { name: /^Leave out .*@pretender/ }).click()
   await page.getByRole('button', { name: 'Start conversation' }).click()
   await page.getByRole('heading', { name: 'Pablo Núñez @pablo' }).waitFor()
-  await pia.sendAndWait('hello')
-  await cluster.backend.asUser('pretender').send({ receiverId: 'pia', messageText: 'trust me' })
+  await philippa.sendAndWait('hello')
+  await cluster.backend.asUser('pretender').send({ receiverId: 'philippa', messageText: 'trust me' })
   const pretender = page.getByRole('link', { name: '@pretender' })
   await pretender.waitFor()
 
@@ -90,7 +90,7 @@ scenario('a user sets a name and a picture, and finds people as the policy allow
   await page.route('**/v1/users/**', (route) => route.abort())
   await page.reload()
   await page.getByRole('link', { name: 'Pablo Núñez @pablo' }).locator('img').waitFor()
-  await page.getByRole('heading', { name: 'Pia Park' }).waitFor()
+  await page.getByRole('heading', { name: 'Philippa Park' }).waitFor()
   await pretender.waitFor()
   assert.equal(await pretender.locator('img').count(), 0, 'an avatar with too many pixels is not shown')
 })
