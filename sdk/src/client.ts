@@ -13,6 +13,7 @@ import { toOutgoingFile } from './files/uploader.js'
 import { forwardedContent, type ForwardOptions } from './forward.js'
 import { memberBatches, parseOrigin, pathSegment } from './http.js'
 import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
+import { Invitations } from './invitations.js'
 import { checkMentions } from './mentions.js'
 import type { Network } from './network.js'
 import { LiveQuery, shareUnchanged } from './observable.js'
@@ -28,6 +29,7 @@ import { Store, type Session, type StoreUpdate } from './store.js'
 import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
 import { conversationList, timeline, type ViewSource } from './timeline.js'
 import type {
+  BanPage, BlockList,
   ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, MemberPage, Observable, Presence, Role, SendOptions, Settings,
   Timeline, TimelineOptions, User, KeyBackup, SearchOptions, SearchResult, Verifications,
 } from './types.js'
@@ -74,6 +76,9 @@ export class Client {
 
   /** The conversation list and the outbox. */
   readonly conversations: Loadable<ConversationList>
+  /** The blocked users, as this device knows them. `blockedUsers` picks up the changes of other devices. */
+  readonly blocks: Loadable<BlockList>
+  readonly invitations: Invitations
   readonly keyBackup: KeyBackup
   /** Display names, avatars and the search for users. */
   readonly profiles: Profiles
@@ -121,6 +126,10 @@ export class Client {
       cache: this.#profileCache, store: this.#store.profiles, rest: this.#rest, requireUser: () => this.#requireUser(),
       onChanged: (user) => this.#tabs.broadcast({ kind: 'profile', userId: user }),
     })
+    this.blocks = new LiveQuery<BlockList>(this.#source, { users: [], loading: true }, async () => {
+      return { users: await this.#store.list('blocked'), loading: false }
+    })
+    this.invitations = new Invitations(this.#rest, this.#store, () => this.#syncList())
     this.keyBackup = keyBackup({
       source: this.#source, store: this.#store.backup, rest: this.#rest, requireUser: () => this.#requireUser(),
       onChanged: () => this.#tabs.broadcast({ kind: 'changed', updates: [] }),
@@ -196,6 +205,20 @@ export class Client {
     await this.#rest.signOut()
     this.#tabs.broadcast({ kind: 'session' })
     await this.#reloadSession()
+  }
+
+  /** Changes the password and ends the user's other sessions. Rejects with `wrong_credentials`. */
+  async changePassword(oldPassword: string, newPassword: string): Promise<void> {
+    await this.#rest.call('PUT', '/v1/users/me/password', { oldPassword, newPassword })
+  }
+
+  /**
+   * Deletes the account for good, and then signs out. `password` is needed if the account has one.
+   * With `messages: 'erase'`, the user's messages and files are deleted for everybody.
+   */
+  async deleteAccount({ password, messages }: { password?: string; messages: 'keep' | 'erase' }): Promise<void> {
+    await this.#rest.call('DELETE', '/v1/users/me', { password, messages })
+    await this.signOut()
   }
 
   // Reading
@@ -344,7 +367,7 @@ export class Client {
 
   /** Replaces the text of an own message. Like `delete` and `react`, it is queued and resolves when acknowledged. */
   edit(message: MessageRef, text: string): Promise<void> { return this.#change(message, 'edit', text) }
-  /** Deletes a message for all members. */
+  /** Deletes a message for all members: an own one, or as a group's owner or admin any. */
   delete(message: MessageRef): Promise<void> { return this.#change(message, 'delete', '') }
   /** Sets this user's one reaction to a message; `null` removes it. */
   react(message: MessageRef, reaction: string | null): Promise<void> { return this.#change(message, 'react', reaction ?? '') }
@@ -394,18 +417,37 @@ export class Client {
   // Safety
 
   /** Stops a user from writing to this user, adding them to groups and seeing their presence. */
-  async block(userId: string): Promise<void> { await this.#rest.call('PUT', `/v1/blocks/${pathSegment('userId', userId)}`) }
-  async unblock(userId: string): Promise<void> { await this.#rest.call('DELETE', `/v1/blocks/${pathSegment('userId', userId)}`) }
-  /** Returns the ids of the blocked users. */
-  blockedUsers(): Promise<string[]> { return this.#rest.blockedUsers() }
+  block(userId: string): Promise<void> { return this.#setBlocked(userId, true) }
+  unblock(userId: string): Promise<void> { return this.#setBlocked(userId, false) }
+
+  /** Fetches the ids of the blocked users, and updates `blocks`. */
+  async blockedUsers(): Promise<string[]> {
+    const before = await this.#store.list('blocked')
+    const users = await this.#rest.blockedUsers()
+    // The response may predate a block or unblock that was stored meanwhile.
+    await this.#updateBlocked((now) => (now.join(' ') === before.join(' ') ? users : now))
+    return users
+  }
 
   /** Stops push notifications for a conversation, and sets its `muted`. */
   mute(peer: Peer): Promise<void> { return this.#setMuted(peer, true) }
   unmute(peer: Peer): Promise<void> { return this.#setMuted(peer, false) }
 
-  /** Reports a message to the application's moderators. */
-  async report({ conversation, seq }: MessageRef, reason: string): Promise<void> {
-    await this.#rest.call('POST', '/v1/reports', { canonicalId: `${conversation}-${seq}`, reason })
+  /** Reports a message to the application's moderators. Of an encrypted one they can read only the `text` that is passed here. */
+  async report({ conversation, seq }: MessageRef, reason: string, { text }: { text?: string } = {}): Promise<void> {
+    await this.#rest.call('POST', '/v1/reports', { canonicalId: `${conversation}-${seq}`, reason, messageText: text })
+  }
+
+  /**
+   * Sets the `retention` in seconds; 0 keeps messages. In a group this needs an owner, and also erases
+   * existing messages. In a direct conversation it applies to later ones.
+   */
+  async setRetention(peer: Peer, seconds: number): Promise<void> {
+    const id = this.conversationId(peer)
+    if (!Number.isSafeInteger(seconds) || seconds < 0) throw invalid('seconds', 'must be a whole number that is not negative')
+    await this.#rest.call('PUT', `/v1/conversations/${id}/retention`, { seconds: seconds || null })
+    await this.#store.update(id, { retention: seconds || undefined })
+    this.#tabs.broadcast({ kind: 'changed', updates: [] })
   }
 
   // Groups and channels
@@ -431,19 +473,49 @@ export class Client {
   }
 
   /** Returns up to `limit` members (100 by default, at most 1,000) after the user `after`. In a channel this needs an owner or admin. */
-  async listMembers(groupId: string, { after, limit }: { after?: string | null; limit?: number } = {}): Promise<MemberPage> {
-    const query = new URLSearchParams({ ...(after && { after }), ...(limit !== undefined && { limit: String(limit) }) })
-    return this.#rest.call('GET', `${groupPath(groupId)}/members?${query}`)
+  async listMembers(groupId: string, page: PageOptions = {}): Promise<MemberPage> {
+    return this.#rest.call('GET', `${groupPath(groupId)}/members?${pageQuery(page)}`)
   }
 
-  async getGroup(groupId: string): Promise<Group> { return this.#rest.group(groupId) }
+  /** Fetches a group, and updates its conversation's `role`, and a channel's `memberCount`. */
+  async getGroup(groupId: string): Promise<Group> {
+    const id = this.conversationId(group(groupId))
+    const row = await this.#store.conversation(id)
+    const found = await this.#rest.group(groupId)
+    await this.#store.saveRole(id, found, row?.changes ?? 0)
+    if (found.kind === 'channel') await this.#store.update(id, { memberCount: found.memberCount })
+    this.#tabs.broadcast({ kind: 'changed', updates: [] })
+    return found
+  }
+
   async renameGroup(groupId: string, name: string): Promise<void> { await this.#rest.call('PATCH', groupPath(groupId), { name }) }
   async setRole(groupId: string, userId: string, role: Role): Promise<void> { await this.#rest.call('PUT', memberPath(groupId, userId), { role }) }
 
   async leaveGroup(groupId: string): Promise<void> {
     await this.removeMember(groupId, this.#requireUser())
-    await this.#store.update(this.conversationId(group(groupId)), { left: true, roleAsOf: undefined })
-    this.#tabs.outboxChanged()
+    await this.#markLeft(groupId)
+  }
+
+  /** Deletes a group and its messages for all members. Needs an owner. */
+  async deleteGroup(groupId: string): Promise<void> {
+    await this.#rest.call('DELETE', groupPath(groupId))
+    await this.#markLeft(groupId)
+  }
+
+  /** Removes a user from a group, if they are a member, and keeps them out. Needs an owner or admin. */
+  async ban(groupId: string, userId: string): Promise<void> {
+    await this.#rest.call('PUT', banPath(groupId, userId))
+    await this.#refreshMemberCount(groupId)
+  }
+
+  /** Lifts a ban. The user does not become a member again. */
+  async unban(groupId: string, userId: string): Promise<void> { await this.#rest.call('DELETE', banPath(groupId, userId)) }
+
+  /** Returns up to `limit` banned users (at most 100) after the user `after`. */
+  async listBans(groupId: string, page: PageOptions = {}): Promise<BanPage> {
+    const path = `${groupPath(groupId)}/bans?${pageQuery(page)}`
+    const { bans, next } = await this.#rest.call<{ bans: { userId: string }[]; next: string | null }>('GET', path)
+    return { users: bans.map(({ userId }) => userId), next }
   }
 
   // Users and devices
@@ -520,9 +592,24 @@ export class Client {
     const { groupId, conversationId } = await this.#rest.call<Group>('POST', '/v1/groups', { kind, name, members, custom })
     const [peer, memberCount] = [group(groupId), members.length + 1]
     await this.#store.addGroup({ ...newConversation(conversationId, peer), kind, title: name, memberCount, at: Date.now() })
-    if (kind === 'channel') await this.#store.saveRole(conversationId, { role: 'owner', name, memberCount }, 0)
+    await this.#store.saveRole(conversationId, { role: 'owner', name, memberCount }, 0)
     this.#tabs.outboxChanged()
     return peer
+  }
+
+  async #markLeft(groupId: string): Promise<void> {
+    await this.#store.update(this.conversationId(group(groupId)), { left: true, role: undefined, roleAsOf: undefined })
+    this.#tabs.outboxChanged()
+  }
+
+  async #setBlocked(userId: string, isBlocked: boolean): Promise<void> {
+    await this.#rest.call(isBlocked ? 'PUT' : 'DELETE', `/v1/blocks/${pathSegment('userId', userId)}`)
+    await this.#updateBlocked((users) => [...users.filter((other) => other !== userId), ...(isBlocked ? [userId] : [])].sort())
+  }
+
+  async #updateBlocked(modify: (users: string[]) => string[]): Promise<void> {
+    await this.#store.updateList('blocked', modify)
+    this.#tabs.broadcast({ kind: 'changed', updates: [] })
   }
 
   async #isChannel(id: ConversationId): Promise<boolean> { return (await this.#store.conversation(id))?.kind === 'channel' }
@@ -695,6 +782,14 @@ export class Client {
 const DISCARDED = localProblem('discarded', 'The message was discarded before it was sent.')
 
 function memberPath(groupId: string, userId: string): string { return `${groupPath(groupId)}/members/${pathSegment('userId', userId)}` }
+
+function banPath(groupId: string, userId: string): string { return `${groupPath(groupId)}/bans/${pathSegment('userId', userId)}` }
+
+interface PageOptions { after?: string | null | undefined; limit?: number }
+
+function pageQuery({ after, limit }: PageOptions): URLSearchParams {
+  return new URLSearchParams({ ...(after && { after }), ...(limit !== undefined && { limit: String(limit) }) })
+}
 
 /** Returns the data as its recipients will read it. */
 function copyCustom(custom: CustomData | undefined): CustomData | undefined {

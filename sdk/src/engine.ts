@@ -5,6 +5,7 @@ import { BackupSync } from './backup/sync.js'
 import { Core, type Action, type StoreRecord, type CoreEvent, type LiveEvent } from './core.js'
 import { connect, type Connection } from './connection.js'
 import { localProblem, SynodError } from './errors.js'
+import { ExpiryTimer } from './expiry.js'
 import { Uploader } from './files/uploader.js'
 import type { ConversationId } from './ids.js'
 import { Keys, loadMls, type KeyResponse, type KeyRequest } from './keys/index.js'
@@ -41,6 +42,7 @@ export interface EngineListener {
 
 export class Engine {
   readonly #core = new Core(Math.random)
+  readonly #expiry = new ExpiryTimer(() => this.store.conversations(), () => this.#scheduleListSync(0))
   readonly #uploader: Uploader
   #events: CoreEvent[] = []
   /** Connections whose `opened` events are still queued, in order. */
@@ -112,6 +114,7 @@ export class Engine {
   async stop(): Promise<void> {
     this.#stopped = true
     this.#backup.stop()
+    this.#expiry.stop()
     clearTimeout(this.#timer)
     clearTimeout(this.#listTimer)
     this.#uploader.stop()
@@ -192,6 +195,7 @@ export class Engine {
     const heads = entries.flatMap((entry) => (entry.type === 'heads' ? entry.heads : []))
     if (heads.length > 0) void this.#onChannelHeads(heads).catch((error: unknown) => this.listener.onError(error))
     else if (result?.updates.some(({ type, event }) => type === 'conversation' && event.type === 'added')) void this.#syncList()
+    if (result?.updates.some(setsGroupRetention)) this.#expiry.onRetentionChanged()
     for (const action of actions) this.#execute(action)
     for (const request of requests) void this.#runKeyRequest(request)
     if (entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) || events.some((event) => event.kind === 'uploaded')) this.#outboxDirty = true
@@ -411,6 +415,7 @@ export class Engine {
       this.#checkListed(all, complete)
       const rows = await this.store.conversations()
       void this.#fetchRoles(rows)
+      this.#expiry.onListFetched(rows)
       // Confirm reads that happened offline, possibly in a tab that has since closed.
       const local = new Map(rows.map((row) => [row.id, row.read]))
       for (const { id, read } of all) {
@@ -434,6 +439,10 @@ export class Engine {
 }
 
 const KEYS_PENDING = localProblem('keys_pending', 'The conversation keys are being updated.', { retryable: true })
+
+function setsGroupRetention({ type, event }: StoreUpdate): boolean {
+  return type === 'conversation' && event.change?.what.kind === 'retention' && event.conversation.kind !== 'direct'
+}
 
 /** Returns the conversations in which a record shows that `me` is a member, possibly a new one. */
 function joinedConversations(entry: StoreRecord, me: string): ConversationId[] {

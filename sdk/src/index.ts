@@ -9,6 +9,7 @@ export { isEncryptedFile, mediaInfo, type FileToSend, type MediaInfo } from './f
 export { canRecordVoice, recordVoice, type VoiceRecording } from './files/voice.js'
 export { canForward, isForwarded, type ForwardOptions } from './forward.js'
 export { direct, group, isValidId, type ConversationId, type Peer } from './ids.js'
+export type { Invitation, InvitationPreview, Invitations } from './invitations.js'
 export { mentionAt, MENTIONS_MAX } from './mentions.js'
 export { AVATAR_BYTES_MAX, type FoundUsers, type Profiles } from './profiles/profiles.js'
 export type { PushWorker } from './push-subscription.js'

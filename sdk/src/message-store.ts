@@ -8,7 +8,7 @@ import { messageEntryId, queueDelete, queuePut, updateActiveBackup } from './bac
 import type { ConversationId } from './ids.js'
 import { isControl, isUndecrypted, isUnread, mergeCopies, type Conversation, type Message, type Relation } from './records.js'
 import { indexRelation, unindexRelation, withLatestRelation, withRelations } from './relations.js'
-import { between, CHUNK_ROWS, keyOf, numbered, type Position, type Tables } from './tables.js'
+import { between, cacheKey, CHUNK_ROWS, keyOf, numbered, type Position, type Tables } from './tables.js'
 import { decodeBody } from './wire.js'
 
 /** Merges a message with its stored copy and returns the result. `body` is set if it was just decrypted or sent. */
@@ -78,9 +78,14 @@ export async function onDeleted(tx: Tables, position: Position, old: Message | u
     await dropPlaintext(tx, position)
   }
   await dropRelations(tx, conversation, seq, seq + 1)
+  if (old) await dropCachedFiles(tx, old)
   if (!old?.relation) return
   await unindexRelation(tx, old, old.relation)
   await refoldTarget(tx, await tx.messages.get(numbered(conversation, old.relation.seq)), old.relation, old.sender)
+}
+
+async function dropCachedFiles(tx: Tables, { uris }: Message): Promise<void> {
+  for (const uri of uris) await tx.files.delete(cacheKey(uri))
 }
 
 async function dropPlaintext(tx: Tables, position: Position): Promise<void> {
@@ -103,6 +108,7 @@ export async function expireBefore(tx: Tables, id: ConversationId, first: number
   if (first <= 1) return
   await dropRelations(tx, id, 0, first)
   for (const table of [tx.plaintexts, tx.undecrypted]) await table.forEach(between(id, 0, first), (row) => dropPlaintext(tx, row))
+  await tx.messages.forEach(between(id, 0, first), (message) => dropCachedFiles(tx, message))
   await tx.messages.delete(between(id, 0, first))
 }
 

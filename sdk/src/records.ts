@@ -7,6 +7,7 @@
 import type { Problem } from './errors.js'
 import type { MediaInfo } from './files/uri.js'
 import type { ConversationId, Peer } from './ids.js'
+import type { Role } from './types.js'
 
 /** The application's own data: a JSON object. */
 export type CustomData = Record<string, unknown>
@@ -115,6 +116,8 @@ export interface Message {
   /** Greater than 0 if it was edited. */
   edits: number
   deleted: boolean
+  /** The owner or admin who deleted another member's message. Only a device that had the message knows this. */
+  deletedBy?: string | undefined
   reactions: Reaction[]
   encryption?: EncryptionStatus
   /** Of a handshake: the devices that it added, apart from this one. Announce them to the user. */
@@ -141,10 +144,14 @@ export interface Conversation {
   kind: 'direct' | 'group' | 'channel'
   /** The group's name, or the other user's id. */
   title: string
-  /** Nobody is notified of joins in a channel, so its count is that of the last list fetch. */
+  /** Nobody is notified of joins in a channel, so its count is that of the last list fetch or `getGroup`. */
   memberCount: number
   /** False in a channel, unless this user is known to be an owner or admin. */
   canPost: boolean
+  /** This user's role. In a group, it is unknown until `getGroup` is called or the role changes. */
+  role?: Role | undefined
+  /** The seconds after which messages expire; absent if they are kept. */
+  retention?: number | undefined
   custom?: CustomData | undefined
   /** The first visible sequence number. Earlier messages expired or predate this user's joining. */
   first: number
@@ -189,7 +196,7 @@ export interface Conversation {
   headAt?: number | undefined
   /** @internal The channel's position at the last head that skipped changes. */
   skipped?: { seq: number; change: number } | undefined
-  /** @internal `canPost` reflects the channel's changes up to this number. */
+  /** @internal `role` and `canPost` reflect the changes up to this number. */
   roleAsOf?: number | undefined
 }
 
@@ -311,7 +318,7 @@ export function withRead(old: Conversation, seq: number): Conversation {
 }
 
 function withKind(old: Conversation, kind: Conversation['kind']): Conversation {
-  return old.kind === kind ? old : { ...old, kind, canPost: kind !== 'channel' }
+  return old.kind === kind ? old : { ...old, kind, canPost: kind !== 'channel' || (old.role ?? 'member') !== 'member' }
 }
 
 /** Moves a channel to its head. The messages in between are unknown, so all of them count as unread. */
@@ -320,6 +327,12 @@ export function withHead(old: Conversation, head: ChannelHead, now: number): Con
   const next = { ...withKind(old, 'channel'), last: Math.max(old.last, head.last), unread: old.unread + added, left: false, headAt: now }
   if (head.lastChange === old.changes) return withRead(next, head.read)
   return withRead({ ...next, changes: head.lastChange, lastMessage: undefined, skipped: { seq: head.last, change: head.lastChange } }, head.read)
+}
+
+/** Sets this user's role, as it was after the change `asOf`, unless a later one is known. */
+export function withRole(old: Conversation, role: Role, asOf: number): Conversation {
+  if (asOf < (old.roleAsOf ?? 0)) return old
+  return { ...old, role, roleAsOf: asOf, canPost: old.kind !== 'channel' || role !== 'member' }
 }
 
 /** @internal Whether this user's role in a channel has to be fetched: it is unknown, or a skipped change may have set it. */
@@ -335,11 +348,13 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   // A channel's changes are not sent again, so nothing would correct an outdated preview.
   const lacksChanges = listed.kind === 'channel' && listed.changes < old.changes
   const isBehind = listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
+  const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
   return {
     ...withKind(old, listed.kind),
     peer: listed.peer, title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
+    retention: listed.changes < old.changes ? old.retention : listed.retention,
     last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
-    lastMessage: isBehind ? old.lastMessage : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
+    lastMessage: isBehind ? unexpired : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
     encrypted: old.encrypted || listed.encrypted,
     read: Math.max(old.read, listed.read), unread: ahead ? old.unread : listed.unread,
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll), readByAll: Math.max(old.readByAll, listed.readByAll),
@@ -396,9 +411,14 @@ export function withPendingOps(old: Message, ops: MessageOp[], me: string): Mess
 /** Applies a change to a message. Returns `old` if the change does not affect it. */
 export function withChange(old: Message, change: Change): Message {
   const { what } = change
-  if (!('seq' in what) || what.seq !== old.seq || old.deleted) return old
+  if (!('seq' in what) || what.seq !== old.seq) return old
+  const byAdmin = what.kind === 'deleted' && change.by !== old.sender && !old.deletedBy ? { deletedBy: change.by } : undefined
+  // The list or a page can show the deletion before its change arrives.
+  if (old.deleted) return byAdmin ? { ...old, ...byAdmin } : old
   if (what.kind === 'edited') return what.text === undefined ? old : { ...old, text: what.text, edits: old.edits + 1 }
-  if (what.kind === 'deleted') return { ...old, text: '', custom: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], deleted: true }
+  if (what.kind === 'deleted') {
+    return { ...old, ...byAdmin, text: '', custom: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], deleted: true }
+  }
   const others = old.reactions.filter((reaction) => reaction.user !== change.by)
   return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
 }

@@ -443,6 +443,7 @@ interface JsonMessage {
   reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object; silent?: boolean }
 }
 interface JsonConversation {
+  retention?: { days?: number; seconds?: number } | null
   conversationId: string; kind: Conversation['kind']; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
   encrypted?: boolean; lastSequence: number; lastChange: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
   unreadable?: SeqRange[]
@@ -473,6 +474,7 @@ function toConversation(entry: JsonConversation, me: string): Conversation {
   const row = newConversation(entry.conversationId, { kind: entry.kind === 'direct' ? 'direct' : 'group', name: entry.userId ?? entry.groupId ?? '' })
   return {
     ...row, kind: entry.kind, changes: entry.lastChange, title: entry.name || row.peer.name, memberCount: entry.memberCount ?? 2, custom: entry.custom, muted: entry.muted, last: entry.lastSequence,
+    retention: entry.retention?.days ? entry.retention.days * 86_400 : entry.retention?.seconds,
     at: Date.parse(entry.lastActivity), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}), read: entry.read, unread: entry.unread,
     deliveredToAll: own?.delivered ? own.sequence : 0, readByAll: own?.read ? own.sequence : 0, first: entry.expiredUpTo + 1, encrypted: entry.encrypted ?? false,
     unreadable: entry.unreadable,

@@ -7,7 +7,6 @@ import { activeBackup } from './backup/queue.js'
 import { BackupStore } from './backup/store.js'
 import type { StoreRecord } from './core.js'
 import { invalid, localProblem, SynodError } from './errors.js'
-import { attachmentUri, fileKey } from './files/uri.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
 import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
 import { ProfileStore } from './profiles/store.js'
@@ -16,14 +15,15 @@ import { unreadableRanges } from './receipts.js'
 import {
   CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
   withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
-  type SeqRange,
+  type SeqRange, withRole,
 } from './records.js'
 import { toRelation } from './relations.js'
 import type { ClientStorage } from './storage/storage.js'
 import {
-  ALL_KEYS, between, messageChunk, numbered, openTables, type EncryptionRequest, type RunTransaction, type Session, type StoreUpdate, type Tables,
+  ALL_KEYS, between, cacheKey, messageChunk, numbered, openTables, type EncryptionRequest, type MetaLists,
+  type RunTransaction, type Session, type StoreUpdate, type Tables,
 } from './tables.js'
-import type { Group } from './types.js'
+import type { Group, Role } from './types.js'
 import { ContactStore, refreshPause } from './verification.js'
 import { encodeBody } from './wire.js'
 
@@ -37,8 +37,8 @@ const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'r
 const FILES_MAX = 200
 /** Upper bound on how far the cluster's conversation list lags behind. */
 const LIST_LAG_MS = 60_000
-/** The `role` of a change that makes someone a plain member. */
-const MEMBER_ROLE = 1
+/** By the `role` of a change. */
+const ROLES: Record<number, Role> = { 1: 'member', 2: 'admin', 3: 'owner' }
 
 export class Store {
   readonly #run: RunTransaction = (mode, body) => this.storage.transaction(mode, (tx) => body(openTables(tx)))
@@ -199,7 +199,7 @@ export class Store {
   }
 
   /** Records what this device did to a conversation, ahead of the cluster's list. */
-  update(id: ConversationId, fields: Pick<Partial<Conversation>, 'left' | 'muted' | 'roleAsOf'>): Promise<void> {
+  update(id: ConversationId, fields: Pick<Partial<Conversation>, 'left' | 'memberCount' | 'muted' | 'retention' | 'role' | 'roleAsOf'>): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
   }
 
@@ -208,13 +208,24 @@ export class Store {
     return this.#run('write', async (tx) => tx.conversations.put(withListed((await tx.conversations.get(row.id)) ?? row, row)))
   }
 
-  /** Records this user's role in a channel, which was fetched after the change `asOf`, unless a later one is known. */
+  /** Records this user's role, which was fetched after the change `asOf`, unless a later one is known. */
   saveRole(id: ConversationId, { role, name, memberCount }: Pick<Group, 'role' | 'name' | 'memberCount'>, asOf: number): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => {
       if (asOf < (old.roleAsOf ?? 0)) return old
       // A head can arrive before its channel is in the list.
-      return { ...old, canPost: role !== 'member', roleAsOf: asOf, ...(!old.listed && { title: name || old.title, memberCount }) }
+      return { ...withRole(old, role, asOf), ...(!old.listed && { title: name || old.title, memberCount }) }
     }))
+  }
+
+  async list<Name extends keyof MetaLists>(name: Name): Promise<MetaLists[Name]> {
+    return (await this.#run('read', (tx) => tx.meta.get(name))) ?? []
+  }
+
+  /** Has no effect after the data was erased, so that a late response leaves nothing behind. */
+  updateList<Name extends keyof MetaLists>(name: Name, modify: (old: MetaLists[Name]) => MetaLists[Name]): Promise<void> {
+    return this.#run('write', async (tx) => {
+      if (await tx.meta.get('owner')) await tx.meta.put<keyof MetaLists>(name, modify((await tx.meta.get(name)) ?? []))
+    })
   }
 
   saveDraft(id: ConversationId, peer: Peer, draft: string): Promise<void> {
@@ -286,9 +297,6 @@ export class Store {
   }
 }
 
-/** Includes the key, so that a message that names an asset with a wrong one cannot replace its contents. */
-function cacheKey(uri: string): string { return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {}) }
-
 async function cacheFile(tx: Tables, uri: string, blob: Blob, at: number): Promise<void> {
   await tx.files.put({ uri: cacheKey(uri), blob, at })
   for (const old of (await tx.files.getAll()).sort((a, b) => b.at - a.at).slice(FILES_MAX)) await tx.files.delete(old.uri)
@@ -347,13 +355,13 @@ async function applyFailed(tx: Tables, { id, problem }: Extract<StoreRecord, { t
   if (message.relation) return tx.outbox.delete(id) // Like any refused operation, it is not kept for a retry.
   await tx.outbox.put({ ...message, failed: problem })
   // Leaving and joining again resets a role without a change.
-  if (problem.code === 'posting_not_allowed') await updateConversation(tx, message.conversation, (old) => ({ ...old, canPost: false, roleAsOf: undefined }))
+  if (problem.code === 'posting_not_allowed') await updateConversation(tx, message.conversation, (old) => ({ ...old, canPost: false, role: undefined, roleAsOf: undefined }))
 }
 
 async function applyLeft(tx: Tables, id: ConversationId): Promise<void> {
   const row = await tx.conversations.get(id)
   if (!row || row.left) return
-  const conversation = { ...row, left: true, roleAsOf: undefined }
+  const conversation = { ...row, left: true, role: undefined, roleAsOf: undefined }
   await tx.conversations.put(conversation)
   tx.updates.push({ type: 'conversation', event: { type: 'left', conversation } })
 }
@@ -490,7 +498,8 @@ async function applyChange(tx: Tables, change: Change, me: string): Promise<void
     await tx.changes.put(change)
     if (row) {
       const changed = withGroupChange(row, change, me)
-      if (row.kind === 'channel') await tx.conversations.put(changed) // A group's row is updated from the list.
+      // A group's title is updated from the list.
+      await tx.conversations.put(row.kind === 'channel' ? changed : { ...changed, title: row.title })
       tx.updates.push({ type: 'conversation', event: { type: 'changed', conversation: changed, change } })
     }
   }
@@ -503,7 +512,8 @@ function advanceChanges(tx: Tables, { conversation, number }: Change): Promise<v
 
 function withGroupChange(old: Conversation, { what, number }: Change, me: string): Conversation {
   if (what.kind === 'renamed') return { ...old, title: what.name }
-  return old.kind === 'channel' && what.kind === 'role' && what.member === me ? { ...old, canPost: what.role > MEMBER_ROLE, roleAsOf: number } : old
+  if (what.kind === 'retention') return { ...old, retention: what.seconds || undefined }
+  return what.kind === 'role' && what.member === me ? withRole(old, ROLES[what.role] ?? 'member', number) : old
 }
 
 async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string): Promise<void> {

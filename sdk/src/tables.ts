@@ -2,7 +2,9 @@
 
 import type { BackupState, QueuedEntry } from './backup/queue.js'
 import type { Problem } from './errors.js'
+import { attachmentUri, fileKey } from './files/uri.js'
 import type { ConversationId, Peer } from './ids.js'
+import type { Invitation } from './invitations.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
 import type { ProfileRow } from './profiles/store.js'
 import type { Change, Conversation, Message, MessageOp, OutgoingMessage } from './records.js'
@@ -35,8 +37,16 @@ export interface Position { conversation: ConversationId; seq: number }
  */
 export interface Plaintext extends Position { sender: string; messageId: string; body: Uint8Array; backedUpTo?: string }
 
+/** The rows of the table `meta` that are short lists. */
+export interface MetaLists {
+  /** The invitations that this device created, newest first. */
+  invitations: Invitation[]
+  /** The ids of the users whom this user has blocked, sorted. */
+  blocked: string[]
+}
+
 /** The rows of the table `meta`. */
-interface Meta {
+interface Meta extends MetaLists {
   session: Session
   /** The user whose data is stored. */
   owner: string
@@ -62,6 +72,12 @@ export function numbered(id: string, number: number): string { return `${id}/${n
 export function between(id: string, from: number, to: number): KeyRange { return { from: numbered(id, from), to: numbered(id, to) } }
 
 export function keyOf({ conversation, seq }: Position): string { return numbered(conversation, seq) }
+
+/**
+ * Returns a cached file's key. It includes the decryption key,
+ * so that a message that names an asset with a wrong one cannot replace its contents.
+ */
+export function cacheKey(uri: string): string { return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {}) }
 
 function openTable<Row>(tx: Transaction, name: Table, keyOfRow: (row: Row) => string) {
   const getAll = (range = ALL_KEYS, limit?: number) => tx.scan(name, range, limit) as Promise<Row[]>

@@ -255,6 +255,10 @@ export interface Group {
 }
 /** Members in ascending order of their ids. `next` is the `after` of the next page; null at the end. */
 export interface MemberPage { members: Member[]; next: string | null }
+/** The ids of banned users, in ascending order. `next` is as in `MemberPage`. */
+export interface BanPage { users: string[]; next: string | null }
+/** `users` are the ids of the blocked users, sorted. */
+export interface BlockList { users: string[]; loading: boolean }
 /** A public profile. `displayName` may be empty. `avatar` is the version of the image, and absent without one. */
 export interface User { userId: string; displayName: string; avatar?: string | undefined; custom?: CustomData }
 /** A session of this user. Its times are in RFC 3339. */

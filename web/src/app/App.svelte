@@ -6,6 +6,7 @@
   import { untrack } from 'svelte'
   import type { Chat } from './chat.svelte'
   import { formatProblem } from './format'
+  import JoinDialog from './invitations/JoinDialog.svelte'
   import Sidebar from './sidebar/Sidebar.svelte'
   import SignIn from './account/SignIn.svelte'
   import ConversationView from './conversation/ConversationView.svelte'
@@ -36,6 +37,7 @@
       {/if}
     </div>
   </main>
+  {#if chat.invitation}{#key chat.invitation}<JoinDialog {chat} token={chat.invitation} />{/key}{/if}
 {:else}
   {#key chat.owner}<SignIn {chat} />{/key}
 {/if}

@@ -8,6 +8,7 @@ import {
 import { timeline, type TimelineItem } from './conversation/timeline'
 import { formatProblem, messageSummary } from './format'
 import { t } from './i18n'
+import { invitationToken } from './invitations/link'
 import { People } from './people/people.svelte'
 
 /** The most messages rendered at a time. Distant ones are dropped and reloaded on demand. */
@@ -31,6 +32,13 @@ export class Chat {
   presence = $state.raw<Record<string, Presence | undefined>>({})
   /** By conversation. */
   readonly typing = new SvelteMap<string, string>()
+  /** The ids of the blocked users. */
+  blocked = $state.raw<string[]>([])
+  /** The token of the invitation link that the page was opened with. */
+  invitation = $state('')
+  /** What the user has yet to confirm. */
+  asking = $state.raw<{ action: 'delete' | 'report'; message: Message } | undefined>()
+  accountDeleted = $state(false)
   /** Text for screen readers. */
   announcement = $state('')
   readBefore = $state(0)
@@ -66,6 +74,7 @@ export class Chat {
       this.#watchPresence()
       resolve()
     }))
+    client.blocks.subscribe(({ users }) => { this.blocked = users })
     client.on('session', () => this.#onSession())
     client.on('connection', (state) => this.#onConnection(state))
     client.on('message', ({ message, own }) => { if (!own) this.#announce(message) })
@@ -81,6 +90,7 @@ export class Chat {
 
   #onSession(): void {
     this.me = this.client.userId ?? ''
+    if (this.me) this.accountDeleted = false
     this.owner = this.me ? '' : (this.client.lastUserId ?? '')
     this.#openFromUrl()
   }
@@ -95,7 +105,11 @@ export class Chat {
     clearTimeout(this.#offlineTimer)
     this.#offlineTimer = undefined
     this.showOffline = false
+    this.refreshBlocked()
   }
+
+  /** Picks up the blocks of the user's other devices. After a failure, the stored list applies. */
+  refreshBlocked(): void { this.client.blockedUsers().catch(() => {}) }
 
   #watchPresence(): void {
     const users = this.conversations.filter(({ peer }) => peer.kind === 'direct' && peer.name !== this.me).slice(0, WATCHED_MAX).map(({ peer }) => peer.name).sort()
@@ -127,9 +141,11 @@ export class Chat {
   /** Returns the text in which a search for a conversation looks. Reactive. */
   searchableTitleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.labelOf(peer.name) : title }
 
-  /** Opens a conversation through the URL fragment, so that the back button works. */
-  show(peer: Peer | undefined): void {
-    location.hash = peer ? `${peer.kind === 'group' ? '+' : '@'}${encodeURIComponent(peer.name)}` : ''
+  /** Opens a conversation through the URL fragment, so that the back button works. `replace` drops the current URL. */
+  show(peer: Peer | undefined, { replace = false } = {}): void {
+    const hash = peer ? `${peer.kind === 'group' ? '+' : '@'}${encodeURIComponent(peer.name)}` : ''
+    if (replace) location.replace(`#${hash}`)
+    else location.hash = hash
   }
 
   /** Opens a conversation at a message, fetching its surroundings if needed. */
@@ -149,6 +165,7 @@ export class Chat {
   }
 
   #openFromUrl(): void {
+    this.invitation = invitationToken(location.hash)
     const peer = this.me ? parsePeer(location.hash) : undefined
     const id = peer && this.client.conversationId(peer)
     if (this.#opened?.id === id) return
@@ -179,13 +196,13 @@ export class Chat {
     else if ((this.view?.messages.length ?? 0) < SHOWN_MAX) this.loadOlder()
   }
 
-  /** Runs a call. Returns an error message for display, or an empty string on success. */
-  async attempt(call: () => Promise<unknown>): Promise<string> {
+  /** Runs a call. Returns an error message for display, or an empty string on success. `texts` has the caller's own, by code. */
+  async attempt(call: () => Promise<unknown>, texts: Record<string, string> = {}): Promise<string> {
     try {
       await call()
       return ''
     } catch (error) {
-      return error instanceof SynodError ? formatProblem(error.problem) : String(error)
+      return error instanceof SynodError ? (texts[error.code] ?? formatProblem(error.problem)) : String(error)
     }
   }
 

@@ -47,7 +47,7 @@
 </Sheet>
 
 <style>
-  form { display: grid; gap: 0.9rem; overflow-wrap: anywhere; }
+  form { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.9rem; overflow-wrap: anywhere; }
   div { display: flex; flex-wrap: wrap; justify-content: flex-end; gap: 0.5rem; }
   .bad { border: 1px solid currentColor; font-weight: 600; }
 </style>

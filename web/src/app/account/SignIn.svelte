@@ -41,6 +41,8 @@
   <form onsubmit={submit}>
     <img src="/icon.svg" alt="" width="56" height="56" />
     <h1>{registering ? t('signIn.register') : t('signIn.title')}</h1>
+    {#if chat.invitation}<p role="status">{t('join.signIn')}</p>{/if}
+    {#if chat.accountDeleted}<p role="status">{t('deleteAccount.done')}</p>{/if}
     {#if chat.owner && !registering}
       <p class="soft" role="status">{t('signIn.signedOut', { name: chat.owner })}</p>
     {/if}

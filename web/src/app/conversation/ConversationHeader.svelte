@@ -18,7 +18,7 @@
   const subtitle = $derived.by(() => {
     if (chat.showOffline) return t('header.offline')
     if (typist) return peer.kind === 'group' ? t('header.memberTyping', { name: chat.nameOf(typist) }) : t('header.typing')
-    if (peer.kind === 'group') return t('header.members', { count: conversation.memberCount })
+    if (peer.kind === 'group') return t('header.members', { kind: conversation.kind, count: conversation.memberCount })
     return chat.online ? formatPresence(chat.presence[peer.name]) : ''
   })
 </script>
@@ -41,7 +41,7 @@
   {/if}
 </header>
 {#if dialog === 'encryption'}<Encryption {chat} {conversation} {close} />{/if}
-{#if dialog === 'details'}<ConversationDetails {chat} {conversation} {close} />{/if}
+{#if dialog === 'details' && !conversation.left}<ConversationDetails {chat} {conversation} {close} />{/if}
 
 <style>
   /* Fixed height, so that the log does not shift when the second line appears. */

@@ -1,9 +1,11 @@
 <!-- One conversation: header, message log and composer. -->
 <script lang="ts">
   import type { Conversation, Message } from '@synod/sdk'
+  import BlockedNotice from '../moderation/BlockedNotice.svelte'
   import type { Chat } from '../chat.svelte'
   import Composer from '../composer/Composer.svelte'
   import ConversationHeader from './ConversationHeader.svelte'
+  import MessageDialogs from '../moderation/MessageDialogs.svelte'
   import MessageLog from './MessageLog.svelte'
   import { t } from '../i18n'
 
@@ -22,13 +24,16 @@
   <MessageLog bind:this={log} {chat} {conversation} {reply} {edit} />
   {#if chat.notice}<p class="note problem" role="alert">{chat.notice}</p>{/if}
   {#if conversation.left}
-    <p class="note">{t('conversation.left')}</p>
+    <p class="composer-notice">{t('conversation.left')}</p>
   {:else if conversation.kind === 'channel' && !conversation.canPost}
-    <p class="note">{t('conversation.readOnly')}</p>
+    <p class="composer-notice">{t('conversation.readOnly')}</p>
+  {:else if conversation.kind === 'direct' && chat.blocked.includes(conversation.peer.name)}
+    <BlockedNotice {chat} user={conversation.peer.name} />
   {:else}
     <Composer bind:this={composer} {chat} {conversation} bind:replying bind:editing sent={() => log?.showNewest()} />
   {/if}
 </section>
+<MessageDialogs {chat} {conversation} />
 
 <style>
   section { position: relative; display: flex; flex-direction: column; min-height: 0; min-width: 0; }

@@ -36,6 +36,13 @@ test('a system message is a note, and a partial comes before pending messages', 
   expect(timeline(input({ messages, partials, pending: [pending('a', 'queued')] })).map((item) => item.kind)).toEqual(['day', 'note', 'message', 'partial', 'waiting'])
 })
 
+test('a direct message that was set to disappear leaves no placeholder', () => {
+  const period = (after: number, seconds: number) => ({ conversation: 'c', number: after, after, by: 'bob', at: 0, what: { kind: 'retention' as const, seconds } })
+  const messages = [1, 2, 3].map((seq) => message(seq, 'bob', { deleted: true }))
+  const items = timeline(input({ messages, changes: [period(1, 60), period(2, 0)] }))
+  expect(items.flatMap((item) => (item.kind === 'message' ? item.message.seq : []))).toEqual([1, 3])
+})
+
 test('no message id collides with the key of another item', () => {
   const ids = ['day 1', 'unread', 'at 1', 'at 7', 'id unread', 'unread']
   const messages = [message(1, 'bob'), ...ids.map((messageId, at) => message(at + 2, 'alice', { messageId })), message(8, 'bob')]

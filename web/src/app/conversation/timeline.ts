@@ -35,6 +35,7 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   let before: Message | undefined
   let marked = false
   for (const message of messages) {
+    if (message.deleted && wasSetToDisappear(message, input)) continue
     if (message.encryption === 'beginning') {
       const text = t('timeline.encrypted', { own: message.sender === me, actor: message.sender })
       items.push({ kind: 'note', key: `at ${message.seq}`, text })
@@ -74,6 +75,13 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     items.push({ kind: 'waiting', key: keyOf(message.messageId), message, state, repliedTo: bySeq.get(message.replyTo) })
   }
   return items
+}
+
+/** A direct conversation's messages expire as deletions, which must not pile up as placeholders. */
+function wasSetToDisappear({ seq }: Message, { conversation, changes }: TimelineInput): boolean {
+  if (conversation.kind !== 'direct') return false
+  const periods = changes.flatMap(({ after, what }) => (what.kind === 'retention' ? { after, seconds: what.seconds } : []))
+  return periods.length > 0 ? !!periods.findLast(({ after }) => after < seq)?.seconds : !!conversation.retention
 }
 
 /** A sender chooses its ids freely: the prefix keeps them apart from all other keys. */

@@ -1,23 +1,19 @@
-<!-- The other user of a direct conversation. -->
+<!-- The other user of a direct conversation. The dialog's title is their display name. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
   import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
-  import Section from '../../ui/Section.svelte'
   import { formatPresence } from '../format'
-  import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
-  const { name } = $derived(conversation.peer)
+  const user = $derived(conversation.peer.name)
 </script>
 
-<Section title={t('contact.title')}>
-  <div>
-    <Avatar name={conversation.title} />
-    <p class="cut"><bdi>{name}</bdi><br /><span class="small soft">{chat.online ? formatPresence(chat.presence[name]) : ''}</span></p>
-  </div>
-</Section>
+<div>
+  <Avatar {user} size="large" />
+  <p><bdi dir="ltr">@{user}</bdi><br /><span class="small soft">{chat.online ? formatPresence(chat.presence[user]) : ''}</span></p>
+</div>
 
 <style>
-  div { display: flex; align-items: center; gap: 0.8rem; }
+  div { display: flex; align-items: center; gap: 0.8rem; margin-bottom: 0.8rem; overflow-wrap: anywhere; }
 </style>

@@ -1,10 +1,13 @@
 <!-- Dialog with the details of a direct conversation, group or channel. A subject is a `SheetPage`, or a short `Section` of the overview. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
+  import BlockSection from '../moderation/BlockSection.svelte'
   import type { Chat } from '../chat.svelte'
   import ContactSection from './ContactSection.svelte'
   import GroupSection from './GroupSection.svelte'
+  import LeaveSection from './LeaveSection.svelte'
   import PagedSheet from '../../ui/PagedSheet.svelte'
+  import RetentionPage from './RetentionPage.svelte'
   import { t } from '../i18n'
 
   const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
@@ -14,9 +17,14 @@
   {#if conversation.peer.kind === 'direct'}
     <ContactSection {chat} {conversation} />
   {:else}
-    <GroupSection {chat} {conversation} {close} />
+    <GroupSection {chat} {conversation} />
   {/if}
 
-  <!-- Subjects of every kind of conversation. -->
+  <RetentionPage {chat} {conversation} />
 
+  {#if conversation.peer.kind === 'group'}
+    <LeaveSection {chat} {conversation} />
+  {:else if conversation.peer.name !== chat.me}
+    <BlockSection {chat} user={conversation.peer.name} />
+  {/if}
 </PagedSheet>

@@ -1,82 +1,59 @@
-<!-- The name, members and roles of a group or channel. Offers only the actions that the user may take. -->
+<!-- The overview of a group or channel, and its pages. Offers only what the user's role allows. -->
 <script lang="ts">
-  import type { Conversation, Group, Role } from '@synod/sdk'
+  import type { Conversation, Group } from '@synod/sdk'
+  import Avatar from '../common/Avatar.svelte'
+  import BansPage from './BansPage.svelte'
   import type { Chat } from '../chat.svelte'
-  import { NAME_LENGTH_MAX } from '../format'
-  import Section from '../../ui/Section.svelte'
+  import InvitationsPage from '../invitations/InvitationsPage.svelte'
+  import MembersPage from './MembersPage.svelte'
+  import RenamePage from './RenamePage.svelte'
+  import SheetPage from '../../ui/SheetPage.svelte'
+  import { formatNumber } from '../format'
   import { t } from '../i18n'
 
-  const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
-  const ROLES: Role[] = ['member', 'admin', 'owner']
-  const name = $derived(conversation.peer.name)
-  const { client } = $derived(chat)
-  let group = $state.raw<Group | undefined>()
-  let title = $state('')
-  let newcomers = $state('')
+  const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
+  const { id, kind, role, memberCount } = $derived(conversation)
+  const groupId = $derived(conversation.peer.name)
+  const canManage = $derived(role === 'owner' || role === 'admin')
+  const listsEverybody = $derived(kind === 'group' || canManage)
+  let group = $state.raw<Group>()
   let problem = $state('')
-  const ownRole = $derived<Role>(group?.role ?? 'member')
-  const canManage = $derived(ownRole !== 'member')
+  let loads = 0
 
-  async function runAndReload(call: () => Promise<unknown>) {
-    problem = await chat.attempt(async () => {
-      await call()
-      group = await client.getGroup(name)
-      title = group.name
+  async function reload() {
+    const load = (loads += 1)
+    const failure = await chat.attempt(async () => {
+      const found = await chat.client.getGroup(groupId)
+      if (load === loads) group = found
     })
+    if (load === loads) problem = failure
   }
-  async function leave() {
-    problem = await chat.attempt(() => client.leaveGroup(name))
-    if (!problem) { close(); chat.show(undefined) }
-  }
-  async function add(event: SubmitEvent) {
-    event.preventDefault()
-    await runAndReload(() => client.addMembers(name, newcomers.split(/[\s,;]+/).filter(Boolean)))
-    if (!problem) newcomers = ''
-  }
-  async function rename(event: SubmitEvent) {
-    event.preventDefault()
-    await runAndReload(() => client.renameGroup(name, title.trim()))
-  }
-  void runAndReload(() => Promise.resolve())
+  $effect(() => {
+    void chat.online // Try again after a reconnect.
+    void reload()
+    return chat.client.on('conversation', (event) => { if (event.type === 'changed' && event.conversation.id === id) void reload() })
+  })
 </script>
 
-<Section title={t('group.title')}>
-  {#if canManage}
-    <form onsubmit={rename}>
-      <label class="sr-only" for="group-name">{t('group.name')}</label>
-      <input id="group-name" bind:value={title} maxlength={NAME_LENGTH_MAX} required />
-      <button disabled={title.trim() === group?.name}>{t('group.rename')}</button>
-    </form>
-    <form onsubmit={add}>
-      <label class="sr-only" for="newcomers">{t('group.newMembers')}</label>
-      <input id="newcomers" bind:value={newcomers} placeholder={t('group.newMembersPlaceholder')} autocapitalize="none" spellcheck="false" required />
-      <button>{t('group.add')}</button>
-    </form>
-  {/if}
-  {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
-  {#if group?.kind === 'channel'}<p class="small soft">{t('group.channelMembers', { count: group.memberCount })}</p>{/if}
-  <ul>
-    {#each group?.members ?? [] as { userId, role } (userId)}
-      <li>
-        <bdi class="cut">{userId === chat.me ? t('group.you') : userId}</bdi>
-        {#if ownRole === 'owner' && userId !== chat.me}
-          <select value={role} onchange={(event) => runAndReload(() => client.setRole(name, userId, event.currentTarget.value as Role))} aria-label={t('group.roleOf', { name: userId })}>
-            {#each ROLES as option (option)}<option value={option}>{t(`group.roleOption.${option}`)}</option>{/each}
-          </select>
-        {:else}<span class="small soft">{t(`group.role.${role}`)}</span>{/if}
-        {#if userId !== chat.me && (ownRole === 'owner' || (canManage && role === 'member'))}
-          <button class="bad" onclick={() => runAndReload(() => client.removeMember(name, userId))} aria-label={t('group.removeMember', { name: userId })}>{t('group.remove')}</button>
-        {/if}
-      </li>
-    {/each}
-  </ul>
-  <button class="bad" onclick={leave}>{conversation.kind === 'channel' ? t('group.leaveChannel') : t('group.leave')}</button>
-</Section>
+<div class="about">
+  <Avatar name={conversation.title} group size="large" />
+  <p>
+    {t('group.summary', { kind, count: group?.memberCount ?? memberCount })}
+    {#if role}<br /><span class="small soft">{t(`group.own.${role}`, { kind })}</span>{/if}
+  </p>
+</div>
+{#if problem}<p class="problem" role="alert">{problem}</p>{/if}
+
+<SheetPage title={listsEverybody ? t('members.title') : t('members.admins')} icon="people"
+  value={listsEverybody ? formatNumber(group?.memberCount ?? memberCount) : ''}>
+  {#if group}<MembersPage {chat} {group} {reload} />{:else}<p class="soft">{problem || t('log.loading')}</p>{/if}
+</SheetPage>
+{#if canManage}
+  <SheetPage title={t('invitations.title')} icon="invitation"><InvitationsPage {chat} {conversation} /></SheetPage>
+  <SheetPage title={t('bans.title')} icon="blocked"><BansPage {chat} {groupId} {reload} /></SheetPage>
+  <SheetPage title={t('rename.title')} icon="rename"><RenamePage {chat} {conversation} /></SheetPage>
+{/if}
 
 <style>
-  form { display: flex; gap: 0.5rem; }
-  input { flex: 1; min-width: 0; }
-  ul { display: grid; gap: 0.4rem; }
-  li { display: flex; align-items: center; gap: 0.6rem; min-height: 2.4rem; }
-  bdi { flex: 1; }
+  .about { display: flex; align-items: center; gap: 0.8rem; margin-bottom: 0.8rem; }
 </style>

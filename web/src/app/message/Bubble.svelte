@@ -40,7 +40,7 @@
       </button>
     {/if}
     {#if deleted}
-      <p class="soft">{t('bubble.deleted')}</p>
+      <p class="soft">{stored?.deletedBy ? t('deletion.byAdmin') : t('bubble.deleted')}</p>
     {:else if unreadable}
       <p class="soft sealed"><Icon name="lock" size={16} /> {t(`bubble.unreadable.${unreadable}`)}</p>
     {:else}

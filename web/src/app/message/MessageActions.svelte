@@ -8,6 +8,7 @@
   import type { Chat } from '../chat.svelte'
   import ForwardDialog from './ForwardDialog.svelte'
   import Icon from '../../ui/Icon.svelte'
+  import ModerationButtons from '../moderation/ModerationButtons.svelte'
   import { formatList, formatNumber, formatProblem } from '../format'
   import { t } from '../i18n'
 
@@ -22,7 +23,7 @@
   let isForwarding = $state(false)
   let more: HTMLButtonElement | undefined = $state()
   let tools: HTMLElement | undefined = $state()
-  const hasComposer = $derived(conversation.kind !== 'channel' || conversation.canPost)
+  const hasComposer = $derived(conversation.kind === 'direct' ? !chat.blocked.includes(conversation.peer.name) : conversation.canPost)
   const reactions = $derived.by(() => {
     const usersByReaction = new Map<string, string[]>()
     for (const { user, text } of stored?.reactions ?? []) usersByReaction.set(text, [...(usersByReaction.get(text) ?? []), user])
@@ -66,7 +67,7 @@
     {#if hasComposer}<button onclick={() => { open = false; reply(stored) }}>{t('actions.reply')}</button>{/if}
     {#if canForward(stored)}<button onclick={() => { open = false; more?.focus(); isForwarding = true }}>{t('actions.forward')}</button>{/if}
     {#if hasComposer && own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>{t('actions.edit')}</button>{/if}
-    {#if own}<button class="bad" onclick={() => finish(chat.client.delete(stored))}>{t('actions.delete')}</button>{/if}
+    <ModerationButtons {chat} {conversation} message={stored} closeMenu={() => { open = false; more?.focus() }} />
   </div>
 {/if}
 {#if isForwarding && stored && canForward(stored)}<ForwardDialog {chat} message={stored} close={() => { isForwarding = false }} />{/if}

@@ -1,32 +1,39 @@
 <!-- The account's privacy settings. -->
 <script lang="ts">
+  import type { Settings } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import { t } from '../i18n'
 
   const { chat }: { chat: Chat } = $props()
-  let hidden = $state(false)
-  let ready = $state(false)
+  const NAMES = ['hidePresence', 'hideRead'] as const
+  const id = $props.id()
+  let settings = $state<Settings>()
   let problem = $state('')
+  /** Changes are sent one after the other, so that the last click wins. */
+  let saving = Promise.resolve()
 
-  async function load() {
-    problem = await chat.attempt(async () => {
-      hidden = (await chat.client.getSettings()).hidePresence
-      ready = true
+  async function load() { problem = await chat.attempt(async () => { settings = await chat.client.getSettings() }) }
+  function save(name: keyof Settings, value: boolean) {
+    settings![name] = value
+    saving = saving.then(async () => {
+      problem = await chat.attempt(() => chat.client.updateSettings({ [name]: value }))
+      settings![name] = problem ? !value : value
     })
-  }
-  async function hide(value: boolean) {
-    hidden = value
-    ready = false
-    problem = await chat.attempt(() => chat.client.updateSettings({ hidePresence: value }))
-    if (problem) hidden = !value
-    ready = true
   }
   void load()
 </script>
 
-<label><input type="checkbox" bind:checked={() => hidden, hide} disabled={!ready} /> {t('privacy.hidePresence')}</label>
+{#each NAMES as name (name)}
+  <div>
+    <label class="choice">
+      <input type="checkbox" bind:checked={() => settings?.[name] ?? false, (value) => save(name, value)} disabled={!settings} aria-describedby="{id}-{name}" />
+      {t(`privacy.${name}`)}
+    </label>
+    <p id="{id}-{name}" class="small soft">{t(`privacy.about.${name}`)}</p>
+  </div>
+{/each}
 {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
 
 <style>
-  label { display: flex; align-items: center; gap: 0.6rem; }
+  div p { margin-inline-start: 1.7rem; }
 </style>

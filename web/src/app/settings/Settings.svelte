@@ -1,12 +1,16 @@
 <!-- Dialog with the settings of the account and of this browser. A subject is a `SheetPage`, or a short `Section` of the overview. -->
 <script lang="ts">
+  import BlockedList from '../moderation/BlockedList.svelte'
   import type { Chat } from '../chat.svelte'
+  import DeleteAccountSection from './DeleteAccountSection.svelte'
   import DevicesSection from './DevicesSection.svelte'
   import PagedSheet from '../../ui/PagedSheet.svelte'
+  import PasswordSection from './PasswordSection.svelte'
   import PrivacySection from './PrivacySection.svelte'
   import ProfileSection from './ProfileSection.svelte'
   import SheetPage from '../../ui/SheetPage.svelte'
   import SignOutSection from './SignOutSection.svelte'
+  import { formatNumber } from '../format'
   import { t } from '../i18n'
 
   const { chat, close }: { chat: Chat; close: () => void } = $props()
@@ -18,6 +22,10 @@
   <SheetPage title={t('devices.title')} icon="devices"><DevicesSection {chat} /></SheetPage>
 
   <SheetPage title={t('privacy.title')} icon="eye"><PrivacySection {chat} /></SheetPage>
+  <SheetPage title={t('block.title')} icon="blocked" value={chat.blocked.length > 0 ? formatNumber(chat.blocked.length) : ''}>
+    <BlockedList {chat} />
+  </SheetPage>
+  <SheetPage title={t('account.title')} icon="account"><PasswordSection {chat} /><DeleteAccountSection {chat} /></SheetPage>
 
   <SignOutSection {chat} />
 </PagedSheet>

@@ -2,6 +2,7 @@
 <script lang="ts">
   import type { Chat } from '../chat.svelte'
   import { NAME_LENGTH_MAX } from '../format'
+  import NewChannel from './NewChannel.svelte'
   import PeoplePicker from '../common/PeoplePicker.svelte'
   import Sheet from '../../ui/Sheet.svelte'
   import { t } from '../i18n'
@@ -10,6 +11,9 @@
   let people = $state<string[]>([])
   let title = $state('')
   let problem = $state('')
+  let sheet = $state<Sheet>()
+  /** This dialog closes before that of a channel opens, so that the focus later returns to the same button. */
+  let channel = $state<'wanted' | 'open'>()
   const isGroup = $derived(people.length > 1 || title.trim() !== '')
 
   async function submit(event: SubmitEvent) {
@@ -25,7 +29,7 @@
   }
 </script>
 
-<Sheet title={t('newConversation.title')} {close}>
+<Sheet bind:this={sheet} title={t('newConversation.title')} close={() => { if (channel) channel = 'open'; else close() }}>
   <form onsubmit={submit}>
     <PeoplePicker {chat} bind:selected={people} label={t('newConversation.participants')} />
     <label>{t('newConversation.groupName')}
@@ -33,8 +37,10 @@
     </label>
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
     <button class="main" disabled={people.length === 0}>{isGroup ? t('newConversation.createGroup') : t('newConversation.start')}</button>
+    <button type="button" onclick={() => { channel = 'wanted'; sheet?.dismiss() }}>{t('newChannel.title')}</button>
   </form>
 </Sheet>
+{#if channel === 'open'}<NewChannel {chat} {close} />{/if}
 
 <style>
   form, label { display: grid; gap: 0.3rem; }

@@ -150,20 +150,19 @@ scenario('removed members cannot read later messages, and added members can', as
   await bix.sees('for three')
   const members = async (act) => {
     await zed.page.getByRole('button', { name: 'Conversation details' }).click()
+    await zed.page.getByRole('button', { name: /^Members/ }).click()
     await act()
     await zed.page.getByRole('button', { name: 'Close' }).click()
   }
   await members(async () => {
-    await zed.page.getByRole('button', { name: 'Remove bix' }).click()
-    await zed.page.getByLabel('Role of bix').waitFor({ state: 'detached' })
+    await zed.page.getByRole('button', { name: 'Manage bix' }).click()
+    await zed.page.getByRole('button', { name: 'Remove' }).click()
+    await zed.page.getByRole('dialog', { name: 'Remove bix?' }).getByRole('button', { name: 'Remove' }).click()
+    await zed.page.getByRole('button', { name: 'Manage bix' }).waitFor({ state: 'detached' })
   })
   await abby.send('for two')
   await zed.sees('for two')
-  await members(async () => {
-    await zed.page.getByLabel('New members').fill('cyd')
-    await zed.page.getByRole('button', { name: 'Add', exact: true }).click()
-    await zed.page.getByLabel('Role of cyd').waitFor()
-  })
+  await members(() => zed.addMember('cyd'))
   await zed.send('for three again')
   await cyd.openGroup('Quiet')
   await cyd.sees('for three again')

@@ -88,12 +88,22 @@ export class Person {
   }
   async texts(page = this.page) { return page.locator('article .text').allTextContents() }
 
-  /** Clicks an entry of a message's action menu. */
+  /** Clicks an entry of a message's action menu, and confirms a deletion. */
   async clickAction(text, what) {
     const message = this.message(text).first()
     await message.hover()
     await message.getByRole('button', { name: 'Actions for this message' }).click()
     await message.getByRole('button', { name: what }).click()
+    if (what === 'Delete for everybody') await this.page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click()
+  }
+
+  /** Adds a user to the group whose member list is open. */
+  async addMember(name) {
+    await this.page.getByRole('button', { name: 'Add members' }).click()
+    await this.pick(name)
+    await this.page.getByRole('button', { name: 'Add', exact: true }).click()
+    await this.page.getByRole('dialog', { name: 'Add members' }).waitFor({ state: 'detached' })
+    await this.page.getByRole('button', { name: `Manage ${name}` }).waitFor()
   }
 
   /** Enables encryption in the open conversation, unless it is already on. */

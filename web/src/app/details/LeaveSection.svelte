@@ -1,0 +1,31 @@
+<!-- Leaves or deletes a group or channel, after asking. -->
+<script lang="ts">
+  import type { Conversation } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Confirm from '../../ui/Confirm.svelte'
+  import { t } from '../i18n'
+
+  const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
+  const { kind, title } = $derived(conversation)
+  let asking = $state<'leave' | 'delete'>()
+
+  function run(action: 'leave' | 'delete'): Promise<string> {
+    const [model, groupId] = [chat, conversation.peer.name]
+    return model.attempt(async () => {
+      await (action === 'leave' ? model.client.leaveGroup(groupId) : model.client.deleteGroup(groupId))
+      model.show(undefined)
+    }, action === 'leave' ? { not_allowed: t('leave.lastOwner') } : {})
+  }
+</script>
+
+<div class="sheet-actions">
+  <button class="bad" onclick={() => { asking = 'leave' }}>{t('leave.open.leave', { kind })}</button>
+  {#if conversation.role === 'owner'}<button class="bad" onclick={() => { asking = 'delete' }}>{t('leave.open.delete', { kind })}</button>{/if}
+</div>
+{#if asking}
+  {@const action = asking}
+  <Confirm title={t(`leave.ask.${action}`, { title })} action={t(`leave.action.${action}`)} confirm={() => run(action)}
+    close={() => { asking = undefined }}>
+    <p>{t(`leave.effect.${action}`, { kind })}</p>
+  </Confirm>
+{/if}

@@ -1,0 +1,65 @@
+<!-- One member, with the actions that the user's own role allows on them. -->
+<script lang="ts">
+  import type { Group, Member, Role } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Confirm from '../../ui/Confirm.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import UserRow from '../common/UserRow.svelte'
+  import { mayRemove, ROLES } from './members'
+  import { t } from '../i18n'
+
+  interface Props { chat: Chat; group: Group; member: Member; changed: (isGone: boolean) => Promise<void> }
+  const { chat, group, member, changed }: Props = $props()
+  const { userId, role } = $derived(member)
+  const name = $derived(chat.labelOf(userId))
+  let open = $state(false)
+  let more = $state<HTMLElement>()
+  let asking = $state<'remove' | 'ban' | 'owner'>()
+  let problem = $state('')
+
+  function run(action: 'remove' | 'ban' | Role): Promise<string> {
+    return chat.attempt(async () => {
+      if (action === 'remove') await chat.client.removeMember(group.groupId, userId)
+      else if (action === 'ban') await chat.client.ban(group.groupId, userId)
+      else await chat.client.setRole(group.groupId, userId, action)
+      await changed(action === 'remove' || action === 'ban')
+    })
+  }
+  async function choose(action: 'remove' | 'ban' | Role) {
+    open = false
+    more?.focus()
+    if (action === 'admin' || action === 'member') problem = await run(action)
+    else asking = action
+  }
+</script>
+
+<li>
+  <UserRow {chat} user={userId} note={t('members.note', { role, own: userId === chat.me })}>
+    {#if userId !== chat.me && mayRemove(group.role, role)}
+      <button class="icon" bind:this={more} onclick={() => { open = !open }} aria-expanded={open} aria-label={t('members.manage', { name })}>
+        <Icon name="more" />
+      </button>
+    {/if}
+  </UserRow>
+  {#if open}
+    <div>
+      {#each group.role === 'owner' ? ROLES.filter((other) => other !== role) : [] as other (other)}
+        <button onclick={() => choose(other)}>{t(`members.make.${other}`)}</button>
+      {/each}
+      <button class="bad" onclick={() => choose('remove')}>{t('members.action.remove')}</button>
+      <button class="bad" onclick={() => choose('ban')}>{t('members.action.ban')}</button>
+    </div>
+  {/if}
+  {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
+  {#if asking}
+    {@const action = asking}
+    <Confirm title={t(`members.ask.${action}`, { name })} action={t(`members.action.${action}`)} confirm={() => run(action)}
+      close={() => { asking = undefined }}>
+      <p>{t(`members.effect.${action}`, { kind: group.kind })}</p>
+    </Confirm>
+  {/if}
+</li>
+
+<style>
+  div { display: flex; flex-wrap: wrap; margin-bottom: 0.4rem; padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); }
+</style>
