@@ -27,11 +27,13 @@ import { indexedDbStorage } from './storage/indexed-db.js'
 import { memoryStorage } from './storage/memory.js'
 import { Store, type Session, type StoreUpdate } from './store.js'
 import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
+import { thread } from './thread.js'
 import { conversationList, timeline, type ViewSource } from './timeline.js'
 import type {
   BanPage, BlockList,
   ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, MemberPage, Observable, Presence, Role, SendOptions, Settings,
   Timeline, TimelineOptions, User, KeyBackup, SearchOptions, SearchResult, Verifications,
+  MessageReceipts, Thread,
 } from './types.js'
 
 /** Names a stored message. A `Message` is one. */
@@ -226,6 +228,16 @@ export class Client {
   /** Returns a window on the conversation with `peer`. It does nothing until it is subscribed to or loaded. */
   timeline(peer: Peer, options: TimelineOptions = {}): Timeline { return timeline(this.#source, checkPeer(peer), options) }
 
+  /** Returns the thread of the message `root`. It does nothing until it is subscribed to or loaded. */
+  thread(peer: Peer, root: number): Thread { return thread(this.#source, checkPeer(peer), root) }
+
+  /** Asks the cluster who has received and read a message of a group. Both lists are empty in any other conversation. */
+  async receipts({ conversation, seq }: MessageRef): Promise<MessageReceipts> {
+    const path = `/v1/messages/${pathSegment('message', `${conversation}-${seq}`)}`
+    const { deliveredTo = [], readBy = [] } = await this.#rest.call<Partial<MessageReceipts>>('GET', path)
+    return { deliveredTo, readBy }
+  }
+
   /** Returns the id of the conversation with `peer`, which events and records use. */
   conversationId(peer: Peer): ConversationId { return deriveConversationId(this.#requireUser(), checkPeer(peer)) }
 
@@ -292,16 +304,17 @@ export class Client {
   }
 
   /** Like `send`, but resolves with the message id as soon as the message is in the outbox. */
-  async enqueue(to: Peer, text: string, { custom, replyTo = 0, files = [], mentions, messageId = generateId() }: SendOptions = {}): Promise<string> {
+  async enqueue(to: Peer, text: string, { custom, replyTo = 0, thread, files = [], mentions, messageId = generateId() }: SendOptions = {}): Promise<string> {
     const conversation = this.conversationId(to)
     if (typeof text !== 'string') throw invalid('text', 'must be a string')
     if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
     if (!Number.isSafeInteger(replyTo) || replyTo < 0) throw invalid('replyTo', 'must be the seq of a message')
+    if (thread !== undefined && (!Number.isSafeInteger(thread) || thread < 1)) throw invalid('thread', 'must be the seq of a message')
     const parts = files.map(toOutgoingFile)
     await this.#store.enqueue({
       id: messageId, conversation, peer: checkPeer(to), text, custom: copyCustom(custom), replyTo, files: parts, at: Date.now(),
-      mentions: checkMentions(mentions),
-    })
+      mentions: checkMentions(mentions), thread,
+    }, { keepDraft: thread !== undefined })
     this.#tabs.outboxChanged()
     return messageId
   }

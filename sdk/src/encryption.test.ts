@@ -54,6 +54,14 @@ async function start(members?: string[], storage = memoryStorage()): Promise<{ a
   return { anna, ben }
 }
 
+test('an encrypted reply is in its thread for both members', async () => {
+  const { anna, ben } = await start()
+  const root = (await view(ben)).messages.at(-1)!.seq
+  await ben.send(peerOf(ben), 'reply', { thread: root })
+  await eventually(async () => (await anna.thread(peerOf(anna), root).load()).replies).toMatchObject([{ text: 'reply', thread: root }])
+  expect((await view(ben)).replyCounts).toEqual({ [root]: 1 })
+})
+
 test('edits and reactions are encrypted, applied, and neither shown nor counted', async () => {
   const { anna, ben } = await start()
   const events: string[] = []

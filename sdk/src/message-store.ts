@@ -1,5 +1,5 @@
 // Writes messages to the store, and keeps what depends on them consistent in the same transaction:
-// plaintexts, relations, previews and the queue of the key backup.
+// plaintexts, relations, threads, previews and the queue of the key backup.
 //
 // The cluster's history decides which messages exist. A restored plaintext is kept apart, and shows
 // only once the cluster has sent an encrypted, undeleted message with its sender and id.
@@ -9,7 +9,19 @@ import type { ConversationId } from './ids.js'
 import { isControl, isUndecrypted, isUnread, mergeCopies, type Conversation, type Message, type Relation } from './records.js'
 import { indexRelation, unindexRelation, withLatestRelation, withRelations } from './relations.js'
 import { between, cacheKey, CHUNK_ROWS, keyOf, numbered, type Position, type Tables } from './tables.js'
+import { indexReply, unindexBefore } from './thread-index.js'
 import { decodeBody } from './wire.js'
+
+/** Reads all that `putMessage` looks up for messages of one conversation, in one request for each table. */
+export async function preloadFor(tx: Tables, conversation: ConversationId, messages: Message[]): Promise<void> {
+  const seqs = messages.map(({ seq }) => seq)
+  const [from, to] = [Math.min(...seqs), Math.max(...seqs) + 1]
+  const queueKey = (seq: number) => `put ${messageEntryId({ conversation, seq })}`
+  const encrypted = !messages.some(({ encryption }) => encryption) ? [] : [
+    tx.plaintexts.preload(between(conversation, from, to)), tx.meta.preload('backup'), tx.backupQueue.preload({ from: queueKey(from), to: queueKey(to) }),
+  ]
+  await Promise.all([tx.messages.preload(between(conversation, from, to)), ...encrypted])
+}
 
 /** Merges a message with its stored copy and returns the result. `body` is set if it was just decrypted or sent. */
 export async function putMessage(tx: Tables, { body, ...received }: Message): Promise<Message> {
@@ -26,6 +38,9 @@ export async function putMessage(tx: Tables, { body, ...received }: Message): Pr
     await queuePut(tx, messageEntryId(now))
   }
   if (isUndecrypted(now)) now = await withRestoredBody(tx, now)
+  // The cluster cannot check the root that a ciphertext names.
+  if (now.thread !== undefined && now.thread >= seq) now = { ...now, thread: undefined }
+  await indexReply(tx, old, now)
   await trackUndecrypted(tx, old, now)
   now = await withRelations(tx, now)
   await tx.messages.put(now)
@@ -79,6 +94,7 @@ export async function onDeleted(tx: Tables, position: Position, old: Message | u
   }
   await dropRelations(tx, conversation, seq, seq + 1)
   if (old) await dropCachedFiles(tx, old)
+  if (old) await indexReply(tx, old, { ...old, deleted: true })
   if (!old?.relation) return
   await unindexRelation(tx, old, old.relation)
   await refoldTarget(tx, await tx.messages.get(numbered(conversation, old.relation.seq)), old.relation, old.sender)
@@ -110,11 +126,13 @@ export async function expireBefore(tx: Tables, id: ConversationId, first: number
   for (const table of [tx.plaintexts, tx.undecrypted]) await table.forEach(between(id, 0, first), (row) => dropPlaintext(tx, row))
   await tx.messages.forEach(between(id, 0, first), (message) => dropCachedFiles(tx, message))
   await tx.messages.delete(between(id, 0, first))
+  await unindexBefore(tx, id, first)
 }
 
 /** Forgets the messages before `first`, which the cluster and the backup keep. */
 export async function forgetBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
   for (const table of [tx.messages, tx.undecrypted, tx.relations]) await table.delete(between(id, 0, first))
+  await unindexBefore(tx, id, first)
 }
 
 /**

@@ -4,7 +4,7 @@ import { createContext, createElement, useContext, useEffect, useMemo, useRef, u
 import { createClient, type Client } from './client.js'
 import type { Peer } from './ids.js'
 import type {
-  ClientEvents, ClientOptions, ConnectionState, ConversationList, Observable, Presence, Timeline, TimelineOptions, TimelineSnapshot, User,
+  ClientEvents, ClientOptions, ConnectionState, ConversationList, Loadable, Observable, Presence, Timeline, TimelineOptions, TimelineSnapshot, User,
 } from './types.js'
 
 const ClientContext = createContext<Client | undefined>(undefined)
@@ -53,13 +53,13 @@ export function useConversations(): ConversationList { return useObservable(useC
  * Returns the conversation with `peer`, which may be a new object on each render. For a channel,
  * show a composer only if `conversation.canPost`.
  */
-export function useTimeline({ kind, name }: Peer, { pageSize, maxMessages }: TimelineOptions = {}): TimelineSnapshot & Pick<Timeline, 'loadOlder' | 'loadNewer' | 'jumpTo' | 'markRead'> {
+export function useTimeline({ kind, name }: Peer, { pageSize, maxMessages, start }: TimelineOptions = {}): TimelineSnapshot & Omit<Timeline, keyof Loadable<unknown>> {
   const client = useClient()
-  const timeline = useMemo(() => client.timeline({ kind, name }, { pageSize, maxMessages }), [client, kind, name, pageSize, maxMessages])
+  const timeline = useMemo(() => client.timeline({ kind, name }, { pageSize, maxMessages, start }), [client, kind, name, pageSize, maxMessages, start])
   const snapshot = useObservable(timeline)
   return useMemo(() => {
-    const { loadOlder, loadNewer, jumpTo, markRead } = timeline
-    return { ...snapshot, loadOlder, loadNewer, jumpTo, markRead }
+    const { loadOlder, loadNewer, jumpTo, markRead, markSeen } = timeline
+    return { ...snapshot, loadOlder, loadNewer, jumpTo, markRead, markSeen }
   }, [timeline, snapshot])
 }
 

@@ -107,6 +107,8 @@ export interface Message {
   system?: boolean | undefined
   /** The `seq` of the message that it answers; 0 for none. */
   replyTo: number
+  /** The `seq` of the root of its thread. */
+  thread?: number | undefined
   /** The URIs of its attachments, for `download`. */
   uris: string[]
   /** Describes the assets among `uris`. */
@@ -212,6 +214,7 @@ export interface PendingMessage {
   custom?: CustomData | undefined
   replyTo: number
   mentions?: string[] | undefined
+  thread?: number | undefined
   /** A file has its `uri` once it is uploaded. */
   files: (MediaInfo & { name: string; type: string; size: number; uri?: string | undefined })[]
   /** When it was queued. */
@@ -222,10 +225,10 @@ export interface PendingMessage {
   problem?: Problem | undefined
 }
 
-export function toPending({ id, conversation, peer, text, custom, replyTo, files, mentions, at, tried, failed }: OutgoingMessage): PendingMessage {
+export function toPending({ id, conversation, peer, text, custom, replyTo, thread, files, mentions, at, tried, failed }: OutgoingMessage): PendingMessage {
   return {
     messageId: id, conversation, peer, text, custom, replyTo, at, files: files.map(({ blob: _, upload: __, ...file }) => file),
-    status: failed ? 'failed' : tried ? 'sending' : 'queued', problem: failed, mentions,
+    status: failed ? 'failed' : tried ? 'sending' : 'queued', problem: failed, mentions, thread,
   }
 }
 
@@ -247,7 +250,7 @@ export interface OutgoingFile extends MediaInfo { name: string; type: string; si
 export interface OutgoingMessage {
   id: string; conversation: ConversationId; peer: Peer; order: number; place: number
   text: string; custom?: CustomData | undefined; replyTo: number; files: OutgoingFile[]; at: number
-  mentions?: string[] | undefined
+  mentions?: string[] | undefined; thread?: number | undefined
   /** The cluster may have stored it, so retries must use the same id and order number. */
   tried: boolean
   /** Set if it was refused permanently. */
@@ -301,6 +304,8 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
     next.at = message.at
     next.lastMessage = message
     next.left = false
+    // The response to a send can overtake a backlog. Its messages count as unread, as those before a channel's head do.
+    if (old.listed && !old.left && old.last > 0) next.unread += Math.max(0, message.seq - 1 - Math.max(old.last, old.read))
     if (isControl(message)) {
       next.lastMessage = old.lastMessage
       if (old.read === message.seq - 1 && !isUndecrypted(message)) next.read = message.seq
@@ -311,10 +316,10 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
   return next
 }
 
-/** Advances the read cursor to `seq`, read on this or another device. */
-export function withRead(old: Conversation, seq: number): Conversation {
+/** Advances the read cursor to `seq`, read on this or another device. It passes at least `passed` unread messages. */
+export function withRead(old: Conversation, seq: number, passed = 0): Conversation {
   if (seq <= old.read) return old
-  return { ...old, read: seq, unread: Math.min(old.unread, Math.max(0, old.last - seq)) }
+  return { ...old, read: seq, unread: Math.max(0, Math.min(old.unread - passed, old.last - seq)) }
 }
 
 function withKind(old: Conversation, kind: Conversation['kind']): Conversation {
@@ -340,10 +345,17 @@ export function needsRole({ kind, left, roleAsOf, skipped }: Conversation): bool
   return kind === 'channel' && !left && (roleAsOf ?? -1) < (skipped?.change ?? 0)
 }
 
+/** The local count is ahead of the list's after an unconfirmed read, or a message newer than the list. */
+function mergedUnread(old: Conversation, listed: Conversation): number {
+  if (old.read <= listed.read && old.last <= listed.last) return listed.unread
+  // Before its first list, a device has counted only what was delivered to it.
+  const unread = old.listed ? old.unread + Math.max(0, listed.last - old.last) : Math.max(old.unread, listed.unread)
+  const last = Math.max(old.last, listed.last)
+  return Math.max(0, Math.min(unread, listed.unread + last - listed.last, last - Math.max(old.read, listed.read)))
+}
+
 /** Merges an entry of the cluster's conversation list into the local one. */
 export function withListed(old: Conversation, listed: Conversation): Conversation {
-  // The local state is ahead after an unconfirmed read, or a message newer than the list.
-  const ahead = old.read > listed.read || old.last > listed.last
   const { lastMessage } = listed
   // A channel's changes are not sent again, so nothing would correct an outdated preview.
   const lacksChanges = listed.kind === 'channel' && listed.changes < old.changes
@@ -356,7 +368,7 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
     lastMessage: isBehind ? unexpired : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
     encrypted: old.encrypted || listed.encrypted,
-    read: Math.max(old.read, listed.read), unread: ahead ? old.unread : listed.unread,
+    read: Math.max(old.read, listed.read), unread: mergedUnread(old, listed),
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll), readByAll: Math.max(old.readByAll, listed.readByAll),
     unreadable: listed.readByAll > old.readByAll ? listed.unreadable : old.unreadable,
     acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, listed.read), first: Math.max(old.first, listed.first),
@@ -427,7 +439,7 @@ export function withChange(old: Message, change: Change): Message {
 export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, at: number): Message {
   return {
     conversation: sent.conversation, seq, sender: me, peer: sent.peer, messageId: sent.id, at, text: sent.text, custom: sent.custom,
-    uris: sent.files.flatMap((file) => file.uri ?? []), attachments: toAttachments(sent.files), replyTo: sent.replyTo,
+    uris: sent.files.flatMap((file) => file.uri ?? []), attachments: toAttachments(sent.files), replyTo: sent.replyTo, thread: sent.thread,
     edits: 0, deleted: false, reactions: [], ...(sent.sealed ? { encryption: 'opened' as const } : {}), chain: '',
     ...(sent.mentions && { mentions: sent.mentions }),
     ...(sent.relation && { relation: sent.relation }),

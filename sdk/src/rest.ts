@@ -438,7 +438,7 @@ export function groupPath(name: string): string { return `/v1/groups/${pathSegme
 
 interface JsonMessage {
   conversationId: string; sequence: number; senderId: string; receiverId?: string; groupId?: string; messageId: string
-  serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; edited?: boolean; deleted?: boolean
+  serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; threadId?: string; edited?: boolean; deleted?: boolean
   custom?: CustomData; system?: boolean; mentions?: string[]; attachments?: { uri: string; name: string; type: string; size: number }[]
   reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object; silent?: boolean }
 }
@@ -457,6 +457,7 @@ function toMessage(from: JsonMessage, me: string): Message {
     peer: from.groupId ? { kind: 'group', name: from.groupId } : { kind: 'direct', name: from.receiverId ?? '' },
     messageId: from.messageId, at: Date.parse(from.serverTimestamp), text: from.messageText, uris: from.attachmentURI,
     attachments: from.attachments && toAttachments(from.attachments), custom: from.custom, system: from.system, mentions: sanitizeMentions(from.mentions),
+    thread: Number(from.threadId?.split('-')[1]) || undefined,
     replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
     reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
     ...(from.sealed ? { encryption: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),

@@ -10,7 +10,7 @@ import { invalid, localProblem, SynodError } from './errors.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
 import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
 import { ProfileStore } from './profiles/store.js'
-import { expireBefore, forgetBefore, onDeleted, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
+import { expireBefore, forgetBefore, onDeleted, preloadFor, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
 import {
   CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
@@ -20,7 +20,7 @@ import {
 import { toRelation } from './relations.js'
 import type { ClientStorage } from './storage/storage.js'
 import {
-  ALL_KEYS, between, cacheKey, messageChunk, numbered, openTables, type EncryptionRequest, type MetaLists,
+  ALL_KEYS, between, cacheKey, CHUNK_ROWS, messageChunk, numbered, openTables, type EncryptionRequest, type MetaLists,
   type RunTransaction, type Session, type StoreUpdate, type Tables,
 } from './tables.js'
 import type { Group, Role } from './types.js'
@@ -37,6 +37,8 @@ const TIMELINE_CHANGE_KINDS = new Set(['renamed', 'role', 'added', 'removed', 'r
 const FILES_MAX = 200
 /** Upper bound on how far the cluster's conversation list lags behind. */
 const LIST_LAG_MS = 60_000
+/** The most messages that one read subtracts from the unread count one by one. The next list corrects the rest. */
+const COUNTED_MAX = 1_000
 /** By the `role` of a change. */
 const ROLES: Record<number, Role> = { 1: 'member', 2: 'admin', 3: 'owner' }
 
@@ -102,10 +104,35 @@ export class Store {
     return this.#run('read', async (tx) => {
       const row = await tx.conversations.get(id)
       const [messages, changes, outbox, isListSynced] = await Promise.all([
-        tx.messages.getAll(between(id, 0, before), limitFor(row)), tx.changes.getAll(between(id, 0, Infinity)), readOutbox(tx), tx.meta.get('listSynced'),
+        newestMessages(tx, id, Math.min(before, (row?.last ?? 0) + 1), limitFor(row)), tx.changes.getAll(between(id, 0, Infinity)), readOutbox(tx), tx.meta.get('listSynced'),
       ])
-      return { row, messages, changes, outbox, isListSynced }
+      const threads = await tx.threads.getAll(between(id, messages[0]?.seq ?? Infinity, before))
+      return { row, messages, threads, changes, outbox, isListSynced }
     })
+  }
+
+  /** Reads all that the view of a thread shows, in one transaction. */
+  thread(id: ConversationId, root: number) {
+    return this.#run('read', async (tx) => {
+      const [rootMessage, indexed, outbox, isListSynced] = await Promise.all([
+        tx.messages.get(numbered(id, root)), tx.threads.get(numbered(id, root)), readOutbox(tx), tx.meta.get('listSynced'),
+      ])
+      const replies = await Promise.all(indexed?.replies.map((seq) => tx.messages.get(numbered(id, seq))) ?? [])
+      return { rootMessage, replies: replies.filter((reply) => reply !== undefined), outbox, isListSynced }
+    })
+  }
+
+  /** Returns the start of the oldest run of missing messages from `from` and below `before`. A long run is cut short. */
+  async firstGap(id: ConversationId, from: number, before: number): Promise<SeqRange | undefined> {
+    for (let first = from; first < before;) {
+      const end = Math.min(before, first + CHUNK_ROWS)
+      for (const { seq } of await this.#run('read', (tx) => tx.messages.getAll(between(id, first, end)))) {
+        if (seq > first) return { first, last: seq - 1 }
+        first += 1
+      }
+      if (first < end) return { first, last: end - 1 }
+    }
+    return undefined
   }
 
   /** Frees memory by dropping the messages before `seq`. A persistent storage keeps them. */
@@ -302,6 +329,13 @@ async function cacheFile(tx: Tables, uri: string, blob: Blob, at: number): Promi
   for (const old of (await tx.files.getAll()).sort((a, b) => b.at - a.at).slice(FILES_MAX)) await tx.files.delete(old.uri)
 }
 
+/** Returns the newest `limit` messages below `before`. Only across a gap does it need a cursor, which takes a request for each. */
+async function newestMessages(tx: Tables, id: ConversationId, before: number, limit: number): Promise<Message[]> {
+  const from = Math.max(0, before - limit)
+  const newest = await tx.messages.getAll(between(id, from, before))
+  return newest.length < limit ? [...(await tx.messages.getAll(between(id, 0, from), limit - newest.length)), ...newest] : newest
+}
+
 async function readOutbox(tx: Tables): Promise<Outbox> {
   const [messages, ops] = await Promise.all([tx.outbox.getAll(), tx.operations.getAll()])
   const byPlace = (a: { place: number }, b: { place: number }) => a.place - b.place
@@ -342,7 +376,7 @@ async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: s
  */
 async function applyHead(tx: Tables, head: ChannelHead, now: number): Promise<void> {
   const old = await tx.conversations.get(head.conversation)
-  if (head.lastChange !== old?.changes) await tx.messages.delete(between(head.conversation, 0, Infinity))
+  if (head.lastChange !== old?.changes) await forgetBefore(tx, head.conversation, Infinity)
   const conversation = withHead(old ?? newConversation(head.conversation, group(head.group)), head, now)
   await tx.conversations.put(conversation)
   if (!old || old.left) tx.updates.push({ type: 'conversation', event: { type: 'added', conversation } })
@@ -380,7 +414,11 @@ async function applyStatus(tx: Tables, entry: Extract<StoreRecord, { type: 'stat
 async function applyRead(tx: Tables, { conversation, seq, acknowledged }: Extract<StoreRecord, { type: 'read' }>, me: string): Promise<void> {
   const old = await tx.conversations.get(conversation)
   if (!old) return
-  const row = { ...withRead(old, seq), ...(acknowledged && { acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, seq) }) }
+  // Own and deleted messages lie among the unread ones, so only counting gives the rest.
+  const isPartial = old.read < seq && seq < old.last
+  const passed = isPartial ? await tx.messages.getAll(between(conversation, Math.max(old.read, seq - COUNTED_MAX) + 1, seq + 1)) : []
+  const advanced = withRead(old, seq, passed.filter((message) => isUnread(old, message, me)).length)
+  const row = { ...advanced, ...(acknowledged && { acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, seq) }) }
   await tx.conversations.put(row.encrypted && row.unread > 0 && row.read > old.read ? await withStoredMessages(tx, row, me) : row)
 }
 
@@ -434,8 +472,12 @@ async function applyMessages(
   const rows = new Map<string, Conversation>()
   /** Conversations whose preview or unread count may depend on a message that is not their newest. */
   const inexact = new Set<ConversationId>()
-  for (const message of messages) {
+  for (const [at, message] of messages.entries()) {
     const id = message.conversation
+    if (id !== messages[at - 1]?.conversation) {
+      const end = messages.findIndex((other, index) => index > at && other.conversation !== id)
+      await preloadFor(tx, id, messages.slice(at, end < 0 ? undefined : end))
+    }
     if (hasDiverged(await tx.messages.get(numbered(id, message.seq)), message)) {
       await discardHistory(tx, id, rewritten)
       rows.delete(id)

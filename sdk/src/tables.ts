@@ -9,7 +9,9 @@ import type { StoredIdentity, StoredGroup } from './keys/index.js'
 import type { ProfileRow } from './profiles/store.js'
 import type { Change, Conversation, Message, MessageOp, OutgoingMessage } from './records.js'
 import type { StoredRelation } from './relations.js'
+import { preloading, type PreloadingTransaction } from './storage/preloading.js'
 import { TABLES, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
+import type { StoredThread } from './thread-index.js'
 import type { ClientEvents } from './types.js'
 import type { Contact } from './verification.js'
 
@@ -79,11 +81,13 @@ export function keyOf({ conversation, seq }: Position): string { return numbered
  */
 export function cacheKey(uri: string): string { return attachmentUri(uri.split(/[?#]/)[0] ?? uri, fileKey(uri), {}) }
 
-function openTable<Row>(tx: Transaction, name: Table, keyOfRow: (row: Row) => string) {
+function openTable<Row>(tx: PreloadingTransaction, name: Table, keyOfRow: (row: Row) => string) {
   const getAll = (range = ALL_KEYS, limit?: number) => tx.scan(name, range, limit) as Promise<Row[]>
   return {
     getAll,
     get: (key: string) => tx.get(name, key) as Promise<Row | undefined>,
+    /** Reads a range in one request, for the calls of `get` that follow. */
+    preload: (range: KeyRange) => tx.preload(name, range, keyOfRow),
     put: (row: Row) => tx.put(name, keyOfRow(row), row),
     delete: (keys: string | KeyRange) => tx.delete(name, keys),
     /** Visits the rows of a range from the highest key down. `visit` may change or delete them. */
@@ -99,7 +103,8 @@ function openTable<Row>(tx: Transaction, name: Table, keyOfRow: (row: Row) => st
 }
 
 /** Gives the tables of a transaction their types and keys, and collects what it changes. */
-export function openTables(tx: Transaction) {
+export function openTables(transaction: Transaction) {
+  const tx = preloading(transaction)
   return {
     messages: openTable<Message>(tx, 'messages', keyOf),
     changes: openTable<Change>(tx, 'changes', (row) => numbered(row.conversation, row.number)),
@@ -113,12 +118,14 @@ export function openTables(tx: Transaction) {
     /** The stored messages that this device could not decrypt. */
     undecrypted: openTable<Position>(tx, 'undecrypted', keyOf),
     relations: openTable<StoredRelation>(tx, 'relations', (row) => row.key),
+    threads: openTable<StoredThread>(tx, 'threads', keyOf),
     contacts: openTable<Contact>(tx, 'contacts', (row) => row.user),
     backupQueue: openTable<QueuedEntry>(tx, 'backupQueue', (row) => `${row.action} ${row.id}`),
     profiles: openTable<ProfileRow>(tx, 'profiles', (row) => row.userId),
     meta: {
       get: <Key extends keyof Meta>(key: Key) => tx.get('meta', key) as Promise<Meta[Key] | undefined>,
       put: <Key extends keyof Meta>(key: Key, value: Meta[Key]) => tx.put('meta', key, value),
+      preload: (key: keyof Meta) => tx.preload('meta', { from: key, to: `${key}\0` }, () => key),
       delete: (key: keyof Meta) => tx.delete('meta', key),
     },
     async clear() { for (const name of TABLES) await tx.delete(name, ALL_KEYS) },

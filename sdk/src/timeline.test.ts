@@ -3,12 +3,13 @@
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { Activity } from './activity.js'
 import { Consumer } from './consumer.js'
-import type { StoreRecord } from './core.js'
+import type { CoreEvent, StoreRecord } from './core.js'
 import { localProblem, SynodError } from './errors.js'
 import { deriveConversationId, direct } from './ids.js'
 import { newConversation, nextPageToFetch, type Message } from './records.js'
 import { memoryStorage } from './storage/memory.js'
 import { Store } from './store.js'
+import { thread } from './thread.js'
 import { timeline, type ViewSource } from './timeline.js'
 import type { TimelineSnapshot } from './types.js'
 
@@ -26,6 +27,7 @@ class Device implements ViewSource {
   readonly userId = 'alice'
   readonly listeners = new Set<() => void>()
   readonly errors: unknown[] = []
+  readonly requests: CoreEvent[] = []
   isClosed = false
 
   constructor(readonly log: Message[], public read = 0) {}
@@ -36,6 +38,7 @@ class Device implements ViewSource {
   async record(entry: StoreRecord): Promise<void> { await this.store.record([entry], 'alice', ''); this.changed() }
 
   request: ViewSource['request'] = (event) => {
+    this.requests.push(event)
     if (event.kind === 'read') void this.record({ type: 'read', conversation: ID, seq: (this.read = event.seq) })
     if (event.kind !== 'fetch') return
     const page = { conversation: ID, before: event.before, expired: 0, last: this.log.length }
@@ -43,7 +46,8 @@ class Device implements ViewSource {
   }
 
   async syncList(): Promise<void> {
-    await this.store.mergeList([{ ...newConversation(ID, bob), last: this.log.length, lastMessage: this.log.at(-1), read: this.read }], true, 0)
+    const unread = this.log.slice(this.read).filter(({ sender }) => sender !== 'alice').length
+    await this.store.mergeList([{ ...newConversation(ID, bob), last: this.log.length, lastMessage: this.log.at(-1), read: this.read, unread }], true, 0)
     this.changed()
   }
 
@@ -104,6 +108,76 @@ test('a stored message replaces its partial and its pending copy, and key change
   expect(await view.load()).toMatchObject({ messages: [{ seq: 1 }, { seq: 2 }], pending: [], partials: [{ messageId: 'abandoned' }] })
   await vi.advanceTimersByTimeAsync(30_000)
   expect((await view.load()).partials).toEqual([])
+})
+
+const ofKind = (device: Device, kind: CoreEvent['kind']) => device.requests.filter((event) => event.kind === kind)
+
+test('a new device waits for the list, and then starts at the first unread message', async () => {
+  const device = new Device(logOf(3_000), 100)
+  await device.deliver()
+  const view = timeline(device, bob, { start: 'unread' })
+  const loading = view.load()
+  await vi.waitFor(() => expect(view.getSnapshot().messages).not.toEqual([]))
+  expect(view.markSeen(1, 3_001)).toBe(0)
+  await device.syncList()
+  expect(await loading).toMatchObject({ firstUnread: 101, hasNewer: true, conversation: { unread: 2_901 } })
+  expect(range(await loading)).toEqual([51, 150])
+  expect(ofKind(device, 'read')).toEqual([])
+})
+
+test('a long run of own messages after the read cursor is skipped with few fetches', async () => {
+  const device = new Device(logOf(5_000).map((one) => (one.seq <= 4_990 ? { ...one, sender: 'alice' } : one)))
+  await device.syncList()
+  expect(await timeline(device, bob, { start: 'unread' }).load()).toMatchObject({ firstUnread: 4_991, hasNewer: false })
+  expect(ofKind(device, 'fetch').length).toBeLessThan(10)
+})
+
+test('a backlog does not push the first unread message out, even after an own message overtook it', async () => {
+  const device = new Device(logOf(10), 10)
+  await device.syncList()
+  const view = timeline(device, bob, { start: 'unread' })
+  expect(await view.load()).toMatchObject({ firstUnread: undefined })
+  device.log.push(...logOf(500).slice(10))
+  await device.deliver({ sender: 'alice' })
+  expect(await view.load()).toMatchObject({ firstUnread: 11, hasNewer: true, conversation: { unread: 490 } })
+  await device.record({ type: 'read', conversation: ID, seq: 501 })
+  expect(await view.load()).toMatchObject({ firstUnread: undefined, hasNewer: false })
+})
+
+test('only what was seen is marked read, at a bounded rate, and never across unread messages', async () => {
+  const device = new Device(logOf(200).map((one) => (one.seq % 2 === 0 ? { ...one, sender: 'alice' } : one)))
+  await device.syncList()
+  const view = timeline(device, bob, { start: 'unread' })
+  await view.load()
+  expect([view.markSeen(3, 9), view.markSeen(1, 3), view.markSeen(1, 5), view.markSeen(1, 9)]).toEqual([0, 4, 6, 10])
+  await vi.advanceTimersByTimeAsync(1_000)
+  expect(ofKind(device, 'read')).toMatchObject([{ seq: 4 }, { seq: 10 }])
+  expect(await view.load()).toMatchObject({ firstUnread: 11, conversation: { unread: 95 } })
+  expect(range(await view.jumpTo(120))).toEqual([95, 144])
+  expect(view.markSeen(95, 144)).toBe(10)
+  expect(range(await view.jumpTo())).toEqual([151, 200])
+})
+
+test('a root counts its replies, without deleted ones and those that name a later root', async () => {
+  const device = new Device([])
+  await device.syncList()
+  for (const over of [{}, { thread: 1 }, { thread: 1 }, { thread: 4 }, { thread: 6 }, {}]) await device.deliver(over)
+  await device.record({ type: 'messages', messages: device.log })
+  const view = timeline(device, bob, {})
+  expect((await view.load()).replyCounts).toEqual({ 1: 2 })
+  await device.record({ type: 'changes', changes: [{ conversation: ID, number: 1, after: 6, by: bob.name, at: 0, what: { kind: 'deleted', seq: 2 } }] })
+  expect((await view.load()).replyCounts).toEqual({ 1: 1 })
+})
+
+test('a thread fetches a bounded part of the history at a time, and has its own pending replies', async () => {
+  const device = new Device(logOf(1_600).map((one) => ([20, 900, 1_500].includes(one.seq) ? { ...one, thread: 10 } : one)))
+  await device.syncList()
+  await device.store.enqueue({ id: 'own', conversation: ID, peer: bob, text: '', replyTo: 0, thread: 10, files: [], at: 1 })
+  const view = thread(device, bob, 10)
+  expect(await view.load()).toMatchObject({ root: { seq: 10 }, replies: [{ seq: 20 }, { seq: 900 }], pending: [{ thread: 10 }], hasMore: true })
+  expect(ofKind(device, 'fetch')).toHaveLength(20)
+  expect(await view.loadMore()).toMatchObject({ replies: [{}, {}, { seq: 1_500 }], hasMore: false })
+  expect((await thread(device, bob, 1_590).load()).pending).toEqual([])
 })
 
 test('a consumer with empty storage resumes at the read cursor and skips what was answered', async () => {

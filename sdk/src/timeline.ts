@@ -4,6 +4,7 @@ import type { Activity } from './activity.js'
 import type { CoreEvent } from './core.js'
 import { deriveConversationId, type Peer } from './ids.js'
 import { LiveQuery, type ChangeSource } from './observable.js'
+import { ReadPosition } from './read-position.js'
 import {
   afterLastGap, isRelation, newConversation, nextPageToFetch, relationOps, toPending, withPendingOps, type Conversation, type Message,
 } from './records.js'
@@ -29,15 +30,39 @@ export function conversationList(source: ViewSource): Loadable<ConversationList>
   })
 }
 
-export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMessages = 1_000 }: TimelineOptions): Timeline {
+export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMessages = 1_000, start = 'end' }: TimelineOptions): Timeline {
   /** The newest `limit` messages before `until`. Once extended, it grows to keep those from `since` on. */
   let window = { limit: pageSize, until: Infinity, since: Infinity }
   /** The stored messages in the window, including handshakes and relations. */
   let stored: Message[] = []
+  const position = new ReadPosition((seq) => source.request({ kind: 'read', conversation: getSnapshot().conversation.id, seq }))
+  /** Until the list has arrived, a new device does not know what the user has read. */
+  let isPositionKnown = false
+  /** Whether the window moves to the read position: `always` until the caller moves it, then only while it follows new messages. */
+  let seeksUnread: 'always' | 'atEnd' | 'never' = start === 'unread' ? 'always' : 'never'
+
+  const move = (limit: number, until: number) => { window = { limit: Math.min(limit, maxMessages), until, since: Infinity } }
+
+  /** Moves the window if it lacks the first unread message, and returns whether it did. `limit` is its current size. */
+  function moveToUnread({ last, unread }: Conversation, limit: number, isComplete: boolean): boolean {
+    const end = Math.min(last, window.until - 1)
+    const isBefore = position.seq < end - limit
+    const isAfter = position.seq >= end && end < last
+    if (start === 'unread' && seeksUnread === 'never' && !isBefore) seeksUnread = 'atEnd'
+    const mustMove = { always: isBefore || isAfter, atEnd: isBefore && end === last, never: false }[seeksUnread]
+    if (!mustMove) return false
+    // A whole page had nothing unread, for example from before this user joined: continue near where the count points.
+    if (isAfter && isComplete && position.seq === end) position.seq = Math.max(position.seq, last - unread - 2 * pageSize)
+    const context = Math.max(isBefore ? stored.length : 0, Math.ceil(pageSize / 2))
+    const ahead = Math.min(pageSize, maxMessages)
+    move(context + ahead, position.seq + ahead < last ? position.seq + ahead + 1 : Infinity)
+    return true
+  }
 
   const empty = (loading: boolean): TimelineSnapshot => ({
     conversation: newConversation(deriveConversationId(source.userId ?? '', peer), peer),
-    messages: [], partials: [], pending: [], changes: [], typing: [], loading, hasOlder: false, hasNewer: false,
+    messages: [], partials: [], pending: [], changes: [], replyCounts: {}, firstUnread: undefined, typing: [], loading,
+    hasOlder: false, hasNewer: false,
   })
 
   async function read(): Promise<TimelineSnapshot | undefined> {
@@ -47,10 +72,15 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     const wanted = window
     const { until } = wanted
     const limitFor = (row?: Conversation) => Math.min(maxMessages, Math.max(wanted.limit, Math.min(row?.last ?? 0, until - 1) - wanted.since + 1))
-    const { row, messages: found, changes, outbox, isListSynced } = await source.store.window(id, until, limitFor)
+    const { row, messages: found, threads, changes, outbox, isListSynced } = await source.store.window(id, until, limitFor)
     if (wanted !== window) return undefined
     const conversation = row ?? newConversation(id, peer)
     const before = conversation.left ? 0 : nextPageToFetch(conversation, found, limitFor(row), until)
+    isPositionKnown = isListSynced === true
+    if (isPositionKnown) {
+      position.update(conversation, found, me)
+      if (moveToUnread(conversation, limitFor(row), before === 0)) return read()
+    }
     // Nothing but a fetch fills the gap before a channel's head, so it can last while offline.
     const messages = conversation.kind === 'channel' ? afterLastGap(found) : found
     const shown = messages.filter((message) => !isRelation(message) && (message.encryption !== 'keys' || message.newDevices))
@@ -69,6 +99,8 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     return {
       conversation, changes, hasNewer, loading: before > 0 || !isListSynced, typing: source.activity.typing(id),
       hasOlder: !conversation.left && (messages[0]?.seq ?? 0) > conversation.first,
+      replyCounts: Object.fromEntries(threads.map(({ seq, replies }) => [seq, replies.length])),
+      firstUnread: isPositionKnown ? shown.find(({ seq }) => seq === position.seq + 1)?.seq : undefined,
       messages: shown.map((message) => withPendingOps(message, ops, me)),
       partials: hasNewer ? [] : source.activity.partials(id).filter(({ sender, messageId }) => !isStored(sender, messageId)),
       pending: hasNewer ? [] : unsent.filter((message) => !isStored(me, message.id)).map(toPending),
@@ -76,7 +108,11 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
   }
 
   const { subscribe, getSnapshot, load } = new LiveQuery(source, empty(true), read)
-  const move = (limit: number, until: number) => { window = { limit: Math.min(limit, maxMessages), until, since: Infinity } }
+  /** Moves the window for the caller, who may be leaving unread messages behind. */
+  const moveOnRequest = (limit: number, until: number) => {
+    seeksUnread = 'never'
+    move(limit, until)
+  }
   /** A window that would reach the newest message follows new ones. */
   const endAt = (until: number) => (until > getSnapshot().conversation.last ? Infinity : until)
 
@@ -84,26 +120,32 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     subscribe, getSnapshot, load,
     loadOlder() {
       const limit = stored.length + pageSize
-      if (limit > window.limit && getSnapshot().hasOlder) move(limit, stored[Math.max(1, maxMessages - pageSize)]?.seq ?? window.until)
+      if (limit > window.limit && getSnapshot().hasOlder) moveOnRequest(limit, stored[Math.max(1, maxMessages - pageSize)]?.seq ?? window.until)
       return load()
     },
     loadNewer() {
       const next = (stored.at(-1)?.seq ?? 0) + 1
-      if (next >= window.until) move(stored.length + pageSize, endAt(next + pageSize))
+      if (next >= window.until) moveOnRequest(stored.length + pageSize, endAt(next + pageSize))
       return load()
     },
     async jumpTo(seq) {
+      seeksUnread = 'never'
       if (seq === undefined) {
-        if (window.until !== Infinity) move(pageSize, Infinity)
+        if (window.until !== Infinity) moveOnRequest(pageSize, Infinity)
       } else if (!stored.some((message) => message.seq === seq)) {
         if (getSnapshot().conversation.last < seq) await load()
-        move(pageSize, endAt(seq + Math.ceil(pageSize / 2)))
+        moveOnRequest(pageSize, endAt(seq + Math.ceil(pageSize / 2)))
       }
       return load()
     },
     markRead() {
       const { id, read, last } = getSnapshot().conversation
       if (last > read && stored.at(-1)?.seq === last) source.request({ kind: 'read', conversation: id, seq: last })
+    },
+    markSeen(first, last) {
+      const me = source.userId
+      if (me && isPositionKnown) position.markSeen(getSnapshot().conversation, stored, me, first, last)
+      return position.seq
     },
   }
 }

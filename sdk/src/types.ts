@@ -43,6 +43,8 @@ export interface SendOptions {
   custom?: CustomData
   /** The `seq` of the message that this one answers. */
   replyTo?: number
+  /** The `seq` of the root of the thread that this message belongs to. Such a message keeps the conversation's draft. */
+  thread?: number | undefined
   /** Attachments. They are uploaded first, and an interrupted upload resumes. See also `describeFile`. */
   files?: (File | FileToSend)[]
   /** Up to 64 user ids. By convention the text has `@<user id>` for each. An edit does not change them. */
@@ -94,6 +96,10 @@ export interface TimelineSnapshot {
   pending: PendingMessage[]
   /** Changes to the group, such as added members. Each belongs after the message `after`. */
   changes: Change[]
+  /** The number of stored replies, by the `seq` of a root among `messages`. While `hasNewer`, later ones may be missing. */
+  replyCounts: Record<number, number>
+  /** The `seq` of the oldest unread message, if it is among `messages`. It advances as they are read. */
+  firstUnread: number | undefined
   /** The other users who are typing. */
   typing: string[]
   /** Messages of this window have yet to be fetched. */
@@ -108,9 +114,14 @@ export interface TimelineOptions {
   pageSize?: number
   /** The most messages in a snapshot; the far end is dropped. Defaults to 1,000. */
   maxMessages?: number
+  /**
+   * With `unread`, the window starts around the first unread message. It also stops following new
+   * messages before that one would leave it. Defaults to `end`.
+   */
+  start?: 'end' | 'unread'
 }
 
-/** A window on one conversation, which starts at its end. All functions are bound. */
+/** A window on one conversation. All functions are bound. */
 export interface Timeline extends Loadable<TimelineSnapshot> {
   /** Extends the window backwards. Resolves like `load`. */
   loadOlder(this: void): Promise<TimelineSnapshot>
@@ -120,7 +131,36 @@ export interface Timeline extends Loadable<TimelineSnapshot> {
   jumpTo(this: void, seq?: number): Promise<TimelineSnapshot>
   /** Marks the conversation as read if the window has its newest message. */
   markRead(this: void): void
+  /**
+   * Marks the messages from `first` to `last` as read. It does nothing while an earlier message is
+   * unread, since there is one read cursor. It may be called on every scroll event. Returns the
+   * `seq` up to which nothing is unread.
+   */
+  markSeen(this: void, first: number, last: number): number
 }
+
+export interface ThreadSnapshot {
+  conversation: Conversation
+  /** Undefined until it is fetched, and if it expired or predates this user's joining. */
+  root: Message | undefined
+  /** The newest 1,000, oldest first, without deleted ones. */
+  replies: Message[]
+  /** Own replies that the cluster has not acknowledged. */
+  pending: PendingMessage[]
+  /** The history after the root is being fetched. */
+  loading: boolean
+  /** Part of that history was not fetched, and may have further replies. */
+  hasMore: boolean
+}
+
+/** A message and the replies in its thread. All functions are bound. */
+export interface Thread extends Loadable<ThreadSnapshot> {
+  /** Fetches up to 1,000 further messages of the conversation. Resolves like `load`. */
+  loadMore(this: void): Promise<ThreadSnapshot>
+}
+
+/** The members other than the sender who have received a message, and those of them who have read it. */
+export interface MessageReceipts { deliveredTo: string[]; readBy: string[] }
 
 export interface Presence {
   user: string

@@ -103,7 +103,7 @@ function toProtoBody(message: OutgoingMessage): MessageInitShape<typeof pb.Messa
   const uris = message.files.flatMap((file) => file.uri ?? [])
   return {
     text: message.text, custom: message.custom ? JSON.stringify(message.custom) : '', clientTimestamp: new Date(message.at).toISOString(),
-    attachment: uris.length > 0, attachmentUris: uris, replyTo: BigInt(message.replyTo),
+    attachment: uris.length > 0, attachmentUris: uris, replyTo: BigInt(message.replyTo), thread: BigInt(message.thread ?? 0),
     attachments: toAttachments(message.files).map(({ asset, name, type, size }) => ({ asset: fromHex(asset), name, mediaType: type, size: BigInt(size) })),
     mentions: message.mentions ?? [],
     relation: message.relation && { ...message.relation, kind: RELATION_KINDS[message.relation.kind], seq: BigInt(message.relation.seq) },
@@ -143,12 +143,12 @@ function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undef
 }
 
 /** Ignores `system`, which the cluster cannot check inside a ciphertext. */
-export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'mentions' | 'relation'> {
-  const { text, custom, attachmentUris, attachments, replyTo, mentions, relation } = fromBinary(pb.MessageBodySchema, bytes)
+export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'mentions' | 'relation'> {
+  const { text, custom, attachmentUris, attachments, replyTo, thread, mentions, relation } = fromBinary(pb.MessageBodySchema, bytes)
   if (relation) return { text, uris: [], replyTo: 0, relation: fromProtoRelation(relation) }
   return {
     text, custom: parseCustom(custom), uris: attachmentUris.slice(0, ATTACHMENTS_MAX), attachments: fromProtoAttachments(attachments), replyTo: Number(replyTo),
-    mentions: sanitizeMentions(mentions),
+    mentions: sanitizeMentions(mentions), thread: Number(thread) || undefined,
   }
 }
 
@@ -237,7 +237,7 @@ function message(from: pb.Message): Message {
     messageId: from.messageId, at: Number(from.atMs), text: body?.text ?? '', uris: body?.attachmentUris ?? [],
     attachments: fromProtoAttachments(body?.attachments), custom: parseCustom(body?.custom), system: body?.system || undefined,
     replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
-    mentions: sanitizeMentions(body?.mentions),
+    mentions: sanitizeMentions(body?.mentions), thread: Number(body?.thread) || undefined,
     reactions: (state?.reactions ?? []).map(({ user, text }) => ({ user, text })),
     chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
     ...(body?.sealed?.silent && { silent: true }),

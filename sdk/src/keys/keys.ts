@@ -191,7 +191,7 @@ export class Keys {
 
   #hideUnexpectedPlaintext(message: Message): Message {
     const isWrong = !message.deleted && !message.encryption && this.#groups.get(message.conversation)?.isEncryptedAt(message.seq)
-    return isWrong ? { ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, mentions: undefined, encryption: 'clear' } : message
+    return isWrong ? { ...withoutContent(message), encryption: 'clear' } : message
   }
 
   /** Applies membership changes, and strips the text from edits of encrypted messages. */
@@ -368,6 +368,6 @@ function withNewDevices(message: Message, newDevices: NewDevice[]): Message { re
 function withoutContent({ sealed, ...message }: Message): Message {
   return {
     ...message, text: '', custom: undefined, system: undefined, uris: [], attachments: undefined, mentions: undefined, replyTo: 0, edits: 0, reactions: [],
-    encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys',
+    thread: undefined, encryption: !sealed?.handshake ? 'before' : sealed.epoch === 0 ? 'beginning' : 'keys',
   }
 }

@@ -1,6 +1,6 @@
 // Storage in a browser's IndexedDB, with one object store for each table.
 
-import { openDB, type IDBPDatabase, type IDBPTransaction } from 'idb'
+import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
 /** Raising the version discards the stored data. */
@@ -42,12 +42,14 @@ type WriteTransaction = IDBPTransaction<unknown, string[], 'readwrite'>
 const bounds = ({ from, to }: KeyRange) => IDBKeyRange.bound(from, to, false, true)
 
 function wrap(tx: WriteTransaction): Transaction {
+  // Writes do not wait for their results: requests run in order, and a failed one aborts the transaction.
+  const native = unwrap(tx)
   return {
     get: (table, key) => tx.objectStore(table).get(key),
-    async put(table, key, value) { await tx.objectStore(table).put(value, key) },
+    async put(table, key, value) { native.objectStore(table).put(value, key) },
     async delete(table, keys) {
-      if (typeof keys === 'string') await tx.objectStore(table).delete(keys)
-      else if (keys.from < keys.to) await tx.objectStore(table).delete(bounds(keys))
+      if (typeof keys === 'string') native.objectStore(table).delete(keys)
+      else if (keys.from < keys.to) native.objectStore(table).delete(bounds(keys))
     },
     async scan(table, range, limit) {
       if (range.from >= range.to) return []

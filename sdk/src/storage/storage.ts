@@ -3,7 +3,7 @@
 /** The tables that a storage must provide. */
 export const TABLES = [
   'meta', 'conversations', 'messages', 'changes', 'outbox', 'operations', 'files', 'keys',
-  'plaintexts', 'undecrypted', 'relations', 'contacts', 'backupQueue', 'profiles',
+  'plaintexts', 'undecrypted', 'relations', 'contacts', 'backupQueue', 'profiles', 'threads',
 ] as const
 export type Table = (typeof TABLES)[number]
 

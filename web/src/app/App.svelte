@@ -47,7 +47,7 @@
   .page { display: grid; grid-template-columns: minmax(17rem, 23rem) 1fr; height: 100dvh; }
   .page:has(> .suspended) { grid-template-rows: auto minmax(0, 1fr); }
   .suspended { grid-column: 1 / -1; padding: 0.7rem 1rem; border-bottom: 1px solid var(--line); background: var(--panel); font-weight: 600; text-align: center; }
-  .content { min-width: 0; min-height: 0; display: grid; background: var(--paper); }
+  .content { min-width: 0; min-height: 0; display: grid; grid-template-columns: minmax(0, 1fr); background: var(--paper); }
   .empty { place-self: center; text-align: center; display: grid; justify-items: center; gap: 0.4rem; padding: 2rem; }
   h1 { font-size: 1.4rem; margin-top: 0.6rem; overflow-wrap: anywhere; }
   @media (max-width: 44rem) {

@@ -5,7 +5,7 @@ import {
   isValidId, SynodError, type Client, type ConnectionState, type Conversation, type Message, type MessageRef, type Peer, type PendingMessage, type Presence,
   type Timeline, type TimelineSnapshot,
 } from '@synod/sdk'
-import { timeline, type TimelineItem } from './conversation/timeline'
+import { timeline, type TimelineInput, type TimelineItem } from './conversation/timeline'
 import { formatProblem, messageSummary } from './format'
 import { t } from './i18n'
 import { invitationToken } from './invitations/link'
@@ -17,6 +17,8 @@ const SHOWN_MAX = 300
 const OFFLINE_DELAY_MS = 2_500
 const NOTICE_MS = 10_000
 const WATCHED_MAX = 500
+/** Of a burst of messages, only the first are announced to screen readers. */
+const ANNOUNCED_MAX = 5
 
 export class Chat {
   me = $state('')
@@ -41,7 +43,14 @@ export class Chat {
   accountDeleted = $state(false)
   /** Text for screen readers. */
   announcement = $state('')
-  readBefore = $state(0)
+  /** The message that follows the divider of new messages; 0 for none. */
+  dividerSeq = $state(0)
+  /** The root of the open thread; 0 for none. */
+  threadRoot = $state(0)
+  /** By conversation and root. They last until the page closes. */
+  readonly threadDrafts = new Map<string, string>()
+  /** The message whose readers are shown. */
+  receiptsOf = $state.raw<Message | undefined>()
   /** Why a message operation failed. */
   notice = $state('')
   /** Sequence number of the message to scroll to; 0 for none. */
@@ -54,7 +63,7 @@ export class Chat {
   readonly atEnd = $derived(!this.view?.hasNewer)
   /** Messages in the visible range have yet to be fetched. */
   readonly hasGap = $derived(this.view?.loading ?? false)
-  readonly items: TimelineItem[] = $derived(this.view ? timeline({ ...this.view, me: this.me, online: this.online, readBefore: this.readBefore }) : [])
+  readonly items: TimelineItem[] = $derived(this.view ? this.itemsOf(this.view, this.dividerSeq) : [])
 
   readonly people: People
   /** Resolves once the stored conversations have been read. */
@@ -89,6 +98,7 @@ export class Chat {
   }
 
   #onSession(): void {
+    this.threadDrafts.clear()
     this.me = this.client.userId ?? ''
     if (this.me) this.accountDeleted = false
     this.owner = this.me ? '' : (this.client.lastUserId ?? '')
@@ -124,7 +134,8 @@ export class Chat {
   #announce(message: Message): void {
     if (message.conversation !== this.open?.id || !this.atEnd || this.#incoming.push(message) > 1) return
     queueMicrotask(() => {
-      const lines = this.#incoming.splice(0).map((one) => t('log.announcement', { sender: this.nameOf(one.sender), text: messageSummary(one) }))
+      const lines = this.#incoming.splice(0).slice(0, ANNOUNCED_MAX)
+        .map((one) => t('log.announcement', { sender: this.nameOf(one.sender), text: messageSummary(one) }))
       this.announcement = lines.join('. ')
     })
   }
@@ -140,6 +151,11 @@ export class Chat {
 
   /** Returns the text in which a search for a conversation looks. Reactive. */
   searchableTitleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.labelOf(peer.name) : title }
+
+  /** Returns what a log shows for the conversation's window or for a thread. */
+  itemsOf(view: Omit<TimelineInput, 'me' | 'online' | 'dividerSeq'>, dividerSeq = 0): TimelineItem[] {
+    return timeline({ ...view, me: this.me, online: this.online, dividerSeq })
+  }
 
   /** Opens a conversation through the URL fragment, so that the back button works. `replace` drops the current URL. */
   show(peer: Peer | undefined, { replace = false } = {}): void {
@@ -157,6 +173,7 @@ export class Chat {
     this.#openFromUrl()
     const opened = this.#opened
     this.targetSeq = seq
+    this.threadRoot = 0
     const found = await opened?.timeline.jumpTo(seq)
     if (opened !== this.#opened || this.targetSeq !== seq || found?.messages.some((message) => message.seq === seq)) return
     this.targetSeq = 0
@@ -171,24 +188,25 @@ export class Chat {
     if (this.#opened?.id === id) return
     this.#opened?.unsubscribe()
     this.#opened = undefined
-    this.targetSeq = 0
+    this.targetSeq = this.dividerSeq = this.threadRoot = 0
+    this.receiptsOf = undefined
     if (!peer || !id) {
       this.view = undefined
       return
     }
     if (peer.kind === 'direct') this.client.profiles.refresh(peer.name)
-    const timeline = this.client.timeline(peer, { maxMessages: SHOWN_MAX })
-    const unsubscribe = timeline.subscribe((view) => {
-      if (this.open?.id !== id) this.readBefore = view.conversation.unread > 0 ? view.conversation.read : 0
-      this.view = view
-    })
+    const timeline = this.client.timeline(peer, { maxMessages: SHOWN_MAX, start: 'unread' })
+    const unsubscribe = timeline.subscribe((view) => { this.view = view })
     this.#opened = { id, timeline, unsubscribe }
   }
 
   loadOlder(): void { if (this.view?.hasOlder && !this.hasGap) void this.#opened?.timeline.loadOlder() }
   loadNewer(): void { if (this.view?.hasNewer && !this.hasGap) void this.#opened?.timeline.loadNewer() }
   showLatest(): void { void this.#opened?.timeline.jumpTo() }
-  markRead(): void { this.#opened?.timeline.markRead() }
+  /** Until a newly opened conversation has its first snapshot, the log still shows the previous one. */
+  markSeen(first: number, last: number): number {
+    return this.#opened && this.#opened.id === this.open?.id ? this.#opened.timeline.markSeen(first, last) : 0
+  }
 
   /** Loads more messages when the viewport is not full. */
   fill(): void {

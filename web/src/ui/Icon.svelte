@@ -29,6 +29,7 @@
     unlocked: 'M6 11h12v9H6zM8.5 11V7.5a3.5 3.5 0 0 1 6.8-1.2',
     down: 'M12 5v14M6 13l6 6 6-6',
     queued: 'M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18zM12 7v5l3 2',
+    thread: 'M4 5h16v11h-9l-4 4v-4H4zM8 9h8M8 12.5h5',
     sending: 'M12 20V5M6 11l6-6 6 6',
     sent: 'M6 12.5l4 4 8-9',
     delivered: 'M2.5 12.5l4 4 8-9M11.5 16.5l8-9',

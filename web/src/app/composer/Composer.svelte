@@ -14,15 +14,20 @@
   import { messageSummary } from '../format'
   import { t } from '../i18n'
 
-  interface Props { chat: Chat; conversation: Conversation; replying: Message | undefined; editing: Message | undefined; sent: () => void }
-  let { chat, conversation, replying = $bindable(), editing = $bindable(), sent }: Props = $props()
+  interface Props {
+    chat: Chat; conversation: Conversation; replying: Message | undefined; editing: Message | undefined; sent: () => void
+    /** The root of the thread that it writes to. */
+    thread?: number
+  }
+  let { chat, conversation, replying = $bindable(), editing = $bindable(), sent, thread }: Props = $props()
   const TEXT_BYTES_MAX = 64 << 10
   /** Marks a key that an input method handled. Safari clears `isComposing` before the last one. */
   const IME_KEY_CODE = 229
 
   /** Blur and unmount handlers run when `conversation` is already another one, or none. */
   const peer = untrack(() => conversation.peer)
-  let text = $state(untrack(() => conversation.draft))
+  const threadKey = untrack(() => thread && `${conversation.id} ${thread}`)
+  let text = $state(untrack(() => (threadKey ? (chat.threadDrafts.get(threadKey) ?? '') : conversation.draft)))
   /** The draft, saved while a message is being edited. */
   let savedDraft: string | undefined
   const files = untrack(() => new SelectedFiles(chat.client, () => conversation.encrypted === true))
@@ -53,7 +58,8 @@
 
   function saveDraft() {
     saveTimer = undefined
-    void chat.client.saveDraft(peer, savedDraft ?? text)
+    if (threadKey) chat.threadDrafts.set(threadKey, savedDraft ?? text)
+    else void chat.client.saveDraft(peer, savedDraft ?? text)
   }
   function onInput() {
     clearTimeout(saveTimer)
@@ -73,11 +79,14 @@
     const [body, repliedTo, edited, attached] = [text.trimEnd().replace(/^\s*\n/, ''), replying, editing, editing ? [] : files.take()]
     text = ''
     problem = ''
+    if (!edited && threadKey) chat.threadDrafts.delete(threadKey)
     cancel()
     stopTyping()
     try {
       if (edited) return await chat.client.edit(edited, body)
-      await chat.client.enqueue(peer, body, { replyTo: repliedTo?.seq ?? 0, files: attached, mentions: suggestions?.mentionsIn(body) })
+      await chat.client.enqueue(peer, body, {
+        replyTo: repliedTo?.seq ?? 0, thread: thread ?? repliedTo?.thread, files: attached, mentions: suggestions?.mentionsIn(body),
+      })
       sent()
     } catch (error) {
       if (error instanceof SynodError) return chat.showError(error)
@@ -106,7 +115,7 @@
     const replyTo = replying?.seq ?? 0
     replying = undefined
     try {
-      await chat.client.enqueue(peer, '', { replyTo, files: [note] })
+      await chat.client.enqueue(peer, '', { replyTo, thread, files: [note] })
       sent()
     } catch {
       problem = t('composer.noStorage')
@@ -129,7 +138,8 @@
     <input type="file" multiple hidden bind:this={picker} onchange={() => { files.add([...picker.files ?? []]); picker.value = ''; focus() }} />
     <button type="button" class="icon" onclick={() => picker.click()} aria-label={t('composer.addFiles')} disabled={editing !== undefined}><Icon name="clip" /></button>
     <textarea bind:this={area} bind:value={text} oninput={onInput} onkeydown={onKeydown} onblur={stopTyping}
-      rows="1" dir="auto" placeholder={t('composer.placeholder')} aria-label={t('composer.label', { conversation: chat.titleOf(conversation) })}></textarea>
+      rows="1" dir="auto" placeholder={thread ? t('thread.reply') : t('composer.placeholder')}
+      aria-label={thread ? t('thread.reply') : t('composer.label', { conversation: chat.titleOf(conversation) })}></textarea>
     {#if isRecording || (empty && !editing && canRecordVoice())}
       <VoiceRecorder bind:isRecording bind:problem done={sendVoiceNote} />
     {:else}

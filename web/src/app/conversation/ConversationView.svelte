@@ -7,6 +7,8 @@
   import ConversationHeader from './ConversationHeader.svelte'
   import MessageDialogs from '../moderation/MessageDialogs.svelte'
   import MessageLog from './MessageLog.svelte'
+  import Receipts from '../message/Receipts.svelte'
+  import ThreadPanel from '../thread/ThreadPanel.svelte'
   import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
@@ -33,6 +35,8 @@
     <Composer bind:this={composer} {chat} {conversation} bind:replying bind:editing sent={() => log?.showNewest()} />
   {/if}
 </section>
+{#if chat.threadRoot}{#key chat.threadRoot}<ThreadPanel {chat} {conversation} root={chat.threadRoot} />{/key}{/if}
+{#if chat.receiptsOf}<Receipts {chat} message={chat.receiptsOf} close={() => { chat.receiptsOf = undefined }} />{/if}
 <MessageDialogs {chat} {conversation} />
 
 <style>

@@ -1,4 +1,4 @@
-<!-- The scrolling list of a conversation's messages. It loads more on demand and marks them as read. -->
+<!-- The scrolling list of a conversation's messages. It opens at the first unread one, and marks what was seen as read. -->
 <script lang="ts">
   import { untrack } from 'svelte'
   import type { Conversation, Message } from '@synod/sdk'
@@ -6,92 +6,167 @@
   import Bubble from '../message/Bubble.svelte'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
-  import { formatDay } from '../format'
+  import { formatDay, formatNumber } from '../format'
   import { t } from '../i18n'
+  import { firstBelow, firstVisible, isOnScreen, shownMessages, topOf } from './viewport'
 
   interface Props { chat: Chat; conversation: Conversation; reply: (message: Message) => void; edit: (message: Message) => void }
   const { chat, conversation, reply, edit }: Props = $props()
+  /** The log follows new messages while it is this close to its end. */
+  const END_PX = 60
+  /** Room above the first unread message, for the divider and a line of context. */
+  const ABOVE_UNREAD_PX = 110
+
   let log: HTMLElement
   let content: HTMLElement
-  /** The newest message is in view, and the log follows new ones. */
+  /** The log follows new messages. */
   let atBottom = $state(true)
+  /** No message up to here is unread. It is ahead of the conversation's read cursor. */
+  let seen = $state(0)
+  /** The oldest message that was on the screen since the last jump. Earlier ones were skipped, and stay unread. */
+  let seenFrom = 0
+  /** The log has not found its first position yet. */
+  let isOpening = true
+  const openedAt = Date.now()
   /** Scrolling to the newest message, which is not loaded yet. */
   let scrollingToEnd = false
   /** The last scroll position that was set or observed. */
   let lastScrollTop = 0
+  const unread = $derived(Math.max(0, Math.min(conversation.unread, conversation.last - seen)))
 
+  const distanceToEnd = () => log.scrollHeight - log.scrollTop - log.clientHeight
+  function scrollTo(top: number) {
+    log.scrollTop = top
+    lastScrollTop = log.scrollTop
+  }
   function onScroll() {
-    lastScrollTop = log.scrollTop
-    const left = log.scrollHeight - log.scrollTop - log.clientHeight
-    scrollingToEnd &&= left < 60
-    atBottom = left < 60 && (chat.atEnd || scrollingToEnd)
-    if (log.scrollTop < log.clientHeight) chat.loadOlder()
-    if (left < log.clientHeight) chat.loadNewer()
-    markReadIfVisible()
+    if (log.scrollTop !== lastScrollTop) {
+      lastScrollTop = log.scrollTop
+      scrollingToEnd &&= distanceToEnd() < END_PX
+      atBottom = distanceToEnd() < END_PX && (chat.atEnd || scrollingToEnd)
+      if (isOpening && !atBottom) {
+        isOpening = false
+        seenFrom = Infinity
+      }
+    }
+    markSeen()
+    loadMore(log.clientHeight)
   }
-  function markReadIfVisible() {
-    if (atBottom && !document.hidden) chat.markRead()
+  /** Extends the window at an edge that is within `margin` pixels. That would cancel a jump in progress. */
+  function loadMore(margin: number) {
+    if (chat.targetSeq > 0 || scrollingToEnd) return
+    if (log.scrollHeight <= log.clientHeight) return chat.fill()
+    if (log.scrollTop < margin) chat.loadOlder()
+    if (distanceToEnd() < margin) chat.loadNewer()
   }
-  function toEnd() {
-    log.scrollTop = log.scrollHeight
-    lastScrollTop = log.scrollTop
+  function markSeen() {
+    const first = isOnScreen(log) && chat.targetSeq === 0 && !isOpening ? firstVisible(log) : undefined
+    if (!first) return
+    seenFrom = Math.min(seenFrom, first.seq)
+    const last = (firstBelow(log) ?? { seq: shownMessages(log).at(-1)!.seq + 1 }).seq - 1
+    seen = Math.max(seen, chat.markSeen(seenFrom, last))
   }
-  /** Scrolls to the newest message, loading it if needed. */
+  /** Scrolls to the newest message, loading it if needed, and marks the conversation as read. */
   export function showNewest() {
-    atBottom = scrollingToEnd = true
+    atBottom = true
+    scrollingToEnd = !chat.atEnd
+    seen = conversation.last
+    chat.client.markRead({ conversation: conversation.id, seq: seen })
     chat.showLatest()
-    toEnd()
+    scrollTo(log.scrollHeight)
+  }
+  function onKeydown(event: KeyboardEvent) {
+    if (event.key !== 'End' || event.target !== log) return
+    event.preventDefault()
+    showNewest()
+  }
+
+  /** Returns the first unread message, unless it was skipped. The snapshot may predate what was just seen. */
+  function firstUnseen(): Message | undefined {
+    const from = chat.view?.firstUnread
+    if (from === undefined || from < seenFrom) return undefined
+    return chat.view?.messages.find(({ seq, sender, deleted }) => seq >= from && seq > seen && sender !== chat.me && !deleted)
+  }
+  /** Scrolls towards the end, but not past the first unread message. Returns false if its divider must be rendered first. */
+  function follow(): boolean {
+    const first = firstUnseen()
+    const element = first && shownMessages(log).find(({ seq }) => seq >= first.seq)?.element
+    const end = log.scrollHeight - log.clientHeight
+    const top = element ? Math.max(0, log.scrollTop + topOf(element) - topOf(log) - ABOVE_UNREAD_PX) : end
+    const stopsEarly = top < end - 1
+    // A message that arrives while the user is watching needs no divider.
+    const wasMissed = isOpening || stopsEarly || !isOnScreen(log) || (chat.dividerSeq === 0 && (first?.at ?? 0) < openedAt)
+    if (first && wasMissed && chat.dividerSeq !== first.seq) {
+      chat.dividerSeq = first.seq
+      return false
+    }
+    scrollTo(stopsEarly ? top : log.scrollHeight)
+    scrollingToEnd &&= !chat.atEnd
+    isOpening &&= !first && chat.hasGap
+    atBottom = !stopsEarly && (chat.atEnd || scrollingToEnd || isOpening)
+    return true
   }
 
   /** Scroll anchor: the first visible message stays in place when items are added or removed. */
-  let anchor: { id: string; top: number } | undefined
-  const topOf = (element: Element) => element.getBoundingClientRect().top
+  let anchor: { seq: number; top: number } | undefined
+  /** Restores the scroll position after the items changed. */
+  function place() {
+    const target = document.getElementById(`message-${chat.targetSeq}`)
+    const anchored = anchor && document.getElementById(`message-${anchor.seq}`)
+    if (target) {
+      atBottom = isOpening = false
+      seenFrom = Infinity
+      chat.targetSeq = 0
+      target.scrollIntoView({ block: 'center' })
+      target.focus({ preventScroll: true })
+      lastScrollTop = log.scrollTop
+      atBottom = chat.atEnd && distanceToEnd() < END_PX
+    } else if (!atBottom && anchor && anchored) {
+      scrollTo(log.scrollTop + topOf(anchored) - anchor.top)
+    } else if (chat.targetSeq === 0) {
+      if (!atBottom) {
+        // The window moved away, for example because another device read its messages.
+        atBottom = isOpening = true
+        seenFrom = 0
+      }
+      if (!follow()) return
+    }
+    markSeen()
+    loadMore(END_PX)
+  }
+  function onResize() { if (!atBottom || chat.targetSeq > 0 || follow()) markSeen() }
+
   $effect.pre(() => {
-    void [chat.items, chat.hasGap]
+    void [chat.items, chat.hasGap, chat.targetSeq, chat.threadRoot]
     if (!log) return
     // Scroll events arrive late. Handle an upward scroll now, so that it is not undone.
     if (log.scrollTop < lastScrollTop) untrack(onScroll)
-    const firstVisible = [...log.querySelectorAll('article[id]')].find((one) => one.getBoundingClientRect().bottom > topOf(log))
-    anchor = firstVisible && { id: firstVisible.id, top: topOf(firstVisible) }
+    const first = firstVisible(log)
+    anchor = first && { seq: first.seq, top: topOf(first.element) }
   })
   $effect(() => {
-    void [chat.items, chat.hasGap]
-    const found = chat.targetSeq > 0 ? document.getElementById(`message-${chat.targetSeq}`) : null
-    const anchorElement = anchor && document.getElementById(anchor.id)
-    if (found) {
-      atBottom = false
-      chat.targetSeq = 0
-      found.scrollIntoView({ block: 'center' })
-      found.focus({ preventScroll: true })
-    } else if (atBottom && chat.targetSeq === 0) {
-      toEnd()
-      scrollingToEnd &&= !chat.atEnd
-    } else if (anchor && anchorElement) {
-      log.scrollTop += topOf(anchorElement) - anchor.top
-    }
-    anchor = undefined // Further scrolling invalidates it.
-    if (log.scrollHeight <= log.clientHeight) chat.fill()
-    markReadIfVisible()
+    void [chat.items, chat.hasGap, chat.targetSeq, chat.threadRoot]
+    untrack(place)
   })
   $effect(() => {
-    const sizes = new ResizeObserver(() => { if (atBottom) toEnd() })
+    const sizes = new ResizeObserver(onResize)
     sizes.observe(content)
     sizes.observe(log)
     return () => sizes.disconnect()
   })
 </script>
 
-<svelte:document onvisibilitychange={markReadIfVisible} />
+<svelte:document onvisibilitychange={markSeen} />
 
-<!-- svelte-ignore a11y_no_noninteractive_tabindex (what scrolls must be reached by keyboard) -->
-<div class="log" bind:this={log} onscroll={onScroll} tabindex="0" role="log" aria-live="off" aria-label={t('log.label')}>
+<!-- svelte-ignore a11y_no_noninteractive_tabindex, a11y_no_noninteractive_element_interactions (what scrolls must be reached by keyboard) -->
+<div class="log" bind:this={log} onscroll={onScroll} onkeydown={onKeydown} tabindex="0" role="log" aria-live="off" aria-label={t('log.label')}>
   <div bind:this={content}>
     {#if chat.hasGap}<p class="note">{chat.showOffline ? t('log.gapOffline') : t('log.loading')}</p>{/if}
     {#each chat.items as item (item.key)}
       <Boundary what="message">
         {#if item.kind === 'day'}<h2>{formatDay(item.at)}</h2>
         {:else if item.kind === 'unread'}<p class="new">{t('log.unread')}</p>
-        {:else if item.kind === 'note'}<p class="note" dir="auto">{item.text}</p>
+        {:else if item.kind === 'note'}<p class="note" dir="auto" id={item.seq ? `message-${item.seq}` : undefined}>{item.text}</p>
         {:else if item.kind === 'partial'}
           <p class="partial" dir="auto" aria-busy="true">{#if conversation.peer.kind === 'group'}<bdi class="small">{item.message.sender}</bdi>{/if}{item.message.text}</p>
         {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
@@ -101,12 +176,16 @@
     {/each}
   </div>
 </div>
-{#if !atBottom}
-  <button class="icon down" onclick={showNewest} aria-label={t('log.toNewest')}><Icon name="down" /></button>
+{#if !atBottom || unread > 0}
+  <div class="corner">
+    <button class="icon down" onclick={showNewest} aria-label={unread > 0 ? t('log.toNewestUnread', { count: unread }) : t('log.toNewest')}>
+      {#if unread > 0}<span class="count">{formatNumber(unread)}</span>{/if}<Icon name="down" />
+    </button>
+  </div>
 {/if}
 
 <style>
-  .log { flex: 1; overflow-y: auto; overflow-anchor: none; padding: 1rem clamp(0.8rem, 4vw, 3rem); }
+  .log { position: relative; flex: 1; overflow-y: auto; overflow-anchor: none; padding: 1rem clamp(0.8rem, 4vw, 3rem); }
   .log:focus-visible { outline-offset: -3px; }
   .partial { width: fit-content; max-width: min(38rem, 74vw); margin-top: 0.7rem; padding: 0.5rem 0.85rem; border: 1px dashed var(--line); border-radius: var(--round); background: var(--panel); white-space: pre-wrap; overflow: clip; overflow-wrap: anywhere; }
   .partial bdi { display: block; font-weight: 600; color: var(--accent); }
@@ -115,5 +194,7 @@
   h2, .note, .new { margin: 1rem auto 0.6rem; font-size: 0.82rem; font-weight: 500; color: var(--soft); text-align: center; }
   .new { display: flex; align-items: center; gap: 0.8rem; color: var(--accent); font-weight: 600; }
   .new::before, .new::after { content: ''; flex: 1; border-top: 1px solid currentColor; opacity: 0.5; }
-  .down { position: absolute; right: 1.4rem; bottom: 5.5rem; background: var(--panel); border: 1px solid var(--line); }
+  .corner { position: relative; }
+  .down { position: absolute; inset-inline-end: 1.4rem; bottom: 1rem; background: var(--panel); border: 1px solid var(--line); }
+  .count { position: absolute; bottom: 85%; min-width: 1.4rem; padding: 0 0.4rem; border-radius: 1rem; background: var(--accent); color: var(--on-accent); font-size: 0.78rem; font-weight: 700; }
 </style>

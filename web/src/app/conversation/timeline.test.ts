@@ -19,7 +19,7 @@ function pending(messageId: string, status: PendingMessage['status']): PendingMe
 }
 function input(over: Partial<TimelineInput>): TimelineInput {
   const conversation = { id: 'c', peer, kind: peer.kind, title: 'bob', memberCount: 2, canPost: true, first: 1, last: 4, at: 0, read: 0, unread: 0, deliveredToAll: 3, readByAll: 1, draft: '', left: false }
-  return { me: 'alice', conversation, messages: [], changes: [], partials: [], pending: [], online: true, readBefore: 0, hasNewer: false, ...over }
+  return { me: 'alice', conversation, messages: [], changes: [], partials: [], pending: [], online: true, dividerSeq: 0, hasNewer: false, ...over }
 }
 const states = (items: ReturnType<typeof timeline>) => items.flatMap((item) => ('state' in item ? [item.state] : []))
 
@@ -46,7 +46,7 @@ test('a direct message that was set to disappear leaves no placeholder', () => {
 test('no message id collides with the key of another item', () => {
   const ids = ['day 1', 'unread', 'at 1', 'at 7', 'id unread', 'unread']
   const messages = [message(1, 'bob'), ...ids.map((messageId, at) => message(at + 2, 'alice', { messageId })), message(8, 'bob')]
-  const keys = timeline(input({ messages, readBefore: 1 })).map((item) => item.key)
+  const keys = timeline(input({ messages, dividerSeq: 1 })).map((item) => item.key)
   expect(new Set(keys).size).toBe(messages.length + 2)
 })
 
@@ -57,7 +57,7 @@ test('two devices may have used one id: both messages are there', () => {
 
 test('changes appear between messages, and a marker precedes the first unread one', () => {
   const added = { conversation: 'c', number: 1, after: 2, by: 'bob', at: 0, what: { kind: 'added' as const, members: ['alice', 'eve'] } }
-  const items = timeline(input({ messages: [message(2, 'bob'), message(3, 'bob')], changes: [added], readBefore: 2 }))
+  const items = timeline(input({ messages: [message(2, 'bob'), message(3, 'bob')], changes: [added], dividerSeq: 3 }))
   expect(items.map((item) => (item.kind === 'note' ? item.text : item.kind))).toEqual(['day', 'message', 'bob added you, eve', 'unread', 'message'])
 })
 

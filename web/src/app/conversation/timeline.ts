@@ -10,7 +10,7 @@ export type DeliveryState = 'queued' | 'sending' | 'sent' | 'delivered' | 'read'
 export type TimelineItem =
   | { kind: 'day'; key: string; at: number }
   | { kind: 'unread'; key: string }
-  | { kind: 'note'; key: string; text: string }
+  | { kind: 'note'; key: string; text: string; seq?: number }
   | { kind: 'message'; key: string; message: Message; own: boolean; state: DeliveryState | undefined; follows: boolean; repliedTo: Message | undefined }
   | { kind: 'partial'; key: string; message: PartialMessage }
   | { kind: 'waiting'; key: string; message: PendingMessage; state: DeliveryState; repliedTo: Message | undefined }
@@ -22,18 +22,17 @@ export interface TimelineInput extends Pick<TimelineSnapshot, 'conversation' | '
   me: string
   /** Connected, so queued messages are being sent. */
   online: boolean
-  /** How far this user had read when the conversation was opened. */
-  readBefore: number
+  /** The message that follows the divider of new messages; 0 for none. */
+  dividerSeq: number
 }
 
 export function timeline(input: TimelineInput): TimelineItem[] {
-  const { me, conversation, messages, readBefore } = input
+  const { me, conversation, messages, dividerSeq } = input
   const bySeq = new Map(messages.map((message) => [message.seq, message]))
   const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, me) }))
   const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
-  let marked = false
   for (const message of messages) {
     if (message.deleted && wasSetToDisappear(message, input)) continue
     if (message.encryption === 'beginning') {
@@ -42,7 +41,7 @@ export function timeline(input: TimelineInput): TimelineItem[] {
       continue
     }
     if (message.encryption === 'invalid') {
-      items.push({ kind: 'note', key: `at ${message.seq}`, text: t('timeline.invalidHandshake', { actor: message.sender }) })
+      items.push({ kind: 'note', key: `at ${message.seq}`, text: t('timeline.invalidHandshake', { actor: message.sender }), seq: message.seq })
       continue
     }
     const since = before?.seq ?? message.seq - 1
@@ -50,12 +49,9 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     const sameDay = before !== undefined && dayOf(before.at) === dayOf(message.at)
     if (!sameDay) items.push({ kind: 'day', key: `day ${message.seq}`, at: message.at })
     const own = message.sender === me
-    if (!marked && !own && readBefore > 0 && message.seq > readBefore) {
-      items.push({ kind: 'unread', key: 'unread' })
-      marked = true
-    }
+    if (message.seq === dividerSeq) items.push({ kind: 'unread', key: 'unread' })
     if (message.system) {
-      if (!message.deleted) items.push({ kind: 'note', key: `at ${message.seq}`, text: message.text })
+      if (!message.deleted) items.push({ kind: 'note', key: `at ${message.seq}`, text: message.text, seq: message.seq })
       before = message
       continue
     }

@@ -9,6 +9,7 @@
   import MessagePreview from '../common/MessagePreview.svelte'
   import MessageText from './MessageText.svelte'
   import PendingFiles from '../media/PendingFiles.svelte'
+  import ThreadLink from '../thread/ThreadLink.svelte'
   import type { TimelineItem } from '../conversation/timeline'
   import UserName from '../common/UserName.svelte'
   import { formatDateTime, formatTime, messageSummary } from '../format'
@@ -17,8 +18,10 @@
   interface Props {
     chat: Chat; conversation: Conversation; item: Extract<TimelineItem, { kind: 'message' | 'waiting' }>
     reply: (message: Message) => void; edit: (message: Message) => void
+    /** It is in the panel of a thread, and not in the conversation's log. */
+    inThread?: boolean
   }
-  const { chat, conversation, item, reply, edit }: Props = $props()
+  const { chat, conversation, item, reply, edit, inThread = false }: Props = $props()
 
   const stored = $derived(item.kind === 'message' ? item.message : undefined)
   const outgoing = $derived(item.kind === 'waiting' ? item.message : undefined)
@@ -28,7 +31,7 @@
   const follows = $derived(item.kind === 'message' && item.follows)
 </script>
 
-<article class:own class:follows data-state={item.state} id={stored && `message-${stored.seq}`} tabindex="-1">
+<article class:own class:follows data-state={item.state} id={stored && !inThread ? `message-${stored.seq}` : undefined} tabindex="-1">
   <div class="bubble">
     {#if stored && !own && !follows && conversation.peer.kind === 'group'}
       <p class="sender small"><Avatar user={stored.sender} size="tiny" /><UserName user={stored.sender} /></p>
@@ -50,6 +53,7 @@
         <MessageText text={item.message.text} mentions={item.message.mentions} me={chat.me} />
       {/if}
     {/if}
+    {#if !inThread}<ThreadLink {chat} message={item.message} />{/if}
     <p class="foot small soft">
       {#if stored && stored.edits > 0 && !deleted}<span>{t('bubble.edited')}</span>{/if}
       <time datetime={new Date(item.message.at).toISOString()} title={formatDateTime(item.message.at)}>{formatTime(item.message.at)}</time>

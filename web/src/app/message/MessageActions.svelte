@@ -65,6 +65,12 @@
       {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label={t('actions.react', { reaction: text })}>{text}</button>{/each}
     {/if}
     {#if hasComposer}<button onclick={() => { open = false; reply(stored) }}>{t('actions.reply')}</button>{/if}
+    {#if hasComposer && chat.threadRoot !== (stored.thread ?? stored.seq)}
+      <button onclick={() => { open = false; chat.threadRoot = stored.thread ?? stored.seq }}>{t('thread.reply')}</button>
+    {/if}
+    {#if own && conversation.kind === 'group'}
+      <button onclick={() => { open = false; more?.focus(); chat.receiptsOf = stored }}>{t('receipts.title')}</button>
+    {/if}
     {#if canForward(stored)}<button onclick={() => { open = false; more?.focus(); isForwarding = true }}>{t('actions.forward')}</button>{/if}
     {#if hasComposer && own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>{t('actions.edit')}</button>{/if}
     <ModerationButtons {chat} {conversation} message={stored} closeMenu={() => { open = false; more?.focus() }} />

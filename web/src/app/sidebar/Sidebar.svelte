@@ -79,7 +79,7 @@
               <span class="small soft preview">
                 {#if chat.typing.get(row.id)}<em>{t('sidebar.typing')}</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><MessagePreview who={t('sidebar.draft')} what={row.draft} /></span>{:else}<MessagePreview {...preview(row)} />{/if}
               </span>
-              {#if row.unread > 0}<span class="count"><span aria-hidden="true">{row.unread > 99 ? t('sidebar.moreThan', { count: 99 }) : formatNumber(row.unread)}</span><span class="sr-only">{t('sidebar.unread', { count: row.unread })}</span></span>{/if}
+              {#if row.unread > 0}<span class="count"><span aria-hidden="true">{row.unread > 9_999 ? t('sidebar.moreThan', { count: 9_999 }) : formatNumber(row.unread)}</span><span class="sr-only">{t('sidebar.unread', { count: row.unread })}</span></span>{/if}
             </a>
           </Boundary>
         </li>

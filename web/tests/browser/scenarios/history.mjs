@@ -9,6 +9,7 @@ scenario('a new device has the whole history, page by page', async () => {
   await sendBulk('wim', 'xia', texts)
   const other = await join('xia')
   await other.openDirect('wim')
+  await other.page.getByRole('button', { name: /^To the newest message .* unread/ }).click()
   await other.sees('line 170.')
   await until('the first line is there', async () => {
     await other.page.getByRole('log').evaluate((log) => { log.scrollTop = 0 })
@@ -32,6 +33,8 @@ scenario('jumping to an old message and back loads only a window of history', as
   const texts = Array.from({ length: 1_000 }, (_, at) => `line ${at + 1}.`)
   await sendBulk('ula', 'viv', texts)
   await viv.openDirect('ula')
+  await viv.page.getByRole('link', { name: 'line 1000.' }).waitFor()
+  await viv.page.getByRole('button', { name: 'To the newest message' }).click()
   await viv.sees('line 1000.')
   const shown = () => viv.texts().then(({ length }) => length)
   const inView = (text) => until(`${text} is in view`, () => viv.message(text).evaluateAll(([found]) => {

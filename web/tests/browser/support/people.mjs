@@ -93,7 +93,7 @@ export class Person {
     const message = this.message(text).first()
     await message.hover()
     await message.getByRole('button', { name: 'Actions for this message' }).click()
-    await message.getByRole('button', { name: what }).click()
+    await message.getByRole('button', { name: what }).first().click()
     if (what === 'Delete for everybody') await this.page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click()
   }
 

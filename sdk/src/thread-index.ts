@@ -1,0 +1,36 @@
+// The store's index of threads: for each root, the stored replies that are not deleted. The cluster
+// has no such index, and cannot see the thread of an encrypted message.
+
+import type { ConversationId } from './ids.js'
+import type { Message } from './records.js'
+import { between, numbered, type Position, type Tables } from './tables.js'
+
+/** Older replies of a longer thread appear only in the conversation's timeline. */
+const REPLIES_MAX = 1_000
+
+/** `seq` is that of the root. `replies` are ascending. */
+export interface StoredThread extends Position { replies: number[] }
+
+/** Updates the index after the stored copy of a message changed from `old` to `now`. */
+export async function indexReply(tx: Tables, old: Message | undefined, now: Message): Promise<void> {
+  const [from, to] = [rootOf(old), rootOf(now)]
+  if (from === to) return
+  if (from) await updateThread(tx, now.conversation, from, (replies) => replies.filter((seq) => seq !== now.seq))
+  if (to) await updateThread(tx, now.conversation, to, (replies) => [...new Set([...replies, now.seq])].sort((a, b) => a - b))
+}
+
+/** Removes the replies before `first` from the index. */
+export function unindexBefore(tx: Tables, id: ConversationId, first: number): Promise<void> {
+  return tx.threads.forEach(between(id, 0, first), async ({ seq, replies }) => {
+    if (replies[0]! < first) await updateThread(tx, id, seq, (old) => old.filter((reply) => reply >= first))
+  })
+}
+
+function rootOf(message: Message | undefined): number | undefined { return message?.deleted ? undefined : message?.thread }
+
+async function updateThread(tx: Tables, conversation: ConversationId, seq: number, modify: (replies: number[]) => number[]): Promise<void> {
+  const key = numbered(conversation, seq)
+  const replies = modify((await tx.threads.get(key))?.replies ?? []).slice(-REPLIES_MAX)
+  if (replies.length > 0) await tx.threads.put({ conversation, seq, replies })
+  else await tx.threads.delete(key)
+}

@@ -1,0 +1,58 @@
+<!-- The dialog that lists who has read, and who has only received, an own message in a group. -->
+<script lang="ts">
+  import { onMount } from 'svelte'
+  import type { Message, MessageReceipts } from '@synod/sdk'
+  import Avatar from '../common/Avatar.svelte'
+  import type { Chat } from '../chat.svelte'
+  import MessagePreview from '../common/MessagePreview.svelte'
+  import Section from '../../ui/Section.svelte'
+  import Sheet from '../../ui/Sheet.svelte'
+  import { messageSummary } from '../format'
+  import { t } from '../i18n'
+
+  const { chat, message, close }: { chat: Chat; message: Message; close: () => void } = $props()
+  /** No event reports the progress of a single member. */
+  const REFRESH_MS = 3_000
+
+  let receipts = $state.raw<MessageReceipts>()
+  let problem = $state('')
+  const readBy = $derived(new Set(receipts?.readBy))
+  const received = $derived(receipts?.deliveredTo.filter((user) => !readBy.has(user)) ?? [])
+
+  onMount(() => {
+    const shown = message
+    let isOpen = true
+    void (async () => {
+      while (isOpen) {
+        if (!document.hidden) problem = await chat.attempt(async () => { receipts = await chat.client.receipts(shown) })
+        await new Promise((resolve) => setTimeout(resolve, REFRESH_MS))
+      }
+    })()
+    return () => { isOpen = false }
+  })
+</script>
+
+{#snippet list(title: string, users: string[])}
+  <Section {title}>
+    <!-- svelte-ignore a11y_no_noninteractive_tabindex (what scrolls must be reached by keyboard) -->
+    <ul tabindex="0" aria-label={title}>
+      {#each users as user (user)}<li><Avatar {user} size="small" /><bdi class="cut">{chat.nameOf(user)}</bdi></li>{/each}
+    </ul>
+  </Section>
+{/snippet}
+
+<Sheet title={t('receipts.title')} {close}>
+  <p class="quote soft"><MessagePreview what={messageSummary(message)} /></p>
+  {#if readBy.size > 0}{@render list(t('receipts.read', { count: readBy.size }), [...readBy])}{/if}
+  {#if received.length > 0}{@render list(t('receipts.received', { count: received.length }), received)}{/if}
+  {#if receipts && readBy.size + received.length === 0}<p>{t('receipts.nobody')}</p>{/if}
+  {#if problem}<p class="problem" role="alert">{problem}</p>{:else if !receipts}<p class="soft">{t('log.loading')}</p>{/if}
+  <p class="hint small soft">{t('receipts.hint')}</p>
+</Sheet>
+
+<style>
+  .quote { margin-bottom: 1rem; padding-inline-start: 0.6rem; border-inline-start: 3px solid var(--accent); }
+  ul { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.4rem; max-height: 28dvh; overflow-y: auto; }
+  li { display: flex; align-items: center; gap: 0.6rem; }
+  .hint, .problem { margin-top: 1rem; }
+</style>

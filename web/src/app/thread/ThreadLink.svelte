@@ -1,0 +1,29 @@
+<!-- Opens the thread that a message of the conversation's log starts or belongs to. -->
+<script lang="ts">
+  import type { Message, PendingMessage } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import { messageSummary } from '../format'
+  import { t } from '../i18n'
+
+  const { chat, message }: { chat: Chat; message: Message | PendingMessage } = $props()
+  const seq = $derived('seq' in message ? message.seq : 0)
+  const count = $derived(chat.view?.replyCounts[seq] ?? 0)
+  const thread = $derived('seq' in message && message.deleted ? undefined : message.thread)
+  const root = $derived(thread ? chat.view?.messages.find((other) => other.seq === thread) : undefined)
+</script>
+
+{#if thread}
+  <button class="small" onclick={() => { chat.threadRoot = thread }}>
+    <Icon name="thread" size={16} />
+    {#if root}<span>{t('thread.inThreadOf')}</span> <bdi class="cut">{messageSummary(root)}</bdi>{:else}<span>{t('thread.inThread')}</span>{/if}
+  </button>
+{/if}
+{#if count > 0}
+  <button class="small" onclick={() => { chat.threadRoot = seq }}><Icon name="thread" size={16} /><span>{t('thread.replies', { count })}</span></button>
+{/if}
+
+<style>
+  button { display: flex; align-items: center; gap: 0.35rem; max-width: min(18rem, 100% + 0.8rem); margin-inline: -0.4rem; padding: 0 0.4rem; color: var(--accent); }
+  span { flex: none; font-weight: 600; }
+</style>
