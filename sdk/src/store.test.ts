@@ -42,6 +42,31 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await store.signIn(alice)
   })
 
+  test.each([{}, { encryption: 'opened', body: Uint8Array.of(1) }] as const)('the reads of a delivery do not grow with its size: %j', async (over) => {
+    let reads = 0
+    const storage = reopen()
+    store = new Store({
+      ...storage,
+      transaction: (mode, body) => storage.transaction(mode, (tx) => body({
+        ...tx,
+        get: (...args) => { reads += 1; return tx.get(...args) },
+        scan: (...args) => { reads += 1; return tx.scan(...args) },
+      })),
+    })
+    await record({ type: 'messages', messages: [message(1, over)] })
+    const forOne = reads
+    await record({ type: 'messages', messages: Array.from({ length: 64 }, (_, at) => message(at + 2, over)) })
+    expect(reads - forOne).toBeLessThanOrEqual(forOne)
+    expect(await store.latestMessages(A, 100)).toHaveLength(65)
+  })
+
+  test('a delivery sees its own writes, and its discarding of a history', async () => {
+    await record({ type: 'messages', messages: [message(1, { edits: 1, text: 'edited' }), message(1), message(2), message(3, { deleted: true })] })
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'edited' }, {}, { deleted: true }])
+    await record({ type: 'messages', messages: [message(2, { chain: 'other' }), message(3)] })
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ seq: 2 }, { seq: 3, deleted: false }])
+  })
+
   test('tabs that write at once get different numbers without a gap', async () => {
     const other = new Store(reopen())
     const draft = (id: string) => ({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })

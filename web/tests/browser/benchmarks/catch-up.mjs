@@ -1,8 +1,8 @@
 // How a page takes in the messages that arrived while it was closed. Counts and CPU times are
 // comparable between runs on a busy machine; the elapsed time is not.
 
-import { waitForKeyPackages } from '../support/encryption.mjs'
-import { account, browser, cluster, join, peer, scenario, sendBulk, until } from '../support/harness.mjs'
+import { keyPackageCount, waitForKeyPackages } from '../support/encryption.mjs'
+import { account, browser, cluster, join, newDevice, peer, scenario, sendBulk, until } from '../support/harness.mjs'
 
 const MESSAGES = Number(process.env.SYNOD_MESSAGES ?? 3_000)
 /** Fewer, because a device sends encrypted messages one at a time. */
@@ -11,16 +11,16 @@ const CATCH_UP_TIMEOUT_MS = 100_000
 
 const texts = (count) => Array.from({ length: count }, (_, at) => `This is message ${at + 1}, which has a usual length.`)
 
-for (const [reader, writer, shown] of [['ada', 'abe', 'the list'], ['bea', 'bo', 'the conversation']]) {
-  scenario(`${MESSAGES} plaintext messages, with ${shown} open`, async () => {
-    const [person] = await Promise.all([join(reader), account(writer)])
-    await closePage(person)
-    await sendBulk(writer, reader, texts(MESSAGES))
-    await measure(person, shown === 'the list' ? '' : `#@${writer}`, MESSAGES)
-  })
-}
+scenario(`${MESSAGES} plaintext messages`, async () => {
+  const [first] = await Promise.all([join('ada'), account('abe')])
+  const second = await newDevice(first)
+  for (const device of [first, second]) await closePage(device)
+  await sendBulk('abe', 'ada', texts(MESSAGES))
+  await measure('plaintext, with the list open', first, '', MESSAGES)
+  await measure('plaintext, with the conversation open', second, '#@abe', MESSAGES)
+})
 
-scenario(`${ENCRYPTED_MESSAGES} encrypted messages, with the conversation open`, async () => {
+scenario(`${ENCRYPTED_MESSAGES} encrypted messages`, async () => {
   const [person, writer] = await Promise.all([join('cy'), peer('cal')])
   await waitForKeyPackages(person, 'cal')
   await writer.client.encrypt({ kind: 'direct', name: 'cy' })
@@ -29,16 +29,16 @@ scenario(`${ENCRYPTED_MESSAGES} encrypted messages, with the conversation open`,
   await person.sees('the keys work')
   await closePage(person)
   for (const text of texts(ENCRYPTED_MESSAGES)) last = await writer.send('cy', text)
-  await measure(person, '#@cal', last.seq)
+  await measure('encrypted, with the conversation open', person, '#@cal', last.seq)
 })
 
 async function closePage(person) {
-  await person.transport() // Waits for the connection.
+  await until('the page has connected', () => keyPackageCount(person, person.name))
   await person.page.goto(`${person.url}icon.svg`)
 }
 
 /** Loads the page, and reports what happened from its first connection until it had stored the message `last`. */
-async function measure({ page, url }, hash, last) {
+async function measure(title, { page, url }, hash, last) {
   const session = await browser.newBrowserCDPSession()
   let before
   await page.exposeFunction('onConnecting', () => { before = cpuSeconds(session) })
@@ -48,6 +48,8 @@ async function measure({ page, url }, hash, last) {
   const [start, end] = [await before, await cpuSeconds(session)]
   const cpu = {}
   for (const [id, { type, seconds }] of end) cpu[`CPU ms, ${type}`] = (cpu[`CPU ms, ${type}`] ?? 0) + 1_000 * (seconds - (start.get(id)?.seconds ?? 0))
+  await page.close()
+  console.log(title)
   for (const [name, value] of Object.entries({ ...counts, ...cpu })) console.log(`${String(Math.round(value)).padStart(8)}  ${name}`)
 }
 
