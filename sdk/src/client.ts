@@ -323,10 +323,12 @@ export class Client {
    * Queues a copy of a message's text and files for `to`, labelled for `isForwarded`, and resolves like
    * `enqueue`. If either conversation is encrypted, it first downloads the files, and rejects if that fails.
    */
-  async forward(message: Message, to: Peer, { custom, messageId = generateId() }: ForwardOptions = {}): Promise<string> {
+  async forward(message: Message, to: Peer, { custom, messageId = generateId(), signal }: ForwardOptions = {}): Promise<string> {
     const [conversation, me] = [this.conversationId(to), this.#requireUser()]
     if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
-    const content = await forwardedContent(message, await this.#store.conversation(conversation), copyCustom(custom), (uri) => this.download(uri))
+    const target = await this.#store.conversation(conversation)
+    const content = await forwardedContent(message, target, copyCustom(custom), (uri) => this.download(uri, { signal }))
+    signal?.throwIfAborted()
     if (this.#requireUser() !== me) throw new SynodError(SIGNED_OUT)
     await this.#store.enqueue({ ...content, id: messageId, conversation, peer: checkPeer(to), replyTo: 0, at: Date.now() }, { keepDraft: true })
     this.#tabs.outboxChanged()

@@ -16,6 +16,8 @@ export interface ForwardOptions {
   custom?: CustomData
   /** Defaults to a random id. */
   messageId?: string
+  /** Cancels the call until the copy is queued. It then rejects with the signal's reason. */
+  signal?: AbortSignal
 }
 
 /** Whether the sender labelled the message as forwarded. The original's author is not named: nothing could prove it. */

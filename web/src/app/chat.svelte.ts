@@ -153,8 +153,8 @@ export class Chat {
   searchableTitleOf({ peer, title }: Conversation): string { return peer.kind === 'direct' ? this.labelOf(peer.name) : title }
 
   /** Returns what a log shows for the conversation's window or for a thread. */
-  itemsOf(view: Omit<TimelineInput, 'me' | 'online' | 'dividerSeq'>, dividerSeq = 0): TimelineItem[] {
-    return timeline({ ...view, me: this.me, online: this.online, dividerSeq })
+  itemsOf(view: Omit<TimelineInput, 'me' | 'online' | 'dividerSeq' | 'labelOf'>, dividerSeq = 0): TimelineItem[] {
+    return timeline({ ...view, me: this.me, online: this.online, labelOf: (user) => this.labelOf(user), dividerSeq })
   }
 
   /** Opens a conversation through the URL fragment, so that the back button works. `replace` drops the current URL. */

@@ -136,7 +136,9 @@
 </div>
 
 <style>
-  .picker { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.3rem; flex: 1; min-width: 0; }
+  .picker { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.45rem; flex: 1; min-width: 0; }
+  /* In a centred dialog, the field would move whenever the number of options changes. */
+  :global(dialog:has(> form .picker)) { margin-top: 7dvh; }
   .chosen { display: flex; flex-wrap: wrap; gap: 0.3rem; }
   li { display: flex; align-items: center; max-width: 100%; padding-inline-start: 0.7rem; border-radius: 1rem; background: var(--raised); }
   button { display: grid; place-items: center; flex: none; padding: 0; border-radius: 50%; }

@@ -168,7 +168,7 @@
         {:else if item.kind === 'unread'}<p class="new">{t('log.unread')}</p>
         {:else if item.kind === 'note'}<p class="note" dir="auto" id={item.seq ? `message-${item.seq}` : undefined}>{item.text}</p>
         {:else if item.kind === 'partial'}
-          <p class="partial" dir="auto" aria-busy="true">{#if conversation.peer.kind === 'group'}<bdi class="small">{item.message.sender}</bdi>{/if}{item.message.text}</p>
+          <p class="partial" dir="auto" aria-busy="true">{#if conversation.peer.kind === 'group'}<bdi class="small">{chat.labelOf(item.message.sender)}</bdi>{/if}{item.message.text}</p>
         {:else}<Bubble {chat} {conversation} {item} {reply} {edit} />{/if}
       </Boundary>
     {:else}

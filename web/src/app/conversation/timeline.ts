@@ -17,6 +17,8 @@ export type TimelineItem =
 
 /** Consecutive messages of one sender within this time are grouped. */
 const GROUPING_WINDOW_MS = 5 * 60_000
+/** A note about more new members lists only their ids, since each name costs a request. */
+const LABELLED_MEMBERS_MAX = 20
 
 export interface TimelineInput extends Pick<TimelineSnapshot, 'conversation' | 'messages' | 'changes' | 'partials' | 'pending' | 'hasNewer'> {
   me: string
@@ -24,24 +26,26 @@ export interface TimelineInput extends Pick<TimelineSnapshot, 'conversation' | '
   online: boolean
   /** The message that follows the divider of new messages; 0 for none. */
   dividerSeq: number
+  /** Names a user in a note. Defaults to the id. */
+  labelOf?: (user: string) => string
 }
 
 export function timeline(input: TimelineInput): TimelineItem[] {
-  const { me, conversation, messages, dividerSeq } = input
+  const { me, conversation, messages, dividerSeq, labelOf = (user) => user } = input
   const bySeq = new Map(messages.map((message) => [message.seq, message]))
-  const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, me) }))
+  const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, me, labelOf) }))
   const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
   for (const message of messages) {
     if (message.deleted && wasSetToDisappear(message, input)) continue
     if (message.encryption === 'beginning') {
-      const text = t('timeline.encrypted', { own: message.sender === me, actor: message.sender })
+      const text = t('timeline.encrypted', { own: message.sender === me, actor: labelOf(message.sender) })
       items.push({ kind: 'note', key: `at ${message.seq}`, text })
       continue
     }
     if (message.encryption === 'invalid') {
-      items.push({ kind: 'note', key: `at ${message.seq}`, text: t('timeline.invalidHandshake', { actor: message.sender }), seq: message.seq })
+      items.push({ kind: 'note', key: `at ${message.seq}`, text: t('timeline.invalidHandshake', { actor: labelOf(message.sender) }), seq: message.seq })
       continue
     }
     const since = before?.seq ?? message.seq - 1
@@ -91,9 +95,10 @@ function dayOf(at: number): string { return new Date(at).toDateString() }
 
 const ROLE_KEYS = [undefined, 'timeline.madeMember', 'timeline.madeAdmin', 'timeline.madeOwner'] as const
 
-function describeChange({ by, what }: Change, me: string): string {
-  const name = (user: string) => (user === me ? t('timeline.you') : user)
-  const actor = { own: by === me, actor: by }
+function describeChange({ by, what }: Change, me: string, labelOf: (user: string) => string): string {
+  const isCrowd = what.kind === 'added' && what.members.length > LABELLED_MEMBERS_MAX
+  const name = (user: string) => (user === me ? t('timeline.you') : isCrowd ? user : labelOf(user))
+  const actor = { own: by === me, actor: labelOf(by) }
   switch (what.kind) {
     case 'renamed': return t('timeline.renamed', { ...actor, name: what.name })
     case 'added': return t('timeline.added', { ...actor, members: formatList(what.members.map(name)) })

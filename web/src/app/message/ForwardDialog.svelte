@@ -1,5 +1,6 @@
 <!-- Dialog that chooses the conversation to which a message is forwarded. -->
 <script lang="ts">
+  import { onDestroy } from 'svelte'
   import type { Conversation, Message } from '@synod/sdk'
   import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
@@ -17,16 +18,20 @@
   let query = $state('')
   let chosenId = $state('')
   let isBusy = $state(false)
+  /** Closing the dialog cancels the download of the files. */
+  const closed = new AbortController()
+  onDestroy(() => closed.abort())
 
   const matches = (row: Conversation) => !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())
-  const targets = $derived(chat.conversations.filter((row) => row.canPost && !row.left && matches(row)).slice(0, SHOWN_MAX))
+  const isWritable = ({ kind, peer, canPost, left }: Conversation) => (kind === 'direct' ? !chat.blocked.includes(peer.name) : canPost && !left)
+  const targets = $derived(chat.conversations.filter((row) => isWritable(row) && matches(row)).slice(0, SHOWN_MAX))
   const chosen = $derived(targets.find(({ id }) => id === chosenId))
 
   async function forward() {
     if (!chosen) return
     const { peer } = chosen
     isBusy = true
-    const problem = await chat.attempt(() => chat.client.forward(message, peer))
+    const problem = await chat.attempt(() => chat.client.forward(message, peer, { signal: closed.signal }))
     isBusy = false
     if (!problem) chat.show(peer)
     return problem

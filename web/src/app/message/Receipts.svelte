@@ -8,6 +8,7 @@
   import Section from '../../ui/Section.svelte'
   import Sheet from '../../ui/Sheet.svelte'
   import { messageSummary } from '../format'
+  import UserName from '../common/UserName.svelte'
   import { t } from '../i18n'
 
   const { chat, message, close }: { chat: Chat; message: Message; close: () => void } = $props()
@@ -36,7 +37,7 @@
   <Section {title}>
     <!-- svelte-ignore a11y_no_noninteractive_tabindex (what scrolls must be reached by keyboard) -->
     <ul tabindex="0" aria-label={title}>
-      {#each users as user (user)}<li><Avatar {user} size="small" /><bdi class="cut">{chat.nameOf(user)}</bdi></li>{/each}
+      {#each users as user (user)}<li><Avatar {user} size="small" /><UserName {user} /></li>{/each}
     </ul>
   </Section>
 {/snippet}

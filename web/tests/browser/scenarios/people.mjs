@@ -129,8 +129,10 @@ scenario('formatting is rendered safely, and members are mentioned by keyboard a
   await page.locator('.mention:not(.me)', { hasText: '@Fritz Ångström' }).waitFor()
 
   await fritz.client.profiles.setDisplayName('Fritz Berg')
+  await fritz.client.setRole(group.name, 'fern', 'admin')
   await fritz.send(group, 'renamed')
   await fern.message('renamed').getByText('Fritz Berg').waitFor()
+  await page.getByText(/^.Fritz Berg. \(@fritz\) made you an admin$/).waitFor()
 })
 
 scenario('a message with a file is forwarded between plaintext and encrypted conversations', async () => {
