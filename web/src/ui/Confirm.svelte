@@ -48,6 +48,10 @@
 
 <style>
   form { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.9rem; overflow-wrap: anywhere; }
-  div { display: flex; flex-wrap: wrap; justify-content: flex-end; gap: 0.5rem; }
+  /* The buttons stay in view in a dialog that scrolls. */
+  div {
+    position: sticky; bottom: -1.2rem; display: flex; flex-wrap: wrap; justify-content: flex-end; gap: 0.5rem;
+    margin-block: -0.5rem -1.2rem; padding-block: 0.5rem 1.2rem; background: var(--panel);
+  }
   .bad { border: 1px solid currentColor; font-weight: 600; }
 </style>

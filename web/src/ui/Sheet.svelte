@@ -25,7 +25,7 @@
 <dialog bind:this={dialog} class:tall onclose={close} aria-labelledby={titleId}>
   <header>
     {#if back}<button class="icon back" onclick={back.go} aria-label={back.label}><Icon name="back" /></button>{/if}
-    <h2 id={titleId}>{title}</h2>
+    <h2 id={titleId}><bdi>{title}</bdi></h2>
     <button class="icon" onclick={dismiss} aria-label={sharedText('ui.close')}><Icon name="close" /></button>
   </header>
   {@render children()}
@@ -35,7 +35,7 @@
   dialog { width: min(30rem, 94vw); max-height: 86dvh; padding: 1.2rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); color: var(--ink); overflow: auto; }
   dialog::backdrop { background: rgb(0 0 0 / 45%); }
   header { display: flex; align-items: center; justify-content: space-between; margin-bottom: 0.8rem; }
-  h2 { flex: 1; min-width: 0; font-size: 1.15rem; overflow-wrap: anywhere; }
+  h2 { flex: 1; min-width: 0; font-size: 1.15rem; overflow: clip; overflow-wrap: anywhere; }
   .back { margin-inline: -0.6rem 0.3rem; }
   .back:dir(rtl) { scale: -1 1; }
   .tall { margin-top: 7dvh; }

@@ -54,7 +54,7 @@
   <div class="reactions">
     {#each reactions as [text, users] (text)}
       {@const names = formatList(users.map((user) => chat.labelOf(user)))}
-      <button class="small" onclick={() => react(text)} aria-pressed={users.includes(chat.me)} aria-label={t('actions.reactedBy', { reaction: text, users: names })}
+      <button class="small" onclick={() => react(text)} aria-pressed={users.includes(chat.me)} aria-label={t('actions.reactedBy', { reaction: text, users: names, count: users.length })}
         title={names}>{text} {formatNumber(users.length)}</button>
     {/each}
   </div>

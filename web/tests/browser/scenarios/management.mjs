@@ -27,7 +27,7 @@ function stored({ page }) {
     const database = await result(indexedDB.open('synod'))
     const tables = await Promise.all([...database.objectStoreNames].map((name) => result(database.transaction(name).objectStore(name).getAll())))
     database.close()
-    return JSON.stringify(tables.flat())
+    return JSON.stringify(tables.flat(), (_, value) => (typeof value === 'bigint' ? String(value) : value))
   })
 }
 
@@ -37,13 +37,16 @@ async function reportsBy(user) {
   return found
 }
 
-scenario('an invitation asks before joining, also after signing in, and an admin deletes, bans and revokes', async () => {
+scenario('an invitation to an encrypted group asks after signing in, and an admin deletes, bans, revokes and renames', async () => {
   const [host, guest] = await Promise.all([
-    join('m-host', { permissions: ['clipboard-read', 'clipboard-write'] }), visit('m-guest'), account('m-guest', { password: passwordOf('m-guest') }),
+    join('m-host', { permissions: ['clipboard-read', 'clipboard-write'] }),
+    visit('m-guest'), account('m-guest', { password: passwordOf('m-guest') }), peer('m-member'),
   ])
   const backend = cluster.backend.asUser('m-host')
-  const { groupId } = await backend.createGroup({ name: HOSTILE })
+  const { groupId } = await backend.createGroup({ name: HOSTILE, members: ['m-member'] })
   await host.openGroup('WWW')
+  await until('the member has keys', async () => (await (await fetchAs('m-host', '/v1/users/m-member/key-packages')).json()).keyPackages.length > 0)
+  await host.enableEncryption()
   await openDetails(host)
   await shows(host, 'You are an owner')
   await check(host, 'group-overview')
@@ -60,9 +63,9 @@ scenario('an invitation asks before joining, also after signing in, and an admin
   await guest.page.goto(link)
   await guest.page.getByText('You have an invitation').waitFor()
   await guest.signIn()
-  await shows(guest, HOSTILE)
+  await shows(guest, '<img src=x onerror=alert(1)>')
   await check(guest, 'join')
-  assert.equal((await backend.getGroup(groupId)).memberCount, 1)
+  assert.equal((await backend.getGroup(groupId)).memberCount, 2)
   await press(guest, 'Join')
   await guest.send('buy cheap watches')
   assert.doesNotMatch(guest.page.url(), /invite/)
@@ -95,6 +98,12 @@ scenario('an invitation asks before joining, also after signing in, and an admin
   await shows(guest, 'is not valid')
 
   await press(host, 'Back')
+  await press(host, 'Rename')
+  await dialog(host).getByLabel('New name').fill('Farewell')
+  await press(host, 'Save')
+  await shows(host, 'The name is saved')
+  await press(host, 'Back')
+  await shows(host, 'Farewell')
   await press(host, 'Delete the group')
   await check(host, 'delete-group')
   await press(host, 'Delete for everybody')
