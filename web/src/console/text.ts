@@ -9,11 +9,12 @@ export const TIME_UNITS = { second: 1, minute: 60, hour: 3_600, day: 86_400 }
 export const SIZE_UNITS = { byte: 1, kibibyte: 2 ** 10, mebibyte: 2 ** 20, gibibyte: 2 ** 30 }
 
 const numbers = new Intl.NumberFormat(undefined, { maximumFractionDigits: 1 })
+const fractions = new Intl.NumberFormat(undefined, { maximumFractionDigits: 2 })
 const times = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium', timeStyle: 'medium' })
 const clockTimes = new Intl.DateTimeFormat(undefined, { timeStyle: 'medium' })
 const lists = new Intl.ListFormat(undefined, { type: 'unit', style: 'short' })
 
-export const formatNumber = (value: number) => numbers.format(value)
+export const formatNumber = (value: number) => (value < 1 ? fractions : numbers).format(value)
 export const formatList = (items: (string | number)[]) => lists.format(items.map(String))
 export const formatTime = (at: string | number) => times.format(new Date(at))
 export const formatClockTime = (atMs: number) => clockTimes.format(atMs)

@@ -36,7 +36,7 @@
 </script>
 
 <Sheet bind:this={sheet} {title} {close}>
-  <form onsubmit={submit}>
+  <form onsubmit={submit} oninput={() => (problem = '')}>
     {@render children()}
     {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
     <div>

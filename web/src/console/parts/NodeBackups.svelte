@@ -9,7 +9,7 @@
 
   const { api, node }: { api: Api; node: number } = $props()
   const poll = new Poll(() => api.call('get', '/v1/cluster/nodes/{node}/backups', { path: { node } }))
-  const columns = [t('backups.started'), t('backups.id'), t('backups.size'), t('backups.rows'), t('backups.took'), t('column.state')]
+  const columns = [t('backups.started'), t('backups.size'), t('backups.rows'), t('backups.took'), t('column.state')]
 </script>
 
 <section class="card" aria-label={nodeName(node)}>
@@ -32,12 +32,11 @@
       <Table {columns} rows={backups.toReversed()} key={({ id }) => id} empty={t('backups.none')}>
         {#snippet row(backup)}
           {#if 'error' in backup}
-            <td>–</td><td><code>{backup.id}</code></td><td>–</td><td>–</td><td>–</td><td class="problem foreign">{backup.error}</td>
+            <td><code>{backup.id}</code></td><td>–</td><td>–</td><td>–</td><td class="problem foreign">{backup.error}</td>
           {:else}
             {@const count = backup.assetsMissing}
-            <td>{formatTime(backup.startedAt)}</td>
-            <td><code>{backup.id}</code></td>
-            <td>{t('backups.sizes', { all: formatSize(backup.bytes), added: formatSize(backup.newBytes) })}</td>
+            <td>{formatTime(backup.startedAt)}<p class="soft"><code>{backup.id}</code></p></td>
+            <td>{formatSize(backup.bytes)}<p class="soft small">{t('backups.added', { size: formatSize(backup.newBytes) })}</p></td>
             <td>{formatNumber(backup.rows)}</td>
             <td>{formatDuration(backup.seconds)}</td>
             <td><Badge tone={count > 0 ? 'degraded' : 'good'}>{t('backups.result', { count })}</Badge></td>

@@ -52,7 +52,7 @@
 <section class="card" aria-label={t(`plot.${metric}`)}>
   <h2>{t(`plot.${metric}`)}</h2>
   <div class="plot soft" aria-hidden="true" bind:clientWidth={width} {@attach draw}></div>
-  <ul class="small">
+  <ul>
     {#each nodes as node, index (node)}
       {@const value = point?.byNode.get(node)?.[metric]}
       <li><i style:background={colour(index)}></i>{nodeName(node)} <strong>{value === undefined ? '–' : format(value)}</strong></li>
@@ -62,7 +62,7 @@
 
 <style>
   .plot { overflow: hidden; direction: ltr; }
-  ul { display: grid; grid-template-columns: repeat(auto-fill, minmax(8.5rem, 1fr)); gap: 0.1rem 0.6rem; font-variant-numeric: tabular-nums; }
-  li { display: flex; align-items: center; gap: 0.35rem; white-space: nowrap; }
-  i { width: 0.8rem; height: 0.25rem; border-radius: 1rem; }
+  ul { display: flex; flex-wrap: wrap; gap: 0.1rem 0.7rem; font-size: 0.8rem; font-variant-numeric: tabular-nums; }
+  li { display: flex; min-width: 6.5rem; align-items: center; gap: 0.35rem; white-space: nowrap; }
+  i { width: 0.5rem; height: 0.5rem; border-radius: 1rem; }
 </style>

@@ -27,9 +27,9 @@
           <td class="nowrap"><strong>{nodeName(node.node)}</strong></td>
           <td>
             <NodeState {view} {node} />
-            {#if report?.notReady.length}<p class="soft small">{report.notReady[0]}</p>{/if}
+            {#if node.state === 'ready' && report?.notReady.length}<p class="soft small">{report.notReady[0]}</p>{/if}
           </td>
-          <td><code>{node.client}</code></td>
+          <td class="address"><code>{node.client}</code></td>
           <td class="foreign">{node.zone ?? '–'}</td>
           <td>{formatNumber(node.votes.length)}</td>
           <td>{formatNumber(countLed(view, node.node))}</td>
@@ -48,3 +48,7 @@
     </div>
   {/snippet}
 </Polled>
+
+<style>
+  .address { min-width: 9rem; }
+</style>

@@ -22,24 +22,29 @@
 <Polled poll={model.cluster}>
   {#snippet children(view)}
     {@const { nodes, answeredBy } = view.overview}
-    <section class="card health {model.health}" aria-label={t('overview.health')}>
-      <h2>{t(`summary.${model.health}`, { node: answeredBy })}</h2>
-      {#if model.findings.length > 0}
-        <ul>
-          {#each model.findings as { severity, text }}
-            <li><span><Badge tone={severity}>{t(`severity.${severity}`)}</Badge></span><span class="foreign">{text}</span></li>
-          {/each}
-        </ul>
-      {/if}
-    </section>
-    <dl class="figures">
-      {@render share(t('overview.nodes'), nodes.filter(({ alive }) => alive).length, nodes.length)}
-      {@render share(t('overview.led'), view.shards.filter((shard) => leaderOf(view, shard) !== undefined).length, view.shards.length)}
-      {@render figure(t('overview.sent'), formatNumber(sum(traffic.map(({ sent }) => sent))))}
-      {@render figure(t('overview.delivered'), formatNumber(sum(traffic.map(({ delivered }) => delivered))))}
-      {@render figure(t('plot.connections'), formatNumber(sum(traffic.map(({ connections }) => connections))))}
-      {@render figure(t('overview.size'), formatSize(sum(view.shards.map(({ sizeBytes }) => sizeBytes))))}
-    </dl>
+    <!-- Side by side, so that the map stays in place while a few findings come and go. -->
+    <div class="columns">
+      <section class="card health {model.health}" aria-label={t('overview.health')}>
+        <h2>{t(`summary.${model.health}`, { node: answeredBy })}</h2>
+        {#if model.findings.length > 0}
+          <ul>
+            {#each model.findings as { severity, text }}
+              <li><span><Badge tone={severity}>{t(`severity.${severity}`)}</Badge></span><span class="foreign">{text}</span></li>
+            {/each}
+          </ul>
+        {:else if model.health === 'good'}
+          <p class="soft">{t('overview.noFindings')}</p>
+        {/if}
+      </section>
+      <dl class="figures">
+        {@render share(t('overview.nodes'), nodes.filter(({ alive }) => alive).length, nodes.length)}
+        {@render share(t('overview.led'), view.shards.filter((shard) => leaderOf(view, shard) !== undefined).length, view.shards.length)}
+        {@render figure(t('overview.sent'), formatNumber(sum(traffic.map(({ sent }) => sent))))}
+        {@render figure(t('overview.delivered'), formatNumber(sum(traffic.map(({ delivered }) => delivered))))}
+        {@render figure(t('nodes.connections'), formatNumber(sum(traffic.map(({ connections }) => connections))))}
+        {@render figure(t('overview.size'), formatSize(sum(view.shards.map(({ sizeBytes }) => sizeBytes))))}
+      </dl>
+    </div>
     <ShardMap {view} />
     <div class="columns"><Plot {model} metric="sent" /><Plot {model} metric="p99" /></div>
     <section class="card" aria-label={t('overview.changes')}>
@@ -62,9 +67,8 @@
   .down { border-inline-start-color: var(--bad); }
   ul { display: grid; gap: 0.35rem; }
   li { display: flex; align-items: baseline; gap: 0.7rem; }
-  .figures { display: grid; grid-template-columns: repeat(6, 1fr); gap: 0.6rem; margin: 0; }
+  .figures { display: grid; grid-template-columns: repeat(3, 1fr); align-self: start; gap: 0.6rem; margin: 0; }
   .figures .card { align-content: space-between; gap: 0.1rem; padding: 0.7rem 0.9rem; }
-  dd { margin: 0; font-size: 1.35rem; font-weight: 600; font-variant-numeric: tabular-nums; white-space: nowrap; }
-  @media (max-width: 72rem) { .figures { grid-template-columns: repeat(3, 1fr); } }
+  dd { margin: 0; font-size: 1.25rem; font-weight: 600; font-variant-numeric: tabular-nums; white-space: nowrap; }
   @media (max-width: 32rem) { .figures { grid-template-columns: repeat(2, 1fr); } }
 </style>
