@@ -59,7 +59,7 @@ pub(crate) struct DemoState {
     /// That operator's token.
     #[serde(default = "operator_secret")]
     pub(crate) operator: String,
-    /// The secret in the sign-in links.
+    /// The secret from which those of the sign-in links are derived.
     #[serde(default = "link_secret")]
     pub(crate) link_secret: String,
     /// The sign-in links by page, for scripts. They are derived from the other fields.

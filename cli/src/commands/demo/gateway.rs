@@ -6,7 +6,11 @@
 //!
 //! A link has the form `http://ADDRESS/#demo=SECRET`. The page exchanges the secret for credentials
 //! at `/demo/credentials` of its own origin. Only this module answers there; a node does not, so no
-//! other cluster can be signed in to by a link.
+//! other cluster can be signed in to by a link. Each page has its own secret, so a user's link
+//! yields neither another user's password nor the operator's token.
+//!
+//! `Host` and `Origin` are not checked. Another site that reaches these ports, for example by DNS
+//! rebinding, lacks the secret, and the nodes answer any origin anyway.
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -27,6 +31,8 @@ use super::{
 use crate::exit::Failure;
 
 const CREDENTIALS_REQUEST: &str = "GET /demo/credentials?secret=";
+/// Hexadecimal digits in the secret of a link: 80 bits.
+const SECRET_DIGITS: usize = 20;
 /// Most open connections per page.
 const CONNECTIONS_MAX: usize = 128;
 /// Most bytes in a request's line and headers.
@@ -75,11 +81,18 @@ pub(crate) fn pages(state: &DemoState) -> Vec<DemoPage> {
             name: name.to_owned(),
             address: SocketAddr::from(([127, 0, 0, 1], state.port_base + offset)),
             path,
-            secret: state.link_secret.clone(),
+            secret: page_secret(&state.link_secret, name),
             credentials: credentials.to_string(),
         });
     }
     pages
+}
+
+/// Derives the secret of one page's link, from which no other page's can be computed.
+fn page_secret(link_secret: &str, page: &str) -> String {
+    let mut secret = secret_fingerprint(&format!("{page} {link_secret}"));
+    secret.truncate(SECRET_DIGITS);
+    secret
 }
 
 /// Serves the pages until `tasks` is dropped.
@@ -208,6 +221,14 @@ mod tests {
             assert!(redeem(wrong).starts_with("HTTP/1.1 404"), "{wrong}");
         }
         assert_eq!(page.redeem("GET /console HTTP/1.1\r\n\r\n"), None);
+    }
+
+    #[test]
+    fn each_page_of_each_demo_has_its_own_secret() {
+        let alice = page_secret("first", "alice");
+        assert_eq!(alice.len(), SECRET_DIGITS);
+        assert_ne!(alice, page_secret("first", "console"));
+        assert_ne!(alice, page_secret("second", "alice"));
     }
 
     #[test]
