@@ -46,7 +46,7 @@ pub(crate) struct StoredBackup {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum BackupError {
     /// The client was started without a store or with a custom connector.
-    #[error("cannot use the key backup: the client has no store for its keys")]
+    #[error("the key backup needs a client with a store and the default connector")]
     NoKeys,
     /// The text is not a recovery key.
     #[error("a recovery key has 32 letters and digits, in 8 groups of 4")]
@@ -153,6 +153,7 @@ impl Client {
         replaces: Option<BackupKeyId>,
     ) -> Result<RecoveryKey, BackupError> {
         let _exclusive = self.backup.exclusive.lock().await;
+        // Fails with `NoKeys` before the cluster gets a backup whose key this client cannot store.
         self.stored_backup().await?;
         let recovery_key = RecoveryKey::generate();
         let key = BackupKey::derive(&recovery_key);

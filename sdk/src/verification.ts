@@ -46,6 +46,7 @@ export async function refreshPause(tx: Tables, group: StoredGroup): Promise<void
   await tx.conversations.put({ ...row, pausedBy: users.length > 0 ? users : undefined })
 }
 
+/** Of the rows in `keys`, only those of groups have `note`, their metadata. */
 async function allGroups(tx: Tables): Promise<StoredGroup[]> { return (await tx.keys.getAll()).filter((row) => 'note' in row) }
 
 export async function refreshPauses(tx: Tables): Promise<void> { for (const group of await allGroups(tx)) await refreshPause(tx, group) }

@@ -13,15 +13,16 @@ const NOT_BUILT: &str = "not built";
 
 /// All invariants: conversations (C), delivery (D), Raft (R), membership (M), storage (S), assets
 /// (A), backups (B), feature levels (L), splits (P) and checkers (J). Add new ones here first.
-const INVARIANTS: [&str; 111] = [
-    "A1", "A2", "A3", "A4", "A5", "A6", "B1", "B2", "B3", "B4", "B5", "B6", "C1", "C2", "C3", "C4",
-    "C5", "C6", "C7", "C8", "C9", "C10", "C11", "C12", "C13", "C14", "C15", "C16", "C17", "C18",
-    "C19", "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "D10", "D11", "D12", "D13", "D14",
-    "D15", "D16", "D17", "D18", "D19", "D20", "J1", "J2", "J3", "J4", "J5", "J6", "L1", "L2", "L3",
-    "M1", "M2", "M3", "M4", "M5", "M6", "M7", "M8", "M9", "M10", "M11", "M12", "M13", "M14", "M15",
-    "P1", "P2", "P3", "P4", "P5", "P6", "P7", "R1", "R2", "R3", "R4", "R5", "R6", "R7", "R8", "R9",
-    "R10", "R11", "R12", "R13", "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S10", "S11",
-    "S12", "S13", "S14", "S15", "S16",
+const INVARIANTS: [&str; 121] = [
+    "A1", "A2", "A3", "A4", "A5", "A6", "A7", "B1", "B2", "B3", "B4", "B5", "B6", "B7", "C1", "C2",
+    "C3", "C4", "C5", "C6", "C7", "C8", "C9", "C10", "C11", "C12", "C13", "C14", "C15", "C16",
+    "C17", "C18", "C19", "C20", "C21", "D1", "D2", "D3", "D4", "D5", "D6", "D7", "D8", "D9", "D10",
+    "D11", "D12", "D13", "D14", "D15", "D16", "D17", "D18", "D19", "D20", "D21", "D22", "D23",
+    "D24", "D25", "D26", "J1", "J2", "J3", "J4", "J5", "J6", "L1", "L2", "L3", "M1", "M2", "M3",
+    "M4", "M5", "M6", "M7", "M8", "M9", "M10", "M11", "M12", "M13", "M14", "M15", "P1", "P2", "P3",
+    "P4", "P5", "P6", "P7", "R1", "R2", "R3", "R4", "R5", "R6", "R7", "R8", "R9", "R10", "R11",
+    "R12", "R13", "S1", "S2", "S3", "S4", "S5", "S6", "S7", "S8", "S9", "S10", "S11", "S12", "S13",
+    "S14", "S15", "S16",
 ];
 
 /// Checks the page against the list of invariants and the functions in the workspace.

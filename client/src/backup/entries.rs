@@ -129,6 +129,7 @@ impl RestorePlan {
             self.restored += 1;
             self.records.push(Record::Restored { id, entry: Box::new(content) });
         }
+        // The backup has this entry, so the message need not be uploaded.
         self.records.push(Record::BackupSynced { id, mark: BackupMark::Due });
     }
 }

@@ -153,6 +153,7 @@ impl BackupSync<'_> {
                 self.client.with_keys(move |keys| keys.merge_contact(user, &contact)).await?;
             }
             if !page.entries.is_empty() {
+                // An empty commit stores the contacts that were just merged.
                 self.client.commit(Vec::new(), Vec::new()).await?;
             }
             after = page.next;
@@ -176,6 +177,7 @@ impl BackupSync<'_> {
             } else {
                 tracing::warn!(%user, "key backup: the id of a verified contact is too long");
             }
+            // Merging the same version marks the contact as uploaded.
             self.client.with_keys(move |keys| keys.merge_contact(user, &contact)).await?;
         }
         Ok(())
@@ -225,6 +227,7 @@ impl BackupSync<'_> {
         self.client.query_store(move |store| store.marked(mark, usize::MAX)).await
     }
 
+    /// Records that the cluster has done what `mark` asked for. `Due` becomes `Uploaded`.
     async fn clear_marks(&self, ids: &[CanonicalId], mark: BackupMark) -> Result<(), RequestError> {
         if ids.is_empty() {
             return Ok(());

@@ -1,4 +1,4 @@
-//! CORS middleware: pages of any origin may call the APIs and read its responses
+//! CORS middleware: pages of any origin may call the APIs and read their responses
 //! (fetch.spec.whatwg.org).
 //!
 //! This is safe because the API uses no cookies. Browsers never attach a bearer token by

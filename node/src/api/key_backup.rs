@@ -175,13 +175,13 @@ fn parse_key_id(field: &str, id: &BackupKeyId) -> Result<chat::BackupKeyId, Prob
 
 fn parse_entry_id(field: &str, id: &str) -> Result<BackupEntryId, Problem> {
     BackupEntryId::parse(id).map_err(|_| {
-        invalid_field(field, format!("takes ids of 1 to {BACKUP_ID_BYTES_MAX} bytes only"))
+        invalid_field(field, format!("must use entry ids of 1 to {BACKUP_ID_BYTES_MAX} bytes"))
     })
 }
 
 fn parse_update(request: UpdateKeyBackupRequest, quota: u64) -> Result<KeyBackupCommand, Problem> {
     let too_large = |limit: usize, unit: &str| {
-        let detail = format!("one request has at most {limit} {unit}; split it");
+        let detail = format!("one request may have at most {limit} {unit}; split it");
         Problem::new(ProblemCode::TooLarge, detail).with_expected(limit as u64)
     };
     let key_id = parse_key_id("keyId", &request.key_id)?;
@@ -192,7 +192,7 @@ fn parse_update(request: UpdateKeyBackupRequest, quota: u64) -> Result<KeyBackup
     for entry in &request.put {
         let data = STANDARD
             .decode(&entry.data.0)
-            .map_err(|_| invalid_field("put", "takes data in standard base64 only"))?;
+            .map_err(|_| invalid_field("put", "must have its data in standard base64"))?;
         bytes += data.len();
         entries.insert(parse_entry_id("put", &entry.id)?, Some(data));
     }

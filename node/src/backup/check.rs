@@ -261,7 +261,7 @@ impl StateChecker<'_> {
             }
             Key::UserRecord(id, _) => {
                 let delivered = row::decode_user_record(value)?.progress.delivered;
-                self.require_seq_exists(id, delivered, "an ended device");
+                self.require_seq_exists(id, delivered, "a user record");
             }
             Key::MessageRef(id, ..) => {
                 let message_seq = row::decode_message_ref(value)?.seq;

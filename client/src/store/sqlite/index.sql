@@ -11,6 +11,7 @@ CREATE TABLE message_index (
 ) STRICT, WITHOUT ROWID;
 CREATE INDEX message_index_mark ON message_index (mark);
 CREATE INDEX message_index_target ON message_index (conversation, target) WHERE target IS NOT NULL;
+-- The marks 3 and 4 outlive their message, because the backup has yet to delete its entry.
 CREATE TRIGGER message_deleted AFTER DELETE ON message BEGIN
     DELETE FROM message_index WHERE conversation = old.conversation AND seq = old.seq AND mark < 3;
 END;

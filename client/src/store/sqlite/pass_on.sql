@@ -7,5 +7,5 @@ DELETE FROM node;
 DELETE FROM lane;
 DELETE FROM device;
 INSERT INTO lane (conversation) SELECT DISTINCT conversation FROM message;
--- The new device has no backup key yet.
+-- The new device has no backup key yet, so uploaded messages (2) become due (1).
 UPDATE message_index SET mark = 1 WHERE mark = 2;

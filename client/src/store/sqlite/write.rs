@@ -190,6 +190,7 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
     }
 }
 
+/// Settles `mark`, unless the message got another mark while the request was in flight.
 fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: BackupMark) -> Result<()> {
     let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
     match mark {

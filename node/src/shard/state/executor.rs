@@ -361,7 +361,8 @@ fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatc
         _ => None,
     };
     pending.uncached_rows.insert(proto::keys::avatar(user), image);
-    // An earlier image must leave the disk like the text of a deleted message.
+    // An earlier image must leave the disk like the text of a deleted message. Its size was not
+    // read, and any amount above zero records that there is something to erase.
     pending.erased_bytes += 1;
 }
 
