@@ -18,7 +18,7 @@ pub struct EncryptedContent {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub handshake: Option<Handshake>,
-    /// True for an edit or a reaction, which triggers no push notification and is not unread.
+    /// Triggers no push notification and is not unread. Clients set it for edits and reactions.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub silent: Option<bool>,

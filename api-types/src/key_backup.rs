@@ -15,7 +15,7 @@ pub struct BackupKeyId(pub String);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyBackup {
-    /// The key that encrypts the entries.
+    /// The id of the key that encrypts the entries.
     pub key_id: BackupKeyId,
     /// When the backup was created.
     pub created_at: DateTime,
@@ -40,9 +40,9 @@ impl From<chat::KeyBackup> for KeyBackup {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CreateKeyBackupRequest {
-    /// The key that will encrypt the entries.
+    /// The id of the key that will encrypt the entries.
     pub key_id: BackupKeyId,
-    /// The key of the existing backup, which is then deleted with all its entries.
+    /// The key id of the existing backup, which is then deleted with all its entries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<BackupKeyId>,
 }
@@ -61,7 +61,7 @@ pub struct KeyBackupEntry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct UpdateKeyBackupRequest {
-    /// The key of the current backup.
+    /// The key id of the current backup.
     pub key_id: BackupKeyId,
     /// The entries to store. Each replaces any earlier entry with its id.
     #[serde(default)]
@@ -93,7 +93,7 @@ pub struct KeyBackupQuery {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyBackupPage {
-    /// The key that encrypts the entries.
+    /// The id of the key that encrypts the entries.
     pub key_id: BackupKeyId,
     /// The entries, in ascending order of their ids.
     #[schema(max_items = 500)]
