@@ -178,8 +178,9 @@
 </div>
 {#if !atBottom || unread > 0}
   <div class="corner">
-    <button class="icon down" onclick={showNewest} aria-label={unread > 0 ? t('log.toNewestUnread', { count: unread }) : t('log.toNewest')}>
-      {#if unread > 0}<span class="count">{formatNumber(unread)}</span>{/if}<Icon name="down" />
+    <button class="icon down" onclick={showNewest}>
+      <span class="sr-only">{unread > 0 ? t('log.toNewestUnread', { count: unread }) : t('log.toNewest')}</span>
+      {#if unread > 0}<span class="count" aria-hidden="true">{formatNumber(unread)}</span>{/if}<Icon name="down" />
     </button>
   </div>
 {/if}
