@@ -33,7 +33,10 @@ class Device {
   readonly #sent: ClientFrame[] = []
   now = 0
 
-  constructor(readonly storage = memoryStorage()) { this.store = new Store(storage) }
+  constructor(readonly storage = memoryStorage()) {
+    this.store = new Store(storage)
+    void storage.transaction('write', (tx) => tx.put('meta', 'owner', 'alice'))
+  }
 
   async handle(event: CoreEvent): Promise<void> {
     const actions = this.core.handle(event, this.now)

@@ -80,6 +80,8 @@ test('edits and reactions are encrypted, applied, and neither shown nor counted'
   expect(node.log.messages.map(({ text, silent }) => text || silent)).toEqual([false, false, false, true, true])
   expect(await ben.search('SECO')).toMatchObject({ server: 'complete', messages: [{ seq: message.seq, text: 'second' }] })
   node.isRestDown = true
+  expect((await ben.search('first')).server, 'only an unencrypted conversation needs the cluster').toBe('complete')
+  await ben.saveDraft(direct('carl'), 'hello')
   expect(await ben.search('first')).toMatchObject({ server: 'unavailable', error: { code: 'unavailable' }, messages: [{ text: 'first' }] })
 })
 

@@ -430,9 +430,10 @@ export class Engine {
 
   async #upload(message: OutgoingMessage): Promise<void> {
     const problem = await this.#uploader.upload(message, () => {
-      // Until the keys are loaded, it is unknown whether to encrypt.
-      if (!this.#keys) throw new SynodError(KEYS_PENDING)
-      return this.#keys.hasKeys(message.conversation)
+      // The keys may not be loaded yet, and a handshake may have ended them since the previous file.
+      const isEncrypted = this.#keys?.encryptsFiles(message.conversation)
+      if (isEncrypted === undefined) throw new SynodError(KEYS_PENDING)
+      return isEncrypted
     })
     this.dispatch({ kind: 'uploaded', message, problem })
   }

@@ -5,6 +5,8 @@ import { beforeEach, describe, expect, test } from 'vitest'
 import type { StoreRecord } from './core.js'
 import { localProblem } from './errors.js'
 import { direct, generateId } from './ids.js'
+import { loadMls } from './keys/index.js'
+import { MlsGroupState } from './keys/group-state.js'
 import { deliveryState } from './receipts.js'
 import { newConversation, type Message, type Relation } from './records.js'
 import { search } from './search.js'
@@ -146,6 +148,30 @@ describe('unreadable ranges', () => {
     await record({ ...status, read: 3, unreadable: [{ first: 2, last: 2 }] }, { ...status, read: 1, unreadable: [] })
     const row = (await store.conversation(ID))!
     expect([1, 2, 3, 4, 5].map((seq) => deliveryState(seq, row))).toEqual(['read', 'delivered', 'read', 'delivered', 'sent'])
+  })
+})
+
+test('what finishes after signing out stores nothing', async () => {
+  await store.clear()
+  await Promise.all([receive(opened(2, 'secret')), list({ lastMessage: stub(3) }), store.cacheFile('/asset/0a', new Blob(['secret']), 0)])
+  const left = [store.latestMessages(ID, 9), store.conversations(), store.file('/asset/0a'), store.backup.hasPlaintexts()]
+  expect(await Promise.all(left)).toEqual([[], [], undefined, false])
+})
+
+describe('a hostile node', () => {
+  test('cannot insert plaintext through the conversation list', async () => {
+    const group = new MlsGroupState(ID, { user: 'anna', device: '1' }, loadMls)
+    group.recordHandshakeSeq(1)
+    await record({ type: 'keys', rows: [group.row] })
+    await list({ last: 2, lastMessage: stub(2, { text: 'forged', encryption: undefined }) })
+    for (const copy of [await stored(2), (await store.conversation(ID))?.lastMessage]) expect(copy).toMatchObject({ text: '', encryption: 'clear' })
+  })
+
+  test('cannot turn encryption off by rewriting the history', async () => {
+    await receive(stub(2, { chain: 'one' }))
+    expect(await receive(stub(2, { chain: 'another', encryption: undefined }))).toMatchObject({ rewritten: true })
+    expect(await store.encryptionRequests()).toEqual([{ id: ID, peer }])
+    expect((await store.conversation(ID))?.encryptionRequested).toBe(true)
   })
 })
 

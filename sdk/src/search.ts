@@ -34,12 +34,17 @@ export async function search(
   }
 
   const rows = (await store.conversations()).filter((row) => !row.left).sort((a, b) => b.at - a.at)
+  const plain = rows.filter((row) => !row.encrypted)
+  // The cluster would learn the words, and have nothing to search.
+  if (!deviceOnly && rows.length > 0 && plain.length === 0 && (await store.isListSynced())) {
+    await scan(rows)
+    return { messages: found, server: 'complete' }
+  }
   const request = deviceOnly ? undefined : rest.search(query, me).catch((error: unknown) => {
     if (error instanceof SynodError) return error
     throw error
   })
   const [response] = await Promise.all([request, scan(rows.filter((row) => row.encrypted))])
-  const plain = rows.filter((row) => !row.encrypted)
   if (!response || response instanceof SynodError) {
     await scan(plain)
     return response ? { messages: found, server: 'unavailable', error: response } : { messages: found, server: 'skipped' }

@@ -2,13 +2,16 @@
 // outbox; the leader tab sends it.
 //
 // Order numbers are assigned inside transactions, which the storage serializes across tabs.
+//
+// A batch, a list or a download may finish after the user has signed out. Its transaction then finds
+// no `owner`, and stores nothing.
 
 import { activeBackup } from './backup/queue.js'
 import { BackupStore } from './backup/store.js'
 import type { StoreRecord } from './core.js'
 import { invalid, localProblem, SynodError } from './errors.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
-import { MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
+import { hideUnexpectedPlaintext, MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
 import { ProfileStore } from './profiles/store.js'
 import { expireBefore, forgetBefore, onDeleted, preloadFor, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
@@ -158,11 +161,7 @@ export class Store {
 
   /** Marks a conversation for encryption: nothing queued from now on is sent as plaintext. */
   requestEncryption(id: ConversationId, peer: Peer): Promise<void> {
-    return this.#run('durable', async (tx) => {
-      await tx.conversations.put({ ...((await tx.conversations.get(id)) ?? newConversation(id, peer)), encryptionRequested: true, encryptionStalled: false })
-      const requests = (await tx.meta.get('encryptionRequests')) ?? []
-      await tx.meta.put('encryptionRequests', [...requests.filter((item) => item.id !== id), { id, peer }])
-    })
+    return this.#run('durable', (tx) => requestEncryption(tx, id, peer))
   }
 
   /**
@@ -282,7 +281,9 @@ export class Store {
 
   async file(uri: string): Promise<Blob | undefined> { return (await this.#run('read', (tx) => tx.files.get(cacheKey(uri))))?.blob }
 
-  cacheFile(uri: string, blob: Blob, at: number): Promise<void> { return this.#run('write', (tx) => cacheFile(tx, uri, blob, at)) }
+  cacheFile(uri: string, blob: Blob, at: number): Promise<void> {
+    return this.#run('write', async (tx) => { if (await tx.meta.get('owner')) await cacheFile(tx, uri, blob, at) })
+  }
 
   /**
    * Merges the cluster's conversation list. A group missing from a complete list is marked as left,
@@ -291,11 +292,14 @@ export class Store {
   mergeList(all: Conversation[], complete: boolean, now: number): Promise<StoreUpdate[]> {
     return this.#run('write', async (tx) => {
       const local = new Map((await tx.conversations.getAll()).map((row) => [row.id, row]))
-      const me = (await tx.meta.get('owner')) ?? ''
+      const me = await tx.meta.get('owner')
+      if (!me) return []
       for (const row of all) {
         const old = local.get(row.id)
+        const listed = row.lastMessage && !row.lastMessage.encryption
+          ? hideUnexpectedPlaintext(row.lastMessage, (await tx.keys.get(row.lastMessage.conversation)) as StoredGroup | undefined) : row.lastMessage
         // In a channel, this copy may predate a change that is not sent again.
-        const lastMessage = row.lastMessage && row.kind !== 'channel' ? await putMessage(tx, row.lastMessage) : row.lastMessage
+        const lastMessage = listed && row.kind !== 'channel' ? await putMessage(tx, listed) : listed
         await expireBefore(tx, row.id, row.first)
         let conversation = withListed(old ?? newConversation(row.id, row.peer), { ...row, lastMessage })
         const needsCorrection = conversation.unread > 0 || (lastMessage && isControl(lastMessage) && conversation.last !== old?.last)
@@ -315,6 +319,7 @@ export class Store {
   record(entries: StoreRecord[], me: string, device: string): Promise<{ updates: StoreUpdate[]; rewritten: boolean }> {
     // A refused message must stay refused after a power loss, or it would be sent after later ones.
     return this.#run(entries.some((entry) => entry.type === 'failed') ? 'durable' : 'write', async (tx) => {
+      if ((await tx.meta.get('owner')) !== me) return { updates: [], rewritten: false }
       const rewritten = new Set<ConversationId>()
       for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten)
       // Keys of a discarded history are useless.
@@ -327,6 +332,13 @@ export class Store {
 async function cacheFile(tx: Tables, uri: string, blob: Blob, at: number): Promise<void> {
   await tx.files.put({ uri: cacheKey(uri), blob, at })
   for (const old of (await tx.files.getAll()).sort((a, b) => b.at - a.at).slice(FILES_MAX)) await tx.files.delete(old.uri)
+}
+
+async function requestEncryption(tx: Tables, id: ConversationId, peer: Peer): Promise<void> {
+  const row = (await tx.conversations.get(id)) ?? newConversation(id, peer)
+  await tx.conversations.put({ ...row, encryptionRequested: true, encryptionStalled: false })
+  const requests = (await tx.meta.get('encryptionRequests')) ?? []
+  await tx.meta.put('encryptionRequests', [...requests.filter((item) => item.id !== id), { id, peer }])
 }
 
 /** Returns the newest `limit` messages below `before`. Only across a gap does it need a cursor, which takes a request for each. */
@@ -504,6 +516,9 @@ async function applyMessages(
 /** Discards a conversation's history, to be fetched again. Two histories are never mixed. */
 async function discardHistory(tx: Tables, id: ConversationId, known: Set<ConversationId>): Promise<void> {
   known.add(id)
+  const row = await tx.conversations.get(id)
+  // A node must not be able to turn encryption off by claiming that it lost the history.
+  if (row?.encrypted) await requestEncryption(tx, id, row.peer)
   // The plaintexts stay, and fill the messages that both histories have.
   await Promise.all([forgetBefore(tx, id, Infinity), tx.changes.delete(between(id, 0, Infinity))])
   await updateConversation(tx, id, resetConversation)

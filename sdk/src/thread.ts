@@ -4,7 +4,7 @@
 import { invalid } from './errors.js'
 import { deriveConversationId, type Peer } from './ids.js'
 import { LiveQuery } from './observable.js'
-import { newConversation, relationOps, toPending, withPendingOps, type Conversation } from './records.js'
+import { isControl, newConversation, relationOps, toPending, withPendingOps, type Conversation } from './records.js'
 import type { ViewSource } from './timeline.js'
 import type { Thread, ThreadSnapshot } from './types.js'
 import { HISTORY_PAGE_SIZE } from './wire.js'
@@ -49,7 +49,8 @@ export function thread(source: ViewSource, peer: Peer, root: number): Thread {
     const isStored = (messageId: string) => replies.some((reply) => reply.messageId === messageId && reply.sender === me)
     return {
       conversation, loading: isFetching || !isListSynced, hasMore: before > 0 && !isFetching,
-      root: rootMessage && withPendingOps(rootMessage, ops, me),
+      // The sender of an encrypted reply can name a relation or a handshake as its root.
+      root: rootMessage && !isControl(rootMessage) ? withPendingOps(rootMessage, ops, me) : undefined,
       replies: replies.map((reply) => withPendingOps(reply, ops, me)),
       pending: outbox.messages.filter((message) => message.conversation === id && message.thread === root && !isStored(message.id)).map(toPending),
     }

@@ -30,7 +30,9 @@ class Device implements ViewSource {
   readonly requests: CoreEvent[] = []
   isClosed = false
 
-  constructor(readonly log: Message[], public read = 0) {}
+  constructor(readonly log: Message[], public read = 0) {
+    void this.store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: Infinity })
+  }
 
   changed(): void { for (const listener of [...this.listeners]) listener() }
   onChange(listener: () => void): () => void { this.listeners.add(listener); return () => this.listeners.delete(listener) }
@@ -214,4 +216,15 @@ test('a consumer waits for the delivery of a message that history shows only enc
   await vi.waitFor(() => expect(device.read).toBeGreaterThan(0))
   await device.record({ type: 'messages', messages: [message(2, { text: 'secret', encryption: 'opened' })] })
   await vi.waitFor(() => expect(handled).toEqual(['1', 'secret']))
+})
+
+test('a run of reactions longer than the window does not hide their target', async () => {
+  const relation = { kind: 'reaction' as const, seq: 1, sender: bob.name, messageId: 'm1' }
+  const device = new Device([message(1), ...logOf(100).slice(1).map((one) => ({ ...one, relation }))], 100)
+  await device.record({ type: 'messages', messages: device.log })
+  await device.syncList()
+  const view = timeline(device, bob, { pageSize: 10, maxMessages: 20 })
+  expect(range(await view.load())).toEqual([1, 1])
+  for (let count = 0; count < 30; count += 1) await device.deliver()
+  expect(range(await view.load())).toEqual([111, 130])
 })

@@ -11,6 +11,9 @@ import {
 import type { Store } from './store.js'
 import type { ConversationList, Loadable, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
 
+/** How far a window that is almost empty grows beyond `maxMessages`, to get past a run of edits and reactions. */
+const RELATIONS_MAX = 2_000
+
 export interface ViewSource extends ChangeSource {
   readonly store: Store
   readonly activity: Activity
@@ -32,7 +35,7 @@ export function conversationList(source: ViewSource): Loadable<ConversationList>
 
 export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMessages = 1_000, start = 'end' }: TimelineOptions): Timeline {
   /** The newest `limit` messages before `until`. Once extended, it grows to keep those from `since` on. */
-  let window = { limit: pageSize, until: Infinity, since: Infinity }
+  let window = { limit: Math.min(pageSize, maxMessages), until: Infinity, since: Infinity }
   /** The stored messages in the window, including handshakes and relations. */
   let stored: Message[] = []
   const position = new ReadPosition((seq) => source.request({ kind: 'read', conversation: getSnapshot().conversation.id, seq }))
@@ -71,7 +74,7 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     const id = deriveConversationId(me, peer)
     const wanted = window
     const { until } = wanted
-    const limitFor = (row?: Conversation) => Math.min(maxMessages, Math.max(wanted.limit, Math.min(row?.last ?? 0, until - 1) - wanted.since + 1))
+    const limitFor = (row?: Conversation) => Math.max(wanted.limit, Math.min(maxMessages, Math.min(row?.last ?? 0, until - 1) - wanted.since + 1))
     const { row, messages: found, threads, changes, outbox, isListSynced } = await source.store.window(id, until, limitFor)
     if (wanted !== window) return undefined
     const conversation = row ?? newConversation(id, peer)
@@ -85,8 +88,14 @@ export function timeline(source: ViewSource, peer: Peer, { pageSize = 50, maxMes
     const messages = conversation.kind === 'channel' ? afterLastGap(found) : found
     const shown = messages.filter((message) => !isRelation(message) && (message.encryption !== 'keys' || message.newDevices))
     // A run of edits and reactions must not leave the window almost empty.
-    if (before === 0 && shown.length < pageSize / 2 && found.length === limitFor(row) && found.length < maxMessages && found.some(isRelation)) {
-      window = { ...wanted, limit: found.length + pageSize }
+    const canGrow = shown.length < maxMessages && found.length < maxMessages + RELATIONS_MAX
+    if (before === 0 && shown.length < pageSize / 2 && found.length === limitFor(row) && canGrow && found.some(isRelation)) {
+      window = { ...wanted, limit: found.length + Math.min(pageSize, maxMessages - shown.length) }
+      return read()
+    }
+    // New messages have replaced the run for which the window grew.
+    if (shown.length > maxMessages) {
+      move(maxMessages, until)
       return read()
     }
     const ops = [...outbox.ops, ...relationOps(outbox.messages)]

@@ -91,6 +91,9 @@ export function devicesOf(row: StoredGroup | undefined): DeviceKey[] {
   return row?.note[MEMBERSHIP] === 'inside' ? leavesOf(row.group).flatMap(({ owner }) => owner ?? []) : []
 }
 
+/** Whether a message at `seq` must be encrypted. */
+export function isEncryptedAt({ sealedFrom }: GroupMetadata, seq: number): boolean { return sealedFrom > 0 && seq > sealedFrom }
+
 export class MlsGroupState {
   #metadata: GroupMetadata
   #group: Group | undefined
@@ -395,7 +398,4 @@ export class MlsGroupState {
       return { encryption: epoch + PAST_EPOCHS < this.epoch ? 'gone' : 'forged' }
     }
   }
-
-  /** Whether a message at `seq` must be encrypted. */
-  isEncryptedAt(seq: number): boolean { return this.#metadata.sealedFrom > 0 && seq > this.#metadata.sealedFrom }
 }

@@ -1,5 +1,7 @@
 // Device identities in MLS credentials (`user/device`), and safety numbers.
 
+import { toHex } from '../ids.js'
+
 const utf8 = new TextEncoder()
 /** Five-digit groups in a safety number. */
 const DIGIT_GROUPS = 12
@@ -21,7 +23,8 @@ export function parseIdentity(identity: Uint8Array): DeviceIdentity | undefined 
 
 /** Returns twelve groups of five digits, determined by the set of devices and their keys. */
 export async function safetyNumber(devices: DeviceKey[]): Promise<string> {
-  const parts = [...devices].sort(byName).flatMap((device) => [encodeIdentity(device), device.key])
+  const distinct = new Map(devices.map((device) => [sortKey(device), device]))
+  const parts = [...distinct].sort(([a], [b]) => (a < b ? -1 : 1)).flatMap(([, device]) => [encodeIdentity(device), device.key])
   const input = parts.flatMap((part) => [0, 0, 0, 0, 0, 0, part.length >> 8, part.length & 255, ...part])
   const digest = new Uint8Array(await crypto.subtle.digest('SHA-512', Uint8Array.from(input)))
   return Array.from({ length: DIGIT_GROUPS }, (_, at) => {
@@ -30,7 +33,5 @@ export async function safetyNumber(devices: DeviceKey[]): Promise<string> {
   }).join(' ')
 }
 
-/** Orders by user, then device. Names are ASCII, so this matches byte order in other clients. */
-function byName(a: DeviceIdentity, b: DeviceIdentity): number {
-  return a.user < b.user ? -1 : a.user > b.user ? 1 : a.device < b.device ? -1 : 1
-}
+/** Orders by user, device and key. Names are ASCII, so this matches byte order in other clients. */
+function sortKey({ user, device, key }: DeviceKey): string { return `${user}\0${device}${toHex(key)}` }

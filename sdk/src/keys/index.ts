@@ -3,6 +3,6 @@
 export type { StoredIdentity, StoredGroup } from './group-state.js'
 export type { KeyResponse, KeyRequest, PublishedPackage } from './requests.js'
 export { MEMBERSHIP } from './group-state.js'
-export { Keys } from './keys.js'
+export { hideUnexpectedPlaintext, Keys } from './keys.js'
 
 export const loadMls = () => import('./mls.js')

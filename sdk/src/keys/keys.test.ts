@@ -2,6 +2,8 @@
 
 import { expect, test } from 'vitest'
 import { TestDevice, directCluster, groupCluster, runUntilIdle } from './fake-cluster.js'
+import { safetyNumber } from './identity.js'
+import { Keys, loadMls } from './index.js'
 import { pairSafetyNumber } from '../verification.js'
 import type { Handshake } from '../records.js'
 
@@ -319,4 +321,21 @@ test('a new device resets a group that it cannot join while all others are offli
   await runUntilIdle(late)
   await ben.receive()
   expect([ben.texts, ben.blamed]).toEqual([['recovered'], ['anna']])
+})
+
+test('a safety number covers both keys of one device, in any order', async () => {
+  const leaf = (user: string, byte: number) => ({ user, device: device(1), key: new Uint8Array(32).fill(byte) })
+  const [anna, ben, twin] = [leaf('anna', 1), leaf('ben', 2), leaf('ben', 3)]
+  const number = await safetyNumber([anna, ben, twin])
+  expect(await safetyNumber([twin, ben, anna, ben])).toBe(number)
+  expect(await safetyNumber([anna, ben])).not.toBe(number)
+})
+
+test('a file is not uploaded as plaintext while an encrypted conversation lacks its keys', async () => {
+  const keys = new Keys({ user: 'anna', device: device(1) }, loadMls, [])
+  const { id, peer } = await directCluster()
+  await keys.onResponse({ kind: 'groupInfo', id }, { kind: 'notEncrypted' }, 0)
+  expect(keys.encryptsFiles(id)).toBe(false)
+  await keys.joinListed([{ id, peer }], 0)
+  expect(keys.encryptsFiles(id)).toBeUndefined()
 })

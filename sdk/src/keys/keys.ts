@@ -12,7 +12,7 @@ import type { ConversationId, Peer } from '../ids.js'
 import type { Problem } from '../errors.js'
 import type { Change, Message, NewDevice, OutgoingMessage, EncryptedPayload } from '../records.js'
 import { changedUsers, type Contact } from '../verification.js'
-import { MlsGroupState, type Mls, type StoredIdentity, type StoredGroup } from './group-state.js'
+import { isEncryptedAt, MlsGroupState, type Mls, type StoredIdentity, type StoredGroup } from './group-state.js'
 import { PendingKeyWork, type KeyResponse, type KeyRequest } from './requests.js'
 import type { DeviceIdentity } from './identity.js'
 import type { VerifiedPackage, OwnKeyPackage } from './mls.js'
@@ -143,6 +143,9 @@ export class Keys {
 
   hasKeys(id: ConversationId): boolean { return this.#groups.get(id)?.membership === 'inside' }
 
+  /** Whether a file must be encrypted. Undefined while the conversation has no keys and allows no plaintext. */
+  encryptsFiles(id: ConversationId): boolean | undefined { return this.hasKeys(id) ? true : this.canSend(id) ? false : undefined }
+
   /** Encrypts a message; returns undefined if the conversation has no keys. Requires `canSend`. */
   async encrypt(message: OutgoingMessage): Promise<EncryptedPayload | undefined> {
     return this.hasKeys(message.conversation) ? this.#groupForUpdate(message.conversation).encrypt(message) : undefined
@@ -189,10 +192,7 @@ export class Keys {
    */
   sanitizeHistory(messages: Message[]): Message[] { return messages.map((message) => (message.sealed ? this.#withoutContent(message) : this.#hideUnexpectedPlaintext(message))) }
 
-  #hideUnexpectedPlaintext(message: Message): Message {
-    const isWrong = !message.deleted && !message.encryption && this.#groups.get(message.conversation)?.isEncryptedAt(message.seq)
-    return isWrong ? { ...withoutContent(message), encryption: 'clear' } : message
-  }
+  #hideUnexpectedPlaintext(message: Message): Message { return hideUnexpectedPlaintext(message, this.#groups.get(message.conversation)?.row) }
 
   /** Applies membership changes, and strips the text from edits of encrypted messages. */
   processChanges(changes: Change[]): Change[] {
@@ -200,7 +200,7 @@ export class Keys {
       const { what, conversation, number } = change
       const group = this.#groups.get(conversation)
       if (!group) return change
-      if (what.kind === 'edited' && group.isEncryptedAt(what.seq)) return { ...change, what: { kind: 'edited', seq: what.seq } }
+      if (what.kind === 'edited' && isEncryptedAt(group.row.note, what.seq)) return { ...change, what: { kind: 'edited', seq: what.seq } }
       if (what.kind === 'added' || what.kind === 'removed') {
         const users = what.kind === 'added' ? what.members : [what.member]
         this.#groupForUpdate(conversation).applyMembershipChange(users, what.kind === 'added', number)
@@ -360,6 +360,12 @@ function isRosterIncomplete(request: KeyRequest, response: KeyResponse, group: M
   if (request.kind !== 'roster' || response.kind !== 'roster' || !request.of) return false
   const { of } = request
   return group.unverifiedUsers().some((user) => response.members.includes(user) && !of.includes(user))
+}
+
+/** Removes the content of a plaintext message that follows the start of encryption, since only a node can have written it. */
+export function hideUnexpectedPlaintext(message: Message, group: StoredGroup | undefined): Message {
+  const isWrong = !message.deleted && !message.encryption && group && isEncryptedAt(group.note, message.seq)
+  return isWrong ? { ...withoutContent(message), encryption: 'clear' } : message
 }
 
 function withNewDevices(message: Message, newDevices: NewDevice[]): Message { return newDevices.length > 0 ? { ...message, newDevices } : message }

@@ -68,7 +68,7 @@ export class Chat {
   readonly people: People
   /** Resolves once the stored conversations have been read. */
   readonly ready: Promise<void>
-  #opened: { id: string; timeline: Timeline; unsubscribe(): void } | undefined
+  #opened: { id: string; timeline: Timeline; unsubscribe(): void; filling?: 'older' | 'full' } | undefined
   #watched: { users: string; unsubscribe(): void } | undefined
   #offlineTimer: ReturnType<typeof setTimeout> | undefined
   #noticeTimer: ReturnType<typeof setTimeout> | undefined
@@ -99,6 +99,7 @@ export class Chat {
 
   #onSession(): void {
     this.threadDrafts.clear()
+    this.announcement = this.notice = ''
     this.me = this.client.userId ?? ''
     if (this.me) this.accountDeleted = false
     this.owner = this.me ? '' : (this.client.lastUserId ?? '')
@@ -210,8 +211,16 @@ export class Chat {
 
   /** Loads more messages when the viewport is not full. */
   fill(): void {
-    if (!this.atEnd) this.loadNewer()
-    else if ((this.view?.messages.length ?? 0) < SHOWN_MAX) this.loadOlder()
+    const opened = this.#opened
+    if (!opened) return
+    if (!this.atEnd) {
+      // A window that is full of hidden messages drops the newest ones, and must not move back and forth.
+      if (opened.filling) opened.filling = 'full'
+      this.loadNewer()
+    } else if (opened.filling !== 'full' && (this.view?.messages.length ?? 0) < SHOWN_MAX) {
+      opened.filling = 'older'
+      this.loadOlder()
+    }
   }
 
   /** Runs a call. Returns an error message for display, or an empty string on success. `texts` has the caller's own, by code. */

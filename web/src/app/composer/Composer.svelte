@@ -112,10 +112,10 @@
   async function sendVoiceNote(note: FileToSend | undefined) {
     if (matchMedia('(hover: hover)').matches) focus()
     if (!note) return
-    const replyTo = replying?.seq ?? 0
+    const options = { replyTo: replying?.seq ?? 0, thread: thread ?? replying?.thread, files: [note] }
     replying = undefined
     try {
-      await chat.client.enqueue(peer, '', { replyTo, thread, files: [note] })
+      await chat.client.enqueue(peer, '', options)
       sent()
     } catch {
       problem = t('composer.noStorage')
