@@ -1,7 +1,7 @@
-// Builds the chat page and the console. The service worker is a separate file in public/.
+// Builds the chat page, its service worker and the console.
 import { readFileSync } from 'node:fs'
 import { svelte } from '@sveltejs/vite-plugin-svelte'
-import type { Plugin } from 'vite'
+import { build, type Plugin, type Rolldown } from 'vite'
 import { defineConfig } from 'vitest/config'
 
 const node = process.env.SYNOD_URL ?? 'https://127.0.0.1:7400'
@@ -45,8 +45,18 @@ const copyApiViewer: Plugin = {
   },
 }
 
+/** Builds the service worker as one classic script, because not every browser runs it as a module. */
+const buildServiceWorker: Plugin = {
+  name: 'build-service-worker', apply: 'build',
+  async generateBundle() {
+    const rolldownOptions = { input: 'src/app/worker/main.ts', output: { format: 'iife' as const } }
+    const built = await build({ configFile: false, logLevel: 'warn', build: { target: 'es2022', write: false, rolldownOptions } })
+    this.emitFile({ type: 'asset', fileName: 'sw.js', source: (built as Rolldown.RolldownOutput).output[0].code })
+  },
+}
+
 export default defineConfig({
-  plugins: [svelte(), listLazyChunks, copyApiViewer, stripCspInDev],
+  plugins: [svelte(), listLazyChunks, copyApiViewer, buildServiceWorker, stripCspInDev],
   build: {
     target: 'es2022', assetsInlineLimit: 0, modulePreload: false, reportCompressedSize: true,
     rolldownOptions: { input: { index: 'index.html', console: 'console.html' } },

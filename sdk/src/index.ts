@@ -12,6 +12,8 @@ export { direct, group, isValidId, type ConversationId, type Peer } from './ids.
 export type { Invitation, InvitationPreview, Invitations } from './invitations.js'
 export { mentionAt, MENTIONS_MAX } from './mentions.js'
 export { AVATAR_BYTES_MAX, type FoundUsers, type Profiles } from './profiles/profiles.js'
+export type { NotificationContent, NotificationWorker } from './notification.js'
+export { Notifier, type NotifierOptions } from './notifier.js'
 export type { PushWorker } from './push-subscription.js'
 export {
   assetId, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type NewDevice,

@@ -1,8 +1,11 @@
-// `@synod/sdk/push`, for service workers: reads a Web Push payload, and looks up its conversation in
-// the data that the page has stored. It imports no code, needs no token, and writes nothing.
+// `@synod/sdk/push`, for service workers: reads a Web Push payload, looks up its conversation in
+// the data that the page has stored, and shows the notification. It needs no token, and stores nothing.
 
 import type { ConversationId } from './ids.js'
+import type { ProfileRow } from './profiles/store.js'
 import type { Conversation } from './records.js'
+
+export { notificationData, showNotification, type NotificationData } from './notification.js'
 
 /** A push notification. It has no message content. */
 export interface PushMessage {
@@ -14,7 +17,7 @@ export interface PushMessage {
   unread: number
 }
 
-/** What a notification needs for its text and its click target. */
+/** What a notification needs for its text and its click target. `title` is a group's name or a user's display name. */
 export type PushConversation = Pick<Conversation, 'peer' | 'kind' | 'title'>
 
 /** Parses the `data` of a `push` event. Returns undefined if it is not a notification from Synod. */
@@ -44,12 +47,14 @@ export async function findConversation(id: ConversationId, storageName = 'synod'
     const opening = indexedDB.open(storageName)
     opening.onupgradeneeded = () => opening.transaction?.abort()
     db = await settled(opening)
-    const tx = db.transaction(['meta', 'conversations'])
+    const tx = db.transaction(['meta', 'conversations', 'profiles'])
     const [sessions, row] = await Promise.all([
       settled(tx.objectStore('meta').count('session')),
       settled<Conversation | undefined>(tx.objectStore('conversations').get(id)),
     ])
-    return sessions > 0 && row ? { peer: row.peer, kind: row.kind, title: row.title } : undefined
+    if (sessions === 0 || !row) return undefined
+    const user = row.kind === 'direct' ? await settled<ProfileRow | undefined>(tx.objectStore('profiles').get(row.peer.name)) : undefined
+    return { peer: row.peer, kind: row.kind, title: user?.profile?.displayName || row.title }
   } catch {
     return undefined // A browser requires a notification for every push, so the caller must go on.
   } finally {

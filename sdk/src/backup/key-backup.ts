@@ -43,24 +43,27 @@ function toStatus(state: BackupState | undefined): KeyBackupStatus {
 
 export function keyBackup({ source, store, rest, requireUser, onChanged, syncNow }: KeyBackupHost): KeyBackup {
   const api = new BackupApi(rest)
-  let due = { user: '', at: 0 }
+  let due = { user: '', at: 0, wasAnswered: false }
 
   async function refresh(): Promise<void> {
     const user = requireUser()
     const state = await store.state()
     await store.observe(user, state?.status === 'active' ? state.keys.keyId : undefined, (await api.summary())?.keyId)
-    due = { user, at: Date.now() + REFRESH_INTERVAL_MS }
+    due = { user, at: Date.now() + REFRESH_INTERVAL_MS, wasAnswered: true }
     onChanged()
   }
 
   const { subscribe, getSnapshot, load } = new LiveQuery(source, toStatus(undefined), async () => {
     const user = source.userId
     if (!user) return { ...toStatus(undefined), loading: false }
-    if (user !== due.user || Date.now() >= due.at) {
-      due = { user, at: Date.now() + REFRESH_RETRY_MS }
+    const { wasAnswered } = due
+    const state = await store.state()
+    // Signing out erases the answer, and the same user may sign in again at once.
+    if (user !== due.user || Date.now() >= due.at || (wasAnswered && !state)) {
+      due = { user, at: Date.now() + REFRESH_RETRY_MS, wasAnswered: false }
       refresh().catch((error: unknown) => { if (!(error instanceof SynodError)) source.report(error) })
     }
-    return toStatus(await store.state())
+    return toStatus(state)
   })
 
   /** Resolves with the first status that is `wanted`; with undefined after `timeoutMs`, or once the client is closed. */

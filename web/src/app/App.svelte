@@ -4,6 +4,7 @@
 -->
 <script lang="ts">
   import { untrack } from 'svelte'
+  import BackupDialog from './encryption/BackupDialog.svelte'
   import type { Chat } from './chat.svelte'
   import { formatProblem } from './format'
   import JoinDialog from './invitations/JoinDialog.svelte'
@@ -15,7 +16,7 @@
 
   const { chat }: { chat: Chat } = $props()
   setPeople(untrack(() => chat.people))
-  const unread = $derived(chat.conversations.reduce((sum, row) => sum + row.unread, 0))
+  const unread = $derived(chat.conversations.reduce((sum, row) => sum + (row.muted ? 0 : row.unread), 0))
   const title = $derived(chat.open ? t('app.titleOpen', { conversation: chat.titleOf(chat.open) }) : t('app.title'))
 </script>
 
@@ -38,6 +39,7 @@
     </div>
   </main>
   {#if chat.invitation}{#key chat.invitation}<JoinDialog {chat} token={chat.invitation} />{/key}{/if}
+  <BackupDialog {chat} />
 {:else}
   {#key chat.owner}<SignIn {chat} />{/key}
 {/if}

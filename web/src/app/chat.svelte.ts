@@ -6,9 +6,12 @@ import {
   type Timeline, type TimelineSnapshot,
 } from '@synod/sdk'
 import { timeline, type TimelineInput, type TimelineItem } from './conversation/timeline'
+import { Backup } from './encryption/backup.svelte'
 import { formatProblem, messageSummary } from './format'
 import { t } from './i18n'
 import { invitationToken } from './invitations/link'
+import { Notifications } from './notifications/notifications.svelte'
+import { Preferences } from './preferences.svelte'
 import { People } from './people/people.svelte'
 
 /** The most messages rendered at a time. Distant ones are dropped and reloaded on demand. */
@@ -66,6 +69,9 @@ export class Chat {
   readonly items: TimelineItem[] = $derived(this.view ? this.itemsOf(this.view, this.dividerSeq) : [])
 
   readonly people: People
+  readonly preferences: Preferences
+  readonly backup: Backup
+  readonly notifications: Notifications
   /** Resolves once the stored conversations have been read. */
   readonly ready: Promise<void>
   #opened: { id: string; timeline: Timeline; unsubscribe(): void; filling?: 'older' | 'full' } | undefined
@@ -77,6 +83,9 @@ export class Chat {
 
   constructor(readonly client: Client) {
     this.people = new People(client)
+    this.preferences = new Preferences(client)
+    this.backup = new Backup(client, this.preferences)
+    this.notifications = new Notifications(this)
     this.ready = new Promise((resolve) => client.conversations.subscribe(({ conversations, pending }) => {
       this.conversations = conversations
       this.waiting = pending
@@ -101,6 +110,7 @@ export class Chat {
     this.threadDrafts.clear()
     this.announcement = this.notice = ''
     this.me = this.client.userId ?? ''
+    this.announcement = '' // It may quote a message.
     if (this.me) this.accountDeleted = false
     this.owner = this.me ? '' : (this.client.lastUserId ?? '')
     this.#openFromUrl()

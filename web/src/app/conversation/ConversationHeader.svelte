@@ -6,6 +6,7 @@
   import ConversationDetails from '../details/ConversationDetails.svelte'
   import ConversationName from '../common/ConversationName.svelte'
   import Encryption from '../encryption/Encryption.svelte'
+  import EncryptionButton from '../encryption/EncryptionButton.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { formatPresence } from '../format'
   import { t } from '../i18n'
@@ -31,10 +32,7 @@
     <p class="cut small soft">{subtitle}</p>
   </div>
   {#if !conversation.left && peer.name !== chat.me && conversation.kind !== 'channel'}
-    <button class="icon" class:soft={!conversation.encrypted} onclick={() => { dialog = 'encryption' }}
-      aria-label={conversation.encrypted ? t('header.encrypted') : t('header.encrypt')}>
-      <Icon name={conversation.encrypted ? 'lock' : 'unlocked'} />
-    </button>
+    <EncryptionButton {chat} {conversation} onclick={() => { dialog = 'encryption' }} />
   {/if}
   {#if !conversation.left}
     <button class="icon" onclick={() => { dialog = 'details' }} aria-label={t('header.details')}><Icon name="info" /></button>

@@ -9,6 +9,7 @@
   import MessageLog from './MessageLog.svelte'
   import Receipts from '../message/Receipts.svelte'
   import ThreadPanel from '../thread/ThreadPanel.svelte'
+  import PauseBanner from '../encryption/PauseBanner.svelte'
   import { t } from '../i18n'
 
   const { chat, conversation }: { chat: Chat; conversation: Conversation } = $props()
@@ -23,6 +24,7 @@
 
 <section aria-label={t('conversation.label', { title: chat.titleOf(conversation) })}>
   <ConversationHeader {chat} {conversation} />
+  <PauseBanner {chat} {conversation} />
   <MessageLog bind:this={log} {chat} {conversation} {reply} {edit} />
   {#if chat.notice}<p class="note problem" role="alert">{chat.notice}</p>{/if}
   {#if conversation.left}

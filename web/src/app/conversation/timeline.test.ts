@@ -93,3 +93,18 @@ test('enabling encryption is shown as a note', () => {
   const messages = [message(1, 'bob'), message(2, 'bob', { encryption: 'beginning' }), message(3, 'bob'), message(5, 'bob')]
   expect(timeline(input({ messages })).map((item) => item.kind)).toEqual(['day', 'message', 'note', 'message', 'message'])
 })
+
+test('new devices are announced, own ones apart, and each change around them appears once', () => {
+  const newDevices = [{ user: 'bob', device: '1' }, { user: 'bob', device: '2' }, { user: 'alice', device: '3' }]
+  const changes = [{ conversation: 'c', number: 1, after: 1, by: 'bob', at: 0, what: { kind: 'renamed' as const, name: 'x' } }]
+  const items = timeline(input({ messages: [message(1, 'bob'), message(2, 'bob', { encryption: 'keys', newDevices })], changes }))
+  expect(items.flatMap((item) => (item.kind === 'note' ? item.text : []))).toEqual([
+    'bob named the group “x”', expect.stringMatching(/^A new device of yours .* New devices of bob can/),
+  ])
+})
+
+test('an unreadable message is not read, and a pause is not shown as sending', () => {
+  const conversation = { ...input({}).conversation, readByAll: 3, unreadable: [{ first: 2, last: 2 }], pausedBy: ['bob'] }
+  const items = timeline(input({ conversation, messages: [message(2, 'alice'), message(3, 'alice')], pending: [pending('a', 'queued')] }))
+  expect(states(items)).toEqual(['delivered', 'read', 'paused'])
+})

@@ -1,11 +1,11 @@
 // Builds the list of items shown in a conversation, as a pure function of the stored data.
 
-import type { Change, Conversation, Message, PartialMessage, PendingMessage, TimelineSnapshot } from '@synod/sdk'
+import { deliveryState, type Change, type Message, type NewDevice, type PartialMessage, type PendingMessage, type TimelineSnapshot } from '@synod/sdk'
 import { formatDuration, formatList } from '../format'
 import { t } from '../i18n'
 
 /** Delivery state of an own message. */
-export type DeliveryState = 'queued' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
+export type DeliveryState = 'queued' | 'paused' | 'sending' | 'sent' | 'delivered' | 'read' | 'failed'
 
 export type TimelineItem =
   | { kind: 'day'; key: string; at: number }
@@ -37,6 +37,8 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
+  /** The changes before this message are shown. */
+  let notedSeq: number | undefined
   for (const message of messages) {
     if (message.deleted && wasSetToDisappear(message, input)) continue
     if (message.encryption === 'beginning') {
@@ -48,8 +50,13 @@ export function timeline(input: TimelineInput): TimelineItem[] {
       items.push({ kind: 'note', key: `at ${message.seq}`, text: t('timeline.invalidHandshake', { actor: labelOf(message.sender) }), seq: message.seq })
       continue
     }
-    const since = before?.seq ?? message.seq - 1
+    const since = notedSeq ?? message.seq - 1
+    notedSeq = message.seq
     for (const note of notes) if (note.after >= since && note.after < message.seq) items.push({ kind: 'note', key: note.key, text: note.text })
+    if (message.encryption === 'keys') {
+      items.push({ kind: 'note', key: `at ${message.seq}`, text: describeNewDevices(message.newDevices ?? [], me) })
+      continue
+    }
     const sameDay = before !== undefined && dayOf(before.at) === dayOf(message.at)
     if (!sameDay) items.push({ kind: 'day', key: `day ${message.seq}`, at: message.at })
     const own = message.sender === me
@@ -68,10 +75,11 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     before = message
   }
   if (input.hasNewer) return items
-  for (const note of notes) if (note.after >= (before?.seq ?? 0)) items.push({ kind: 'note', key: note.key, text: note.text })
+  for (const note of notes) if (note.after >= (notedSeq ?? 0)) items.push({ kind: 'note', key: note.key, text: note.text })
   for (const message of input.partials) items.push({ kind: 'partial', key: `partial ${message.sender} ${message.messageId}`, message })
+  const isPaused = conversation.pausedBy !== undefined || (conversation.encryptionStalled && !conversation.encrypted)
   for (const message of input.pending) {
-    const state = message.status === 'queued' && input.online ? 'sending' : message.status
+    const state = message.status !== 'queued' ? message.status : isPaused ? 'paused' : input.online ? 'sending' : 'queued'
     items.push({ kind: 'waiting', key: keyOf(message.messageId), message, state, repliedTo: bySeq.get(message.replyTo) })
   }
   return items
@@ -87,8 +95,14 @@ function wasSetToDisappear({ seq }: Message, { conversation, changes }: Timeline
 /** A sender chooses its ids freely: the prefix keeps them apart from all other keys. */
 function keyOf(messageId: string): string { return `id ${messageId}` }
 
-export function deliveryState(seq: number, { readByAll, deliveredToAll }: Conversation): DeliveryState {
-  return seq <= readByAll ? 'read' : seq <= deliveredToAll ? 'delivered' : 'sent'
+/** Returns a sentence about the user's own new devices, and one about those of others. */
+function describeNewDevices(devices: NewDevice[], me: string): string {
+  const others = devices.filter(({ user }) => user !== me).map(({ user }) => user)
+  const own = devices.length - others.length
+  return [
+    own > 0 && t('timeline.ownNewDevices', { count: own }),
+    others.length > 0 && t('timeline.newDevices', { count: others.length, names: formatList([...new Set(others)]) }),
+  ].filter(Boolean).join(' ')
 }
 
 function dayOf(at: number): string { return new Date(at).toDateString() }

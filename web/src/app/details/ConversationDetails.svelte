@@ -6,6 +6,7 @@
   import ContactSection from './ContactSection.svelte'
   import GroupSection from './GroupSection.svelte'
   import LeaveSection from './LeaveSection.svelte'
+  import MuteSection from '../notifications/MuteSection.svelte'
   import PagedSheet from '../../ui/PagedSheet.svelte'
   import RetentionPage from './RetentionPage.svelte'
   import { t } from '../i18n'
@@ -21,6 +22,7 @@
   {/if}
 
   <RetentionPage {chat} {conversation} />
+  {#if conversation.peer.kind === 'group' || conversation.last > 0}<MuteSection {chat} {conversation} />{/if}
 
   {#if conversation.peer.kind === 'group'}
     <LeaveSection {chat} {conversation} />

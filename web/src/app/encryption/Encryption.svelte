@@ -1,22 +1,24 @@
-<!--
-  Dialog that shows a conversation's encryption state and safety number, or enables encryption.
--->
+<!-- Dialog that enables encryption, or verifies the members of an encrypted conversation. -->
 <script lang="ts">
   import type { Conversation } from '@synod/sdk'
+  import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
+  import SafetyNumber from './SafetyNumber.svelte'
   import Sheet from '../../ui/Sheet.svelte'
+  import UserName from '../common/UserName.svelte'
+  import { observe } from '../common/observe'
   import { t } from '../i18n'
 
-  const { chat, conversation, close }: { chat: Chat; conversation: Conversation; close: () => void } = $props()
+  /** In a group, `user` is the member whose safety number is shown at first. */
+  const { chat, conversation, user, close }: { chat: Chat; conversation: Conversation; user?: string | undefined; close: () => void } = $props()
   let problem = $state('')
   let busy = $state(false)
-  let number = $state<string | undefined>()
+  let expanded = $derived(user)
   const { peer, encrypted, encryptionRequested } = $derived(conversation)
-
-  $effect(() => {
-    void conversation.last // Rerun on new messages, which include handshakes.
-    if (encrypted) void chat.client.safetyNumber(peer).then((found) => { number = found })
-  })
+  const name = $derived(peer.kind === 'direct' ? chat.nameOf(peer.name) : '')
+  // svelte-ignore state_referenced_locally (a dialog belongs to one conversation)
+  const verifications = observe(chat.client.verifications(conversation.peer))
+  const { members, loading } = $derived(verifications())
 
   async function enable() {
     busy = true
@@ -28,17 +30,31 @@
 <Sheet title={encrypted ? t('encryption.titleOn') : t('encryption.titleOff')} {close}>
   <div class="about">
     {#if encrypted}
-      <p>{peer.kind === 'group' ? t('encryption.onGroup') : t('encryption.onDirect', { name: peer.name })}</p>
-      {#if number}
-        <p>{t('encryption.compare', { name: peer.name })}</p>
-        <p class="number" aria-label={t('encryption.safetyNumber')}>{number}</p>
+      <p>{peer.kind === 'group' ? t('encryption.onGroup') : t('encryption.onDirect', { name })}</p>
+      {#if members.length === 0}
+        {#if !loading}<p class="soft">{t('encryption.waitingForKeys')}</p>{/if}
       {:else if peer.kind === 'direct'}
-        <p class="soft">{t('encryption.waitingForKeys')}</p>
+        {#each members.filter(({ userId }) => userId === peer.name) as member (member.userId)}<SafetyNumber {chat} {conversation} {member} />{/each}
+      {:else}
+        <p class="soft">{t('verification.chooseMember')}</p>
+        <ul>
+          {#each members as member (member.userId)}
+            {@const isExpanded = expanded === member.userId}
+            <li>
+              <button aria-expanded={isExpanded} onclick={() => { expanded = isExpanded ? undefined : member.userId }}>
+                <Avatar user={member.userId} size="small" />
+                <span class="cut"><UserName user={member.userId} /></span>
+                <span class="small {member.state}">{t(`verification.state.${member.state}`)}</span>
+              </button>
+              {#if isExpanded}<div class="about member"><SafetyNumber {chat} {conversation} {member} /></div>{/if}
+            </li>
+          {/each}
+        </ul>
       {/if}
     {:else if encryptionRequested}
       <p role="status">{conversation.encryptionStalled ? t('encryption.stalled') : t('encryption.settingUp')}</p>
     {:else}
-      <p>{peer.kind === 'group' ? t('encryption.offerGroup') : t('encryption.offerDirect', { name: peer.name })}</p>
+      <p>{peer.kind === 'group' ? t('encryption.offerGroup') : t('encryption.offerDirect', { name })}</p>
       <p class="soft">{t('encryption.limits')}</p>
       {#if problem}<p class="problem" role="alert">{problem}</p>{/if}
       <button class="main" onclick={enable} disabled={busy}>{t('encryption.enable')}</button>
@@ -47,6 +63,12 @@
 </Sheet>
 
 <style>
-  .about { display: grid; gap: 0.9rem; }
-  .number { font: 1.15rem/1.8 ui-monospace, 'Cascadia Mono', Menlo, monospace; text-align: center; padding: 0.6rem 1.5rem; border-radius: var(--round); background: var(--raised); }
+  .about { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.9rem; overflow-wrap: anywhere; }
+  li > button { display: flex; align-items: center; gap: 0.7rem; width: calc(100% + 1rem); margin-inline: -0.5rem; padding-inline: 0.5rem; }
+  li .small { flex: none; margin-inline-start: auto; }
+  .member { margin-top: 0.4rem; }
+  li:not(:last-child) .member { margin-bottom: 0.4rem; padding-bottom: 0.9rem; border-bottom: 1px solid var(--line); }
+  .unverified { color: var(--soft); }
+  .verified { color: var(--good); }
+  .changed { color: var(--bad); }
 </style>

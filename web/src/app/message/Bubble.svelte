@@ -12,6 +12,7 @@
   import ThreadLink from '../thread/ThreadLink.svelte'
   import type { TimelineItem } from '../conversation/timeline'
   import UserName from '../common/UserName.svelte'
+  import UnlockButton from '../encryption/UnlockButton.svelte'
   import { formatDateTime, formatTime, messageSummary } from '../format'
   import { t } from '../i18n'
 
@@ -46,6 +47,7 @@
       <p class="soft">{stored?.deletedBy ? t('deletion.byAdmin') : t('bubble.deleted')}</p>
     {:else if unreadable}
       <p class="soft sealed"><Icon name="lock" size={16} /> {t(`bubble.unreadable.${unreadable}`)}</p>
+      {#if unreadable === 'before' || unreadable === 'gone'}<UnlockButton {chat} />{/if}
     {:else}
       {#if stored?.uris.length}<Attachments {chat} message={stored} />{/if}
       {#if outgoing?.files.length}<PendingFiles {chat} message={outgoing} />{/if}

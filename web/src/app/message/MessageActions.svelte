@@ -61,7 +61,7 @@
 {/if}
 {#if open && stored}
   <div class="tools" bind:this={tools} role="toolbar" tabindex="-1" aria-label={t('actions.label')} onkeydown={(event) => { if (event.key === 'Escape') void toggle() }}>
-    {#if !conversation.encrypted}
+    {#if (stored.encryption ?? 'opened') === 'opened'}
       {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label={t('actions.react', { reaction: text })}>{text}</button>{/each}
     {/if}
     {#if hasComposer}<button onclick={() => { open = false; reply(stored) }}>{t('actions.reply')}</button>{/if}
@@ -72,7 +72,7 @@
       <button onclick={() => { open = false; more?.focus(); chat.receiptsOf = stored }}>{t('receipts.title')}</button>
     {/if}
     {#if canForward(stored)}<button onclick={() => { open = false; more?.focus(); isForwarding = true }}>{t('actions.forward')}</button>{/if}
-    {#if hasComposer && own && stored.text && !conversation.encrypted}<button onclick={() => { open = false; edit(stored) }}>{t('actions.edit')}</button>{/if}
+    {#if hasComposer && own && stored.text}<button onclick={() => { open = false; edit(stored) }}>{t('actions.edit')}</button>{/if}
     <ModerationButtons {chat} {conversation} message={stored} closeMenu={() => { open = false; more?.focus() }} />
   </div>
 {/if}

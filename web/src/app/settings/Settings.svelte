@@ -1,9 +1,11 @@
 <!-- Dialog with the settings of the account and of this browser. A subject is a `SheetPage`, or a short `Section` of the overview. -->
 <script lang="ts">
   import BlockedList from '../moderation/BlockedList.svelte'
+  import BackupSection from '../encryption/BackupSection.svelte'
   import type { Chat } from '../chat.svelte'
   import DeleteAccountSection from './DeleteAccountSection.svelte'
   import DevicesSection from './DevicesSection.svelte'
+  import NotificationsSection from '../notifications/NotificationsSection.svelte'
   import PagedSheet from '../../ui/PagedSheet.svelte'
   import PasswordSection from './PasswordSection.svelte'
   import PrivacySection from './PrivacySection.svelte'
@@ -18,6 +20,12 @@
 
 <PagedSheet title={t('settings.title')} backLabel={t('settings.back')} {close}>
   <ProfileSection {chat} />
+
+  <SheetPage title={t('notifications.title')} icon="bell" value={chat.notifications.enabled ? t('notifications.on') : t('notifications.off')}>
+    <NotificationsSection {chat} />
+  </SheetPage>
+
+  <SheetPage title={t('backup.title')} icon="key" value={t(`backup.state.${chat.backup.status.state}`)}><BackupSection {chat} /></SheetPage>
 
   <SheetPage title={t('devices.title')} icon="devices"><DevicesSection {chat} /></SheetPage>
 

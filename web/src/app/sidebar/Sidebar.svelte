@@ -1,7 +1,8 @@
 <!-- The conversation list, search results, and buttons for settings and new conversations. -->
 <script lang="ts">
-  import type { Conversation, Message } from '@synod/sdk'
+  import type { Conversation, Message, SearchResult } from '@synod/sdk'
   import Avatar from '../common/Avatar.svelte'
+  import BackupPrompt from '../encryption/BackupPrompt.svelte'
   import NewConversation from './NewConversation.svelte'
   import Boundary from '../common/Boundary.svelte'
   import type { Chat } from '../chat.svelte'
@@ -18,6 +19,7 @@
   let sheet = $state<'new' | 'settings' | undefined>()
   let query = $state('')
   let found = $state.raw<Message[] | undefined>()
+  let server = $state<SearchResult['server']>()
   let problem = $state('')
   const names = $derived(chat.conversations.filter((row) => !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())))
   const waiting = $derived(chat.waiting.filter((message) => message.status !== 'failed').length)
@@ -28,14 +30,17 @@
     found = undefined
     problem = ''
     if (!term) return
+    const search = new AbortController()
     const timer = setTimeout(async () => {
-      const result = { found: [] as Message[] }
-      const failure = await chat.attempt(async () => { result.found = (await chat.client.search(term)).messages })
-      if (term !== query.trim()) return
+      let result: SearchResult | undefined
+      const options = { signal: search.signal, deviceOnly: chat.showOffline }
+      const failure = await chat.attempt(async () => { result = await chat.client.search(term, options) })
+      if (search.signal.aborted) return
       problem = failure
-      found = result.found
+      found = result?.messages ?? []
+      server = result?.server
     }, 300)
-    return () => clearTimeout(timer)
+    return () => { clearTimeout(timer); search.abort() }
   })
 
   function preview({ id, lastMessage, peer }: Conversation): { who?: string; what: string } {
@@ -75,11 +80,14 @@
               <Avatar user={row.peer.kind === 'direct' ? row.peer.name : undefined} name={row.title} group={row.peer.kind === 'group'}
                 online={chat.online && chat.presence[row.peer.name]?.online} />
               <span class="cut title" class:unread={row.unread > 0}><ConversationName conversation={row} /></span>
-              <time class="small soft" datetime={new Date(row.at).toISOString()}>{formatShortDate(row.at)}</time>
+              <span class="when small soft">
+                {#if row.muted}<Icon name="muted" size={14} /><span class="sr-only">{t('notifications.muted')}</span>{/if}
+                <time datetime={new Date(row.at).toISOString()}>{formatShortDate(row.at)}</time>
+              </span>
               <span class="small soft preview">
                 {#if chat.typing.get(row.id)}<em>{t('sidebar.typing')}</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><MessagePreview who={t('sidebar.draft')} what={row.draft} /></span>{:else}<MessagePreview {...preview(row)} />{/if}
               </span>
-              {#if row.unread > 0}<span class="count"><span aria-hidden="true">{row.unread > 9_999 ? t('sidebar.moreThan', { count: 9_999 }) : formatNumber(row.unread)}</span><span class="sr-only">{t('sidebar.unread', { count: row.unread })}</span></span>{/if}
+              {#if row.unread > 0}<span class="count" class:muted={row.muted}><span aria-hidden="true">{row.unread > 9_999 ? t('sidebar.moreThan', { count: 9_999 }) : formatNumber(row.unread)}</span><span class="sr-only">{t('sidebar.unread', { count: row.unread })}</span></span>{/if}
             </a>
           </Boundary>
         </li>
@@ -89,6 +97,9 @@
     </ul>
     {#if found}
       <h2 class="small soft">{t('search.messages')}</h2>
+      {#if server && server !== 'complete'}
+        <p class="away partial" role="status">{server === 'incomplete' ? t('search.incomplete') : t('search.deviceOnly')}</p>
+      {/if}
       <ul>
         {#each found as message (`${message.conversation} ${message.seq}`)}
           <li>
@@ -100,10 +111,11 @@
             </Boundary>
           </li>
         {:else}<li class="none soft small">{problem || t('search.none')}</li>{/each}
-        {#if chat.conversations.some((row) => row.encrypted)}<li class="none soft small">{t('search.notEncrypted')}</li>{/if}
+        {#if chat.conversations.some((row) => row.encrypted)}<li class="none soft small">{t('search.encrypted')}</li>{/if}
       </ul>
     {/if}
   </div>
+  <BackupPrompt {chat} />
 </nav>
 {#if sheet === 'new'}<NewConversation {chat} close={() => { sheet = undefined }} />{/if}
 {#if sheet === 'settings'}<Settings {chat} close={() => { sheet = undefined }} />{/if}
@@ -123,6 +135,9 @@
   .unread { font-weight: 700; }
   .preview { grid-column: 2; min-width: 0; }
   .count { justify-self: end; min-width: 1.4rem; padding: 0 0.4rem; border-radius: 1rem; background: var(--accent); color: var(--on-accent); font-size: 0.78rem; font-weight: 700; text-align: center; }
+  .count.muted { background: var(--soft); color: var(--panel); }
+  .when { position: relative; display: flex; align-items: center; justify-self: end; gap: 0.3rem; }
+  .away.partial { margin-inline: 0.3rem; padding: 0.4rem 0.8rem; }
   em, .draft :global(bdi) { color: var(--accent); font-style: normal; }
   .none { padding: 1rem 0.7rem; display: grid; gap: 0.8rem; justify-items: start; }
   .found { display: grid; width: 100%; text-align: start; }

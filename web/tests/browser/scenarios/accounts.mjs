@@ -32,6 +32,7 @@ scenario('remote sign-out ends a session, and local sign-out erases its data', a
   assert.equal(await other.page.getByLabel('Name').inputValue(), 'rex')
   await rex.page.getByRole('button', { name: 'Back', exact: true }).click()
   await rex.page.getByRole('button', { name: 'Sign out of this browser' }).click()
+  await rex.page.getByRole('button', { name: 'Sign out', exact: true }).click()
   await rex.page.getByRole('heading', { name: 'Sign in to Synod' }).waitFor()
   await until('no name is kept', async () => await rex.page.getByLabel('Name').inputValue() === '')
 })

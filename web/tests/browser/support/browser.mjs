@@ -57,3 +57,12 @@ export async function screenshot(page, name) {
   await page.emulateMedia({ colorScheme: 'light' })
   await page.setViewportSize(original)
 }
+
+/** Checks a screen with axe in both themes, and takes its screenshots. */
+export async function inspect(page, name) {
+  for (const colorScheme of ['dark', 'light']) {
+    await page.emulateMedia({ colorScheme })
+    await axe(page, `${name}, ${colorScheme}`)
+  }
+  await screenshot(page, name)
+}

@@ -15,6 +15,8 @@ import { until } from './until.mjs'
 const BINARY = process.env.SYNOD_BINARY ?? 'synod'
 const PORT_BASE = Number(process.env.SYNOD_PORT_BASE ?? 17_700)
 const SHARDS = process.env.SYNOD_SHARDS
+/** The only change to the defaults: scenarios receive push notifications on this machine. */
+const LOCAL_PUSH = ['[push]', 'allow_plain = true', 'allow_private = true']
 const NODES = [1, 2, 3]
 /** Allows for bootstrapping on a busy machine. */
 const STARTUP_TIMEOUT_MS = 120_000
@@ -68,7 +70,7 @@ export async function startCluster() {
       const listen = ['client', 'peer', 'operations', 'plain'].map((name, at) => `${name} = "127.0.0.1:${ports[node - 1] + at}"`)
       await mkdir(join(data, `node-${node}`))
       const shards = SHARDS && node === 1 ? ['[cluster]', `shards = ${SHARDS}`] : []
-      await writeFile(config(node), ['data = "data"', '[listen]', ...listen, ...shards].join('\n'))
+      await writeFile(config(node), ['data = "data"', '[listen]', ...listen, ...shards, ...LOCAL_PUSH].join('\n'))
     }
     const { client, ca: caFile, joinToken, claim } = JSON.parse(await synod('init', '--config', config(1), '--json'))
     await start(1)

@@ -25,6 +25,14 @@ export async function startRustPeer(cluster, name, peer) {
     output, waitForOutput,
     send(line) { child.stdin.write(`${line}\n`) },
     receives: (text) => waitForOutput((one) => one.received === text),
+    /** Runs a line, and returns the first later output that has `field`. Throws if the command fails. */
+    async run(line, field) {
+      const earlier = new Set(output)
+      child.stdin.write(`${line}\n`)
+      const result = await waitForOutput((one) => !earlier.has(one) && (field in one || one.command === line))
+      if (result.error) throw new Error(`${line}: ${result.error}`)
+      return result
+    },
     async enableEncryption() {
       child.stdin.write('/encrypt\n')
       await waitForOutput((one) => one.encrypted)

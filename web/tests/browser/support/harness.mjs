@@ -48,6 +48,11 @@ export async function account(name, fields) {
 /** Creates a user with a connected client in this process; see `peer.mjs`. */
 export async function peer(name) {
   await account(name)
+  return peerDevice(name)
+}
+
+/** Connects another client of an existing user in this process. */
+export async function peerDevice(name) {
   const connected = await connectPeer(cluster, name)
   onCleanup(() => connected.client.close())
   return connected

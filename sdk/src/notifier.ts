@@ -1,0 +1,123 @@
+// Notifies the user of the messages that an open page receives, and closes a notification once its
+// message is read on any device. Every tab runs one `Notifier`; notification.ts removes the duplicates.
+// A focused tab holds a Web Lock that names its open conversation, so that the other tabs stay quiet too.
+
+import type { Client } from './client.js'
+import type { ConversationId } from './ids.js'
+import { closeNotifications, showNotification, type NotificationContent, type NotificationWorker } from './notification.js'
+import type { Conversation, Message } from './records.js'
+
+/** Messages that arrive within this time cause one notification for each conversation. */
+const BATCH_MS = 300
+/** For this long after the start, older messages are not notified. It ends, because the local clock may be ahead. */
+const BACKLOG_MS = 60_000
+/** Bounds the notifications after a reconnect: at most this many conversations in each period. */
+const BURST_CONVERSATIONS_MAX = 5
+const BURST_PERIOD_MS = 10_000
+
+export interface NotifierOptions {
+  /** Returns the notification for a conversation's newest message, or undefined to show none. */
+  describe(message: Message, conversation: Conversation): NotificationContent | undefined | Promise<NotificationContent | undefined>
+  /** Receives the browser's failures, for example after the permission was withdrawn. */
+  onError(error: unknown): void
+}
+
+const openLock = (id: ConversationId) => `synod-open-${id}`
+
+/** Notifies of other users' unread messages, except in muted conversations and in one that the user is looking at. For browsers only. */
+export class Notifier {
+  readonly #client: Pick<Client, 'on' | 'conversations' | 'userId'>
+  readonly #worker: NotificationWorker
+  readonly #options: NotifierOptions
+  readonly #listening = new AbortController()
+  /** The newest message of each conversation in the current batch. */
+  readonly #batch = new Map<ConversationId, Message>()
+  #timer: ReturnType<typeof setTimeout> | undefined
+  #startedAt = Date.now()
+  #burst = { endsAt: 0, conversations: new Set<ConversationId>() }
+  #open: ConversationId | undefined
+  #releaseOpen: (() => void) | undefined
+
+  /** `worker` is a `ServiceWorkerRegistration` with an active worker. */
+  constructor(client: Pick<Client, 'on' | 'conversations' | 'userId'>, worker: NotificationWorker, options: NotifierOptions) {
+    this.#client = client
+    this.#worker = worker
+    this.#options = options
+    const { signal } = this.#listening
+    const subscriptions = [
+      client.on('message', ({ message, own }) => { if (!own) this.#add(message) }),
+      client.on('session', () => { this.#startedAt = Date.now(); this.#schedule() }),
+      client.conversations.subscribe(() => this.#schedule()),
+    ]
+    for (const unsubscribe of subscriptions) signal.addEventListener('abort', unsubscribe)
+    for (const type of ['focus', 'blur', 'visibilitychange']) addEventListener(type, () => this.setOpen(this.#open), { signal })
+  }
+
+  /** Says which conversation this tab shows. It is not notified while the tab has the focus. */
+  setOpen(id: ConversationId | undefined): void {
+    this.#open = id
+    this.#releaseOpen?.()
+    this.#releaseOpen = undefined
+    this.#schedule() // A push may have arrived after its message was read.
+    if (!id || document.hidden || !document.hasFocus() || this.#listening.signal.aborted) return
+    const released = new Promise<void>((resolve) => { this.#releaseOpen = resolve })
+    navigator.locks.request(openLock(id), { mode: 'shared' }, () => released).catch(() => {}) // The page is being unloaded.
+  }
+
+  /** Stops notifying. The notifications that are shown stay. */
+  close(): void {
+    this.#listening.abort()
+    this.#releaseOpen?.()
+    clearTimeout(this.#timer)
+  }
+
+  #add(message: Message): void {
+    if (message.at < this.#startedAt && Date.now() - this.#startedAt < BACKLOG_MS) return
+    this.#batch.set(message.conversation, message)
+    this.#schedule()
+  }
+
+  #schedule(): void {
+    if (this.#listening.signal.aborted) return
+    this.#timer ??= setTimeout(() => {
+      this.#timer = undefined
+      this.#update().catch((error: unknown) => this.#options.onError(error))
+    }, BATCH_MS)
+  }
+
+  async #update(): Promise<void> {
+    const messages = [...this.#batch.values()].sort((a, b) => b.at - a.at)
+    this.#batch.clear()
+    // The snapshot may not have the batch's conversations yet.
+    const list = this.#client.conversations
+    const rows = new Map((messages.length > 0 ? await list.load() : list.getSnapshot()).conversations.map((row) => [row.id, row]))
+    await closeNotifications(this.#worker, ({ conversationId, seq }) => {
+      const row = rows.get(conversationId)
+      return !this.#client.userId || (row !== undefined && (row.muted || isSettled(row, seq)))
+    })
+    for (const message of messages) {
+      const row = rows.get(message.conversation)
+      if (row && !row.muted && message.seq > row.read) await this.#notify(message, row)
+    }
+  }
+
+  async #notify(message: Message, row: Conversation): Promise<void> {
+    const { held = [] } = await navigator.locks.query()
+    if (held.some(({ name }) => name === openLock(row.id))) return
+    const content = await this.#options.describe(message, row)
+    if (!content || this.#listening.signal.aborted || !this.#fitsBurst(row.id)) return
+    await showNotification(this.#worker, { conversationId: row.id, seq: message.seq, source: 'message' }, content)
+  }
+
+  #fitsBurst(id: ConversationId): boolean {
+    if (Date.now() >= this.#burst.endsAt) this.#burst = { endsAt: Date.now() + BURST_PERIOD_MS, conversations: new Set() }
+    const { conversations } = this.#burst
+    if (conversations.size < BURST_CONVERSATIONS_MAX) conversations.add(id)
+    return conversations.has(id)
+  }
+}
+
+/** Whether the message `seq` was read, or is known to be deleted or expired. */
+function isSettled({ read, first, lastMessage }: Conversation, seq: number): boolean {
+  return seq <= read || seq < first || (lastMessage?.seq === seq && lastMessage.deleted)
+}

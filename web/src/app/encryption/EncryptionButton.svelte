@@ -1,0 +1,35 @@
+<!-- Shows in the header whether a conversation is encrypted and verified, and opens the dialog about it. -->
+<script lang="ts">
+  import type { Conversation } from '@synod/sdk'
+  import type { Chat } from '../chat.svelte'
+  import Icon from '../../ui/Icon.svelte'
+  import { observe } from '../common/observe'
+  import { t } from '../i18n'
+
+  const { chat, conversation, onclick }: { chat: Chat; conversation: Conversation; onclick: () => void } = $props()
+  // svelte-ignore state_referenced_locally (a header belongs to one conversation)
+  const verifications = observe(chat.client.verifications(conversation.peer))
+  const state = $derived.by(() => {
+    if (!conversation.encrypted) return 'off'
+    if (conversation.pausedBy) return 'changed'
+    const { members } = verifications()
+    return members.length > 0 && members.every((member) => member.state === 'verified') ? 'verified' : 'on'
+  })
+  const ICONS = { off: 'unlocked', on: 'lock', verified: 'verified', changed: 'warning' } as const
+</script>
+
+<button class="icon {state}" {onclick} aria-label={t(`encryption.button.${state}`)} title={t(`encryption.button.${state}`)}>
+  <Icon name={ICONS[state]} />
+  {#if state === 'verified' || state === 'changed'}<span class="small">{t(`verification.state.${state}`)}</span>{/if}
+</button>
+
+<style>
+  .off { color: var(--soft); }
+  .verified { color: var(--good); }
+  .changed { color: var(--bad); }
+  span { display: none; }
+  @media (min-width: 30rem) {
+    button:has(span) { display: inline-flex; gap: 0.35rem; width: auto; padding-inline: 0.6rem; border-radius: 1.2rem; }
+    span { display: inline; font-weight: 600; }
+  }
+</style>

@@ -1,0 +1,98 @@
+// The page's notifications: the browser's permission, the Web Push subscription, their texts, and the
+// conversation that a click opens. The SDK's `Notifier` decides when to notify.
+
+import { Notifier, SynodError, type Conversation, type Message } from '@synod/sdk'
+import type { Chat } from '../chat.svelte'
+import { messageSummary } from '../format'
+import { t } from '../i18n'
+
+/** The service worker opens a new tab with this fragment. */
+const LINK = /^#conversation=([0-9a-f]{32})$/
+const BODY_LENGTH_MAX = 200
+
+export class Notifications {
+  permission = $state<NotificationPermission | 'unsupported'>(currentPermission())
+  /** Whether notifications also arrive while the page is closed. */
+  push = $state<'off' | 'starting' | 'on' | 'failed'>('off')
+  #worker = $state.raw<ServiceWorkerRegistration>()
+  /** The conversation of a clicked notification, until it is in the list. */
+  #clicked = $state(LINK.exec(location.hash)?.[1])
+
+  constructor(private readonly chat: Chat) {
+    if (this.#clicked) history.replaceState(null, '', location.pathname)
+    if (this.permission === 'unsupported') return
+    void navigator.serviceWorker.ready.then((worker) => { this.#worker = worker })
+    navigator.serviceWorker.onmessage = ({ data }) => { this.#clicked = data?.openConversation }
+    // The user changes the permission in the browser's own interface.
+    addEventListener('focus', () => { this.permission = currentPermission() })
+    $effect.root(() => {
+      $effect(() => this.#openClicked())
+      $effect(() => this.#runNotifier())
+      $effect(() => this.#syncPush())
+    })
+  }
+
+  get enabled(): boolean { return this.permission === 'granted' && this.chat.preferences.values.notify }
+
+  /** Turning them on asks for the permission, so it must follow a click. */
+  async setEnabled(notify: boolean): Promise<void> {
+    if (notify) this.permission = await Notification.requestPermission()
+    this.chat.preferences.set({ notify: notify && this.permission === 'granted' })
+  }
+
+  #openClicked(): void {
+    const row = this.#clicked && this.chat.conversations.find(({ id }) => id === this.#clicked)
+    if (!row) return
+    this.#clicked = undefined
+    this.chat.show(row.peer)
+  }
+
+  #runNotifier(): (() => void) | undefined {
+    if (!this.#worker || this.permission !== 'granted') return undefined
+    const notifier = new Notifier(this.chat.client, this.#worker, {
+      describe: (message, conversation) => (this.enabled ? this.#describe(message, conversation) : undefined),
+      onError: (error) => {
+        this.permission = currentPermission()
+        if (this.permission === 'granted') console.error('synod: cannot show a notification', error)
+      },
+    })
+    const open = $derived(this.chat.open?.id)
+    $effect(() => notifier.setOpen(open))
+    return () => notifier.close()
+  }
+
+  #describe(message: Message, conversation: Conversation) {
+    const text = messageSummary(message).slice(0, BODY_LENGTH_MAX)
+    const isNamed = conversation.kind === 'group' && !message.system
+    const body = !this.chat.preferences.values.notifyWithText ? t('notifications.count', { count: Math.max(1, conversation.unread) })
+      : isNamed ? t('log.announcement', { sender: this.chat.nameOf(message.sender), text }) : text
+    return { title: this.chat.titleOf(conversation), body, icon: '/icon.svg' }
+  }
+
+  /** Subscribes on each load and reconnect, because browsers replace subscriptions and an attempt can fail. */
+  #syncPush(): void {
+    const [{ client }, worker] = [this.chat, this.#worker]
+    if (!worker) return
+    const isWanted = $derived(this.enabled && this.chat.me !== '')
+    $effect(() => {
+      if (isWanted && !this.chat.online) return undefined
+      let isCurrent = true
+      const finish = (push: typeof this.push) => { if (isCurrent) this.push = push }
+      if (isWanted) {
+        finish('starting')
+        client.enablePush(worker).then(() => finish('on'), () => finish('failed'))
+      } else {
+        finish('off')
+        // If the request fails, the cluster removes the registration when the push service refuses it.
+        worker.pushManager?.getSubscription().then(async (subscription) => {
+          if (isCurrent && subscription) await client.disablePush(worker)
+        }).catch((error: unknown) => { if (!(error instanceof SynodError || error instanceof DOMException)) console.error('synod:', error) })
+      }
+      return () => { isCurrent = false }
+    })
+  }
+}
+
+function currentPermission(): NotificationPermission | 'unsupported' {
+  return 'Notification' in globalThis && 'serviceWorker' in navigator ? Notification.permission : 'unsupported'
+}
