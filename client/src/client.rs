@@ -313,6 +313,18 @@ impl Client {
     /// A [`RequestError`] if the cluster refuses the read or does not respond within
     /// [`Config::request_timeout`], or if the client is busy or stopped.
     pub async fn history(&self, query: HistoryQuery) -> Result<MessagePage, RequestError> {
+        let page = self.read_history(query).await?;
+        #[cfg(feature = "mls")]
+        self.backup.on_messages_read(&page.messages);
+        Ok(page)
+    }
+
+    /// Like [`Client::history`], but does not schedule a download from the key backup. A download
+    /// reads history itself, and must not cause the next one.
+    pub(crate) async fn read_history(
+        &self,
+        query: HistoryQuery,
+    ) -> Result<MessagePage, RequestError> {
         let (consistency, at_least) = match query.consistency {
             Consistency::Linearizable => (frames::Consistency::Linearizable, 0),
             Consistency::AtLeast(seq) => (frames::Consistency::AtLeast, seq.0),
@@ -467,7 +479,8 @@ impl Client {
     /// Searches for messages that contain the words of `query`, in one conversation or, if `scope`
     /// is `None`, in all. Returns at most `limit` (up to 100) messages, newest first.
     ///
-    /// The cluster cannot search encrypted conversations; [`Client::search_messages`] does.
+    /// The cluster cannot search encrypted conversations; [`Client::search_messages`] does. Only
+    /// that call drops the results that a dishonest node invents for them.
     ///
     /// # Errors
     /// A [`RestError`] if the request fails.
@@ -482,7 +495,8 @@ impl Client {
     }
 
     /// Lists at most `limit` (up to 100) of this user's conversations, most recently active first.
-    /// A device with encryption keys also joins the MLS groups of those that are encrypted.
+    /// A device with encryption keys also joins the MLS groups of those that are encrypted, and
+    /// omits a last message that has plaintext there.
     ///
     /// # Errors
     /// A [`RestError`] if the request fails.
@@ -491,6 +505,8 @@ impl Client {
             self.fetch_json(&format!("/v1/conversations?limit={limit}")).await?;
         #[cfg(feature = "mls")]
         self.join_listed_conversations(&response).await;
+        #[cfg(feature = "mls")]
+        let response = self.without_forged_previews(response).await;
         Ok(response)
     }
 

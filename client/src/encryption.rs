@@ -4,6 +4,7 @@
 use api_types::conversations::ConversationPage;
 use api_types::encryption::KeyPackageList;
 use api_types::groups::{GroupKind, Member, Role};
+use api_types::messages::Message;
 use chat::limits::ENCRYPTED_MEMBERS_MAX;
 use chat::{ConversationId, GroupId, UserId};
 use proto::frame::SendTarget;
@@ -162,6 +163,23 @@ impl Client {
         }
     }
 
+    /// Removes each last message that has plaintext in a conversation that this device knows to be
+    /// encrypted. Only a node can have written it.
+    pub(crate) async fn without_forged_previews(
+        &self,
+        mut page: ConversationPage,
+    ) -> ConversationPage {
+        for entry in &mut page.conversations {
+            if entry.last_message.as_ref().is_some_and(has_plaintext)
+                && let Ok(id) = entry.conversation_id.0.parse::<ConversationId>()
+                && self.is_known_encrypted(id).await
+            {
+                entry.last_message = None;
+            }
+        }
+        page
+    }
+
     /// Gives the devices of newly added members the group's keys, if it is encrypted.
     pub(crate) async fn share_keys(&self, conversation: ConversationId, users: &[UserId]) {
         let command = KeysCommand::AddMembers { conversation, users: users.to_vec() };
@@ -176,5 +194,37 @@ impl Client {
         let command = KeysCommand::JoinGroup { conversation, to };
         // A stopped client joins when it next receives a message in the group.
         let _ = self.commands.send(Command::Keys(command)).await;
+    }
+}
+
+/// Whether a message is neither encrypted nor deleted, or has content although it claims to be.
+fn has_plaintext(message: &Message) -> bool {
+    let is_opaque = message.sealed.is_some() || message.deleted == Some(true);
+    !is_opaque || !message.message_text.is_empty() || message.custom.is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::{Message, has_plaintext};
+
+    fn message(text: &str, sealed: &Value, deleted: bool) -> Message {
+        let message = json!({
+            "senderId": "ben", "messageId": "m", "timestamp": "", "serverTimestamp": "",
+            "attachment": false, "attachmentURI": [], "messageText": text, "sealed": sealed,
+            "receivedServer": true, "delivered": false, "read": false, "conversationId": "",
+            "sequence": 2, "canonicalId": "", "orderNumber": 1, "deleted": deleted,
+        });
+        serde_json::from_str(&message.to_string()).expect("valid")
+    }
+
+    #[test]
+    fn text_is_plaintext_even_in_a_message_that_claims_to_be_encrypted_or_deleted() {
+        for (sealed, deleted) in [(json!({"epoch": 1}), false), (Value::Null, true)] {
+            assert!(!has_plaintext(&message("", &sealed, deleted)));
+            assert!(has_plaintext(&message("forged", &sealed, deleted)));
+        }
+        assert!(has_plaintext(&message("", &Value::Null, false)));
     }
 }

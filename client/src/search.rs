@@ -81,7 +81,14 @@ impl Client {
         let Ok(page) = self.search(query, scope, limit).await else {
             return Ok(SearchResults { hits, complete: false });
         };
-        hits.extend(cluster_hits(&page));
+        for hit in cluster_hits(&page) {
+            // Nothing authenticates what a node claims to have found in an encrypted conversation.
+            #[cfg(feature = "mls")]
+            if self.is_known_encrypted(hit.id.conversation).await {
+                continue;
+            }
+            hits.push(hit);
+        }
         retain_newest(&mut hits, limit);
         let complete = page.indexed_through.is_some() && page.unavailable.is_empty();
         Ok(SearchResults { hits, complete })

@@ -130,7 +130,7 @@ impl BackupSync<'_> {
             limit: HISTORY_PAGE_MESSAGES,
             consistency: Consistency::Linearizable,
         };
-        match self.client.history(query).await {
+        match self.client.read_history(query).await {
             Err(RequestError::Refused(_)) => {
                 Ok(MessagePage { messages: Vec::new(), last_seq: Seq(0), expired: Seq(0) })
             }

@@ -108,10 +108,6 @@ async fn run(detached: Client, commands: mpsc::WeakSender<Command>) {
             client.sync_backup(download).await
         };
         *signals.error() = result.clone().err();
-        if download {
-            // The download's own history reads must not schedule the next one.
-            signals.wants_download.store(false, Ordering::Relaxed);
-        }
         match result {
             Err(BackupError::Request(RequestError::Stopped)) => return,
             Err(error) => {

@@ -623,10 +623,15 @@ fn is_unexpected_plaintext(keys: &Keyring, id: ConversationId, message: &frames:
 }
 
 fn hide_unexpected_plaintext(keys: &Keyring, message: &mut frames::Message) {
-    let id = ConversationId::from_bytes(&message.conversation);
-    if id.is_ok_and(|id| is_unexpected_plaintext(keys, id, message)) {
+    let Ok(id) = ConversationId::from_bytes(&message.conversation) else { return };
+    if is_unexpected_plaintext(keys, id, message) {
         message.body =
             Some(encryption_status::unreadable_body(0, UnreadableReason::UnexpectedPlaintext));
+    } else if keys.is_encrypted_at(id, message.seq)
+        && let Some(body) = message.body.as_mut().filter(|body| body.sealed.is_none())
+    {
+        // The message is marked as deleted, which must not let a node give it content.
+        *body = frames::MessageBody::default();
     }
 }
 

@@ -106,17 +106,22 @@ impl MlsGroupState {
         is_new
     }
 
-    /// Discards all MLS state because the conversation's history was rewritten. Retains only the
-    /// recipient and whether the application requested encryption.
+    /// Discards all MLS state because the conversation's history was rewritten.
+    ///
+    /// Any node can claim a rewrite. So an encrypted conversation counts as requested from now on,
+    /// plaintext after its first handshake stays hidden, and new devices are still announced.
     pub(super) fn discard_history(&mut self) {
-        let (requested, recipient) =
-            (self.metadata.encryption_requested, self.metadata.recipient.take());
         self.delete_group();
         self.drop_retired(u64::MAX);
         self.key_store.remove_entry(PENDING_HANDSHAKE_ENTRY);
+        let old = std::mem::take(&mut self.metadata);
+        let was_encrypted =
+            matches!(old.membership, MembershipState::NotJoined | MembershipState::Joined);
         self.metadata = GroupMetadata {
-            encryption_requested: requested,
-            recipient,
+            encryption_requested: old.encryption_requested || was_encrypted,
+            encrypted_from: old.encrypted_from,
+            recipient: old.recipient,
+            unannounced: old.unannounced,
             ..GroupMetadata::default()
         };
     }

@@ -404,3 +404,22 @@ fn only_the_asset_path_of_an_attachment_stays_in_plaintext() {
     assert_eq!(sent.attachments, []);
     assert_eq!(sent.attachment_uris, [path], "the cluster needs the path to grant members access");
 }
+
+#[test]
+fn rewritten_history_does_not_turn_encryption_off() {
+    let [anna, ben] = ["anna", "ben"].map(|name| UserId::parse(name).expect("valid"));
+    let id = ConversationId::direct(&anna, &ben);
+    for was_encrypted in [true, false] {
+        let identity = DeviceIdentity { user: anna.clone(), device: chat::DeviceId(1) };
+        let mut keys = Keyring::restore(identity, []).expect("nothing to restore");
+        let group = keys.group_mut(id).expect("nothing to restore");
+        group.set_encrypted(was_encrypted);
+        group.handshake_accepted(was_encrypted.then_some(1)).expect("nothing is pending");
+        keys.on_history_rewritten(id);
+        let request = KeyRequest::FetchGroupInfo(id);
+        keys.handle_response(Duration::ZERO, &request, KeyResponse::NotEncrypted).expect("usable");
+        assert_eq!(keys.is_encrypted(id), Some(was_encrypted));
+        assert_eq!(keys.can_send(id), !was_encrypted);
+        assert_eq!(keys.is_encrypted_at(id, 2), was_encrypted);
+    }
+}

@@ -152,7 +152,6 @@ impl ClientTask {
                 message.body = stored.body;
             }
         }
-        self.store_writer.backup.on_messages_read(messages);
         let found =
             self.store_writer.run_blocking(move |store| store.relations(conversation, first, last));
         // A client without a store has no relations.
