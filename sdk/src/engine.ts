@@ -157,6 +157,11 @@ export class Engine {
     if (this.#outboxDirty) {
       this.#outboxDirty = false
       const { messages, ops } = await this.store.outbox()
+      const dropped = messages.some(({ relation }) => relation) ? await this.store.dropObsoleteRelations() : []
+      if (dropped.length > 0) {
+        this.#outboxDirty = true
+        return this.listener.onStoreChanged(dropped)
+      }
       keys.contacts = await this.store.contacts.all()
       this.#uploader.cancelDiscarded(messages)
       for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
@@ -199,6 +204,7 @@ export class Engine {
     for (const action of actions) this.#execute(action)
     for (const request of requests) void this.#runKeyRequest(request)
     if (entries.some((entry) => OUTBOX_RECORD_TYPES.has(entry.type)) || events.some((event) => event.kind === 'uploaded')) this.#outboxDirty = true
+    if (result?.updates.some(({ type }) => type === 'deleted')) this.#outboxDirty = true // An edit of it may be queued.
   }
 
   /**

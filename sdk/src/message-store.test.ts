@@ -151,6 +151,16 @@ describe('unreadable ranges', () => {
   })
 })
 
+test('a queued edit is dropped once its target is deleted, here or elsewhere', async () => {
+  await receive(...[2, 3, 4].map((seq) => opened(seq, 'old', undefined, 'anna')))
+  for (const seq of [2, 3, 4]) await store.enqueueOp({ id: `edit ${seq}`, conversation: ID, seq, kind: 'edit', text: 'secret' })
+  await store.enqueueOp({ id: 'delete', conversation: ID, seq: 2, kind: 'delete', text: '' })
+  await remove(3)
+  expect(await store.dropObsoleteRelations()).toMatchObject(['edit 3', 'edit 2'].map((id) => ({ event: { id, problem: { code: 'message_deleted' } } })))
+  expect((await store.outbox()).messages).toMatchObject([{ id: 'edit 4', order: 1 }])
+  expect((await store.conversation(ID))?.nextOrder).toBe(2)
+})
+
 test('what finishes after signing out stores nothing', async () => {
   await store.clear()
   await Promise.all([receive(opened(2, 'secret')), list({ lastMessage: stub(3) }), store.cacheFile('/asset/0a', new Blob(['secret']), 0)])
@@ -165,6 +175,14 @@ describe('a hostile node', () => {
     await record({ type: 'keys', rows: [group.row] })
     await list({ last: 2, lastMessage: stub(2, { text: 'forged', encryption: undefined }) })
     for (const copy of [await stored(2), (await store.conversation(ID))?.lastMessage]) expect(copy).toMatchObject({ text: '', encryption: 'clear' })
+  })
+
+  test('cannot hide a new device or insert plaintext by rewriting the history', async () => {
+    const { row } = new MlsGroupState(ID, { user: 'anna', device: '1' }, loadMls)
+    await record({ type: 'keys', rows: [{ ...row, note: { ...row.note, knownKeys: ['0b'], sealedFrom: 1, heard: 2 } }] })
+    await receive(stub(2, { chain: 'one' }))
+    await receive(stub(2, { chain: 'another' }))
+    expect(await store.keys()).toEqual([{ id: ID, note: { ...row.note, knownKeys: ['0b'], sealedFrom: 1 } }])
   })
 
   test('cannot turn encryption off by rewriting the history', async () => {

@@ -12,7 +12,8 @@ export class ReadPosition {
   #seen = 0
   #timer: ReturnType<typeof setTimeout> | undefined
 
-  constructor(private readonly report: (seq: number) => void) {}
+  /** `next` returns the `seq` that follows one in the timeline, which leaves out runs of hidden messages. */
+  constructor(private readonly report: (seq: number) => void, private readonly next: (seq: number) => number) {}
 
   /** Follows the stored conversation, and passes those of the ascending `messages` that are not unread. */
   update(conversation: Conversation, messages: Message[], me: string): void {
@@ -33,7 +34,7 @@ export class ReadPosition {
 
   /** Stops at a gap, which may hold unread messages. */
   #advance(messages: Message[], canPass: (message: Message) => boolean): void {
-    for (const message of messages) if (message.seq === this.seq + 1 && canPass(message)) this.seq = message.seq
+    for (const message of messages) if (message.seq === this.next(this.seq) && canPass(message)) this.seq = message.seq
   }
 
   #reportSeen(): void {

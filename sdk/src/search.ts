@@ -34,7 +34,9 @@ export async function search(
   }
 
   const rows = (await store.conversations()).filter((row) => !row.left).sort((a, b) => b.at - a.at)
-  const plain = rows.filter((row) => !row.encrypted)
+  // After a rewritten history, only the request shows that a conversation was encrypted.
+  const isEncrypted = (row: Conversation) => row.encrypted || row.encryptionRequested
+  const plain = rows.filter((row) => !isEncrypted(row))
   // The cluster would learn the words, and have nothing to search.
   if (!deviceOnly && rows.length > 0 && plain.length === 0 && (await store.isListSynced())) {
     await scan(rows)
@@ -44,7 +46,7 @@ export async function search(
     if (error instanceof SynodError) return error
     throw error
   })
-  const [response] = await Promise.all([request, scan(rows.filter((row) => row.encrypted))])
+  const [response] = await Promise.all([request, scan(rows.filter(isEncrypted))])
   if (!response || response instanceof SynodError) {
     await scan(plain)
     return response ? { messages: found, server: 'unavailable', error: response } : { messages: found, server: 'skipped' }
@@ -52,7 +54,7 @@ export async function search(
   const unavailable = new Set(response.unavailable)
   await scan(plain.filter(({ id }) => unavailable.has(id)))
   // Nothing authenticates what a node claims to have found in an encrypted conversation.
-  const scanned = new Set([...unavailable, ...rows.filter((row) => row.encrypted).map(({ id }) => id)])
+  const scanned = new Set([...unavailable, ...rows.filter(isEncrypted).map(({ id }) => id)])
   keep(response.messages.filter(({ conversation }) => !scanned.has(conversation)))
   const isComplete = unavailable.size === 0 && (response.isIndexed || plain.length === 0)
   return { messages: found, server: isComplete ? 'complete' : 'incomplete' }

@@ -231,7 +231,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await record({ type: 'messages', messages: [message(1)] }, { type: 'keys', rows: [{ id: A, note }] })
     expect((await store.conversation(A))?.encrypted).toBe(true)
     expect(await record({ type: 'messages', messages: [message(1, { chain: 'another' })] })).toMatchObject({ rewritten: true })
-    expect(await store.keys()).toEqual([])
+    expect(await store.keys()).toEqual([{ id: A, note: { ...note, 'standing': 'unknown', since: 0, heard: 0 } }])
     await record({ type: 'keys', rows: [{ id: A, note }] })
     await store.requestEncryption(A, bob)
     await store.signIn({ ...alice, device: '2' })

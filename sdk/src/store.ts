@@ -11,7 +11,7 @@ import { BackupStore } from './backup/store.js'
 import type { StoreRecord } from './core.js'
 import { invalid, localProblem, SynodError } from './errors.js'
 import { generateId, group, type ConversationId, type Peer } from './ids.js'
-import { hideUnexpectedPlaintext, MEMBERSHIP, type StoredIdentity, type StoredGroup } from './keys/index.js'
+import { hideUnexpectedPlaintext, MEMBERSHIP, withoutHistory, type StoredIdentity, type StoredGroup } from './keys/index.js'
 import { ProfileStore } from './profiles/store.js'
 import { expireBefore, forgetBefore, onDeleted, preloadFor, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
@@ -102,12 +102,13 @@ export class Store {
     return this.#run('read', (tx) => tx.messages.getAll(between(id, 0, before), limit))
   }
 
-  /** Reads all that a timeline shows, in one transaction. */
-  window(id: ConversationId, before: number, limitFor: (row: Conversation | undefined) => number) {
+  /** Reads all that a timeline shows, in one transaction. It leaves out the messages in the ascending ranges `skipped`. */
+  window(id: ConversationId, before: number, limitFor: (row: Conversation | undefined) => number, skipped: SeqRange[] = []) {
     return this.#run('read', async (tx) => {
       const row = await tx.conversations.get(id)
       const [messages, changes, outbox, isListSynced] = await Promise.all([
-        newestMessages(tx, id, Math.min(before, (row?.last ?? 0) + 1), limitFor(row)), tx.changes.getAll(between(id, 0, Infinity)), readOutbox(tx), tx.meta.get('listSynced'),
+        newestMessages(tx, id, Math.min(before, (row?.last ?? 0) + 1), limitFor(row), skipped),
+        tx.changes.getAll(between(id, 0, Infinity)), readOutbox(tx), tx.meta.get('listSynced'),
       ])
       const threads = await tx.threads.getAll(between(id, messages[0]?.seq ?? Infinity, before))
       return { row, messages, threads, changes, outbox, isListSynced }
@@ -224,6 +225,28 @@ export class Store {
     })
   }
 
+  /**
+   * Removes the unsent edits and reactions whose target is deleted, expired or about to be deleted. The
+   * cluster cannot refuse them, and an edit would give the members text that the user has deleted.
+   */
+  dropObsoleteRelations(): Promise<StoreUpdate[]> {
+    return this.#run('write', async (tx) => {
+      const { messages, ops } = await readOutbox(tx)
+      // The last one goes first, so that renumbering does not change the order numbers of the others.
+      for (const { id, conversation, order, relation, tried } of messages.toReversed()) {
+        if (!relation || tried) continue
+        const isObsolete = ops.some((op) => op.kind === 'delete' && op.conversation === conversation && op.seq === relation.seq)
+          || (await tx.messages.get(numbered(conversation, relation.seq)))?.deleted
+          || relation.seq < ((await tx.conversations.get(conversation))?.first ?? 1)
+        if (!isObsolete) continue
+        await tx.outbox.delete(id)
+        if (order > 0) await renumberOutbox(tx, conversation, order)
+        tx.updates.push({ type: 'settled', event: { id, problem: TARGET_DELETED, isOperation: true } })
+      }
+      return tx.updates
+    })
+  }
+
   /** Records what this device did to a conversation, ahead of the cluster's list. */
   update(id: ConversationId, fields: Pick<Partial<Conversation>, 'left' | 'memberCount' | 'muted' | 'retention' | 'role' | 'roleAsOf'>): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
@@ -322,8 +345,10 @@ export class Store {
       if ((await tx.meta.get('owner')) !== me) return { updates: [], rewritten: false }
       const rewritten = new Set<ConversationId>()
       for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten)
-      // Keys of a discarded history are useless.
-      for (const id of rewritten) await tx.keys.delete(id)
+      for (const id of rewritten) {
+        const row = await tx.keys.get(id)
+        if (row && 'note' in row) await tx.keys.put(withoutHistory(row))
+      }
       return { updates: tx.updates, rewritten: rewritten.size > 0 }
     })
   }
@@ -341,11 +366,21 @@ async function requestEncryption(tx: Tables, id: ConversationId, peer: Peer): Pr
   await tx.meta.put('encryptionRequests', [...requests.filter((item) => item.id !== id), { id, peer }])
 }
 
-/** Returns the newest `limit` messages below `before`. Only across a gap does it need a cursor, which takes a request for each. */
-async function newestMessages(tx: Tables, id: ConversationId, before: number, limit: number): Promise<Message[]> {
-  const from = Math.max(0, before - limit)
+/** Returns the newest `limit` messages below `before` that are not in the ascending ranges `skipped`. */
+async function newestMessages(tx: Tables, id: ConversationId, before: number, limit: number, skipped: SeqRange[]): Promise<Message[]> {
+  const found: Message[] = []
+  for (const { first, last } of [{ first: 0, last: -1 }, ...skipped].reverse()) {
+    if (last + 1 < before && found.length < limit) found.unshift(...(await newestBetween(tx, id, last + 1, before, limit - found.length)))
+    before = Math.min(before, first)
+  }
+  return found
+}
+
+/** Only across a gap does this need a cursor, which takes a request for each message. */
+async function newestBetween(tx: Tables, id: ConversationId, first: number, before: number, limit: number): Promise<Message[]> {
+  const from = Math.max(first, before - limit)
   const newest = await tx.messages.getAll(between(id, from, before))
-  return newest.length < limit ? [...(await tx.messages.getAll(between(id, 0, from), limit - newest.length)), ...newest] : newest
+  return newest.length < limit && first < from ? [...(await tx.messages.getAll(between(id, first, from), limit - newest.length)), ...newest] : newest
 }
 
 async function readOutbox(tx: Tables): Promise<Outbox> {
@@ -610,4 +645,5 @@ async function adoptOutbox(tx: Tables): Promise<void> {
   }
 }
 
+const TARGET_DELETED = localProblem('message_deleted', 'The message was deleted.')
 const UNKNOWN_OUTCOME = localProblem('unknown_outcome', 'You were signed out while this was being sent. It may have arrived.', { unknown: true })

@@ -226,5 +226,42 @@ test('a run of reactions longer than the window does not hide their target', asy
   const view = timeline(device, bob, { pageSize: 10, maxMessages: 20 })
   expect(range(await view.load())).toEqual([1, 1])
   for (let count = 0; count < 30; count += 1) await device.deliver()
-  expect(range(await view.load())).toEqual([111, 130])
+  expect(range(await view.load())).toEqual([121, 130])
+})
+
+const reaction = { relation: { kind: 'reaction' as const, seq: 1, sender: bob.name, messageId: 'm1' } }
+/** Has 100 ordinary messages before and after the run. */
+const logWithRun = (length: number, over: Partial<Message>) => {
+  return logOf(length + 200).map((one) => (one.seq > 100 && one.seq <= length + 100 ? { ...one, ...over } : one))
+}
+const visible = ({ messages }: TimelineSnapshot) => messages.filter(({ deleted }) => !deleted).map(({ seq }) => seq)
+
+test.each([['reactions', reaction], ['expired messages', { deleted: true }]])('a window pages across a long run of %s both ways', async (_, over) => {
+  const device = new Device(logWithRun(3_000, over), 3_200)
+  await device.syncList()
+  const options = { maxMessages: 150, hidesDeleted: () => true }
+  const view = timeline(device, bob, options)
+  await view.load()
+  await view.loadOlder()
+  expect(visible(await view.loadOlder())).toEqual(expect.arrayContaining([60, 100, 3_101, 3_200]))
+  const forwards = timeline(device, bob, options)
+  await forwards.jumpTo(60)
+  expect(visible(await forwards.loadNewer())).toEqual(expect.arrayContaining([60, 100, 3_101, 3_120]))
+})
+
+test('the read position passes a long run of hidden messages', async () => {
+  const device = new Device(logWithRun(500, reaction), 90)
+  await device.syncList()
+  const view = timeline(device, bob, { start: 'unread' })
+  expect((await view.load()).firstUnread).toBe(91)
+  expect(view.markSeen(91, 605)).toBe(605)
+})
+
+test('a handshake in a hidden run appears once its delivery announces a device', async () => {
+  const device = new Device([message(1), ...logOf(40).slice(1).map((one) => ({ ...one, encryption: 'keys' as const }))], 40)
+  await device.syncList()
+  const view = timeline(device, bob, {})
+  expect(visible(await view.load())).toEqual([1])
+  await device.record({ type: 'messages', messages: [{ ...device.log[19]!, newDevices: [{ user: bob.name, device: '2' }] }] })
+  expect(visible(await view.load())).toEqual([1, 20])
 })

@@ -119,6 +119,11 @@ export interface TimelineOptions {
    * messages before that one would leave it. Defaults to `end`.
    */
   start?: 'end' | 'unread'
+  /**
+   * Tells which deleted messages the application does not show. The window leaves out long runs of
+   * them, as it does with edits and reactions, so that they do not take the place of other messages.
+   */
+  hidesDeleted?: (message: Message, context: Pick<TimelineSnapshot, 'conversation' | 'changes'>) => boolean
 }
 
 /** A window on one conversation. All functions are bound. */

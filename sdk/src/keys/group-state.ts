@@ -91,6 +91,14 @@ export function devicesOf(row: StoredGroup | undefined): DeviceKey[] {
   return row?.note[MEMBERSHIP] === 'inside' ? leavesOf(row.group).flatMap(({ owner }) => owner ?? []) : []
 }
 
+/**
+ * Discards the keys of a rewritten history. Any node can claim a rewrite, so what announces new devices
+ * and exposes inserted plaintext stays.
+ */
+export function withoutHistory({ id, note: { knownKeys, sealedFrom } }: StoredGroup): StoredGroup {
+  return { id, note: { ...INITIAL_METADATA, sealedFrom, ...(knownKeys && { knownKeys }) } }
+}
+
 /** Whether a message at `seq` must be encrypted. */
 export function isEncryptedAt({ sealedFrom }: GroupMetadata, seq: number): boolean { return sealedFrom > 0 && seq > sealedFrom }
 

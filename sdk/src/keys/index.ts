@@ -2,7 +2,7 @@
 
 export type { StoredIdentity, StoredGroup } from './group-state.js'
 export type { KeyResponse, KeyRequest, PublishedPackage } from './requests.js'
-export { MEMBERSHIP } from './group-state.js'
+export { MEMBERSHIP, withoutHistory } from './group-state.js'
 export { hideUnexpectedPlaintext, Keys } from './keys.js'
 
 export const loadMls = () => import('./mls.js')

@@ -5,7 +5,7 @@ import {
   isValidId, SynodError, type Client, type ConnectionState, type Conversation, type Message, type MessageRef, type Peer, type PendingMessage, type Presence,
   type Timeline, type TimelineSnapshot,
 } from '@synod/sdk'
-import { timeline, type TimelineInput, type TimelineItem } from './conversation/timeline'
+import { timeline, wasSetToDisappear, type TimelineInput, type TimelineItem } from './conversation/timeline'
 import { Backup } from './encryption/backup.svelte'
 import { formatProblem, messageSummary } from './format'
 import { t } from './i18n'
@@ -206,7 +206,7 @@ export class Chat {
       return
     }
     if (peer.kind === 'direct') this.client.profiles.refresh(peer.name)
-    const timeline = this.client.timeline(peer, { maxMessages: SHOWN_MAX, start: 'unread' })
+    const timeline = this.client.timeline(peer, { maxMessages: SHOWN_MAX, start: 'unread', hidesDeleted: wasSetToDisappear })
     const unsubscribe = timeline.subscribe((view) => { this.view = view })
     this.#opened = { id, timeline, unsubscribe }
   }

@@ -86,7 +86,7 @@ export function timeline(input: TimelineInput): TimelineItem[] {
 }
 
 /** A direct conversation's messages expire as deletions, which must not pile up as placeholders. */
-function wasSetToDisappear({ seq }: Message, { conversation, changes }: TimelineInput): boolean {
+export function wasSetToDisappear({ seq }: Message, { conversation, changes }: Pick<TimelineInput, 'conversation' | 'changes'>): boolean {
   if (conversation.kind !== 'direct') return false
   const periods = changes.flatMap(({ after, what }) => (what.kind === 'retention' ? { after, seconds: what.seconds } : []))
   return periods.length > 0 ? !!periods.findLast(({ after }) => after < seq)?.seconds : !!conversation.retention
