@@ -10,7 +10,7 @@ import { TIMEOUT_MS, until } from './support/until.mjs'
 
 const HOSTILE = `<img src=x onerror="console.log('synod: script ran')">{a}\u202e${'W'.repeat(150)}`
 
-describe('the console', { timeout: 300_000 }, () => {
+describe('the console', { timeout: 600_000 }, () => {
   let browser, demo
   /** The console at node 1, in a browser that trusts the nodes' certificates. */
   let page

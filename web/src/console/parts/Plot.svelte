@@ -37,7 +37,7 @@
         { ...axis, size: 24, space: 90, values: (_, ticks) => ticks.map((seconds) => formatClockTime(seconds * 1000)) },
         { ...axis, size: 58, values: (_, ticks) => ticks.map(format) },
       ],
-      series: [{}, ...nodes.map((_, index) => ({ stroke: colour(index), width: 2, points: { size: 0 } }))],
+      series: [{}, ...nodes.map((_, index) => ({ stroke: colour(index), width: 2, points: { show: false } }))],
       hooks: { setCursor: [({ cursor }) => { pointedAt = cursor.idx }] },
     }, undefined, element)
     $effect(() => plot.setSize({ width, height: HEIGHT }))

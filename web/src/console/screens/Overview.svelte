@@ -29,7 +29,7 @@
         {#if model.findings.length > 0}
           <ul>
             {#each model.findings as { severity, text }}
-              <li><span><Badge tone={severity}>{t(`severity.${severity}`)}</Badge></span><span class="foreign">{text}</span></li>
+              <li class="foreign"><Badge tone={severity}>{t(`severity.${severity}`)}</Badge> {text}</li>
             {/each}
           </ul>
         {:else if model.health === 'good'}
@@ -51,7 +51,7 @@
       <h2>{t('overview.changes')}</h2>
       <ul>
         {#each model.changes as change (change)}
-          <li><span class="soft nowrap">{formatClockTime(change.atMs)}</span>{change.text}</li>
+          <li class="change"><span class="soft nowrap">{formatClockTime(change.atMs)}</span>{change.text}</li>
         {:else}
           <li class="soft">{t('overview.noChanges')}</li>
         {/each}
@@ -66,7 +66,7 @@
   .degraded { border-inline-start-color: var(--warning); }
   .down { border-inline-start-color: var(--bad); }
   ul { display: grid; gap: 0.35rem; }
-  li { display: flex; align-items: baseline; gap: 0.7rem; }
+  .change { display: flex; align-items: baseline; gap: 0.7rem; }
   .figures { display: grid; grid-template-columns: repeat(3, 1fr); align-self: start; gap: 0.6rem; margin: 0; }
   .figures .card { align-content: space-between; gap: 0.1rem; padding: 0.7rem 0.9rem; }
   dd { margin: 0; font-size: 1.25rem; font-weight: 600; font-variant-numeric: tabular-nums; white-space: nowrap; }

@@ -49,11 +49,10 @@
 <Polled {poll}>
   {#snippet children({ users, next })}
     <div class="card">
-      <Table columns={[t('users.id'), t('column.name'), t('column.state'), t('column.created')]} rows={users} key={({ userId }) => userId}
+      <Table columns={[t('users.id'), t('column.state'), t('column.created')]} rows={users} key={({ userId }) => userId}
         hasActions empty={t('users.none')}>
         {#snippet row({ userId, displayName, state, createdAt, deletion })}
-          <td class="foreign id"><strong>{userId}</strong></td>
-          <td class="foreign">{displayName || '–'}</td>
+          <td class="foreign"><strong>{userId}</strong><p class="soft small cut">{displayName}</p></td>
           <td><Badge tone={TONES[state]}>{deletion?.finished === false ? t('users.deleting') : t(`userState.${state}`)}</Badge></td>
           <td class="nowrap soft">{formatTime(createdAt)}</td>
           <td class="buttons">
@@ -84,6 +83,7 @@
 {/if}
 
 <style>
-  .id { min-width: 8rem; }
-  .buttons { min-width: 18rem; }
+  /* A long display name must not widen its column. */
+  .cut { width: 0; min-width: 100%; }
+  @media (min-width: 68.01rem) { .buttons { width: 18.5rem; } }
 </style>
