@@ -17,6 +17,8 @@ import type { ServerFrame } from './wire.js'
 
 /** Events per batch, so that a burst of frames takes one transaction. */
 const BATCH_EVENTS_MAX = 64
+/** Delivered messages after which a batch ends, so that a backlog is shown and confirmed while the rest is decrypted. */
+const BATCH_MESSAGES_MAX = 512
 /** Delay after a store failure, such as a full disk. */
 const STORE_RETRY_DELAY_MS = 1_000
 /** `setTimeout` fires at once for a longer delay. */
@@ -167,10 +169,7 @@ export class Engine {
       for (const { id, peer } of await this.store.encryptionRequests()) await keys.requestEncryption(id, peer)
       events.push({ kind: 'outbox', messages: await keys.sendable(messages), ops })
     } else {
-      // End the batch before the next `opened`, so its frames go to the connection they are meant
-      // for.
-      const next = this.#events.findIndex((event, at) => at > 0 && event.kind === 'opened')
-      events.push(...this.#events.splice(0, next > 0 ? Math.min(next, BATCH_EVENTS_MAX) : BATCH_EVENTS_MAX))
+      events.push(...this.#events.splice(0, batchLength(this.#events)))
     }
     if (events[0]?.kind === 'opened') {
       const old = this.#conn
@@ -449,6 +448,16 @@ const KEYS_PENDING = localProblem('keys_pending', 'The conversation keys are bei
 
 function setsGroupRetention({ type, event }: StoreUpdate): boolean {
   return type === 'conversation' && event.change?.what.kind === 'retention' && event.conversation.kind !== 'direct'
+}
+
+/** Returns how many events the next batch has. It ends before an `opened`, so that its frames go to the connection they are meant for. */
+function batchLength(events: CoreEvent[]): number {
+  let messages = 0
+  for (const [at, event] of events.entries()) {
+    if (at === BATCH_EVENTS_MAX || messages >= BATCH_MESSAGES_MAX || (at > 0 && event.kind === 'opened')) return at
+    if (event.kind === 'frame' && event.frame.type === 'deliver') messages += event.frame.messages.length
+  }
+  return events.length
 }
 
 /** Returns the conversations in which a record shows that `me` is a member, possibly a new one. */
