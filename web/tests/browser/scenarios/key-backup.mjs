@@ -80,6 +80,10 @@ scenario('signing out warns without a backup; with one, a browser and a Rust dev
   await page.keyboard.press('Escape')
   await seesHistory()
   await berit.search('walrus', 'the final walrus')
+  // The server is asked only if there is a conversation that it can search.
+  await (await account('bernd')).send({ receiverId: 'berit', messageText: 'not encrypted' })
+  await page.getByRole('searchbox').fill('')
+  await page.getByRole('link', { name: 'bernd' }).waitFor()
   await page.route(/search/, (route) => route.abort())
   await berit.search('typo', 'no typo from Rust')
   await page.getByText('The server could not be searched').waitFor()
