@@ -38,6 +38,8 @@
   h2 { flex: 1; min-width: 0; font-size: 1.15rem; overflow: clip; overflow-wrap: anywhere; }
   .back { margin-inline: -0.6rem 0.3rem; }
   .back:dir(rtl) { scale: -1 1; }
-  .tall { margin-top: 7dvh; }
+  .tall { margin-top: 7dvh; scroll-padding-top: 4.5rem; }
+  .tall header { position: sticky; top: -1.2rem; z-index: 1; margin: -1.2rem -1.2rem 0.3rem; padding: 1.2rem 1.2rem 0.5rem; background: var(--panel); }
+  .tall h2 { display: -webkit-box; -webkit-box-orient: vertical; -webkit-line-clamp: 3; line-clamp: 3; }
   @media (max-width: 30rem) { .tall { width: 100%; max-width: none; height: 100dvh; max-height: none; margin: 0; border: 0; border-radius: 0; } }
 </style>
