@@ -40,7 +40,9 @@ test('each failure at a new position continues with a new link, and aborting rel
   const { element, controller, onError, unreleased, loaded } = start(() => true)
   await loaded
   for (const [url, currentTime] of [['link 2', 10], ['link 3', 20]] as const) {
-    Object.assign(element, { currentTime, paused: false, playbackRate: 2 }).fire('error')
+    element.fire('play')
+    await nextTask()
+    Object.assign(element, { currentTime, paused: true, playbackRate: 2 }).fire('error')
     await nextTask()
     expect(element).toMatchObject({ url, currentTime, paused: false, playbackRate: 2 })
   }

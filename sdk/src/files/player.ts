@@ -52,6 +52,7 @@ async function supply(element: HTMLMediaElement, open: (mustDownload: boolean) =
   let failure: { position: number; at: number } | undefined
   let source: MediaUrl | undefined
   let mustDownload = false
+  let hasLoaded = false
   // This happens at once, because the caller may attach another file next.
   const empty = () => { element.removeAttribute('src'); element.load() }
   signal.addEventListener('abort', empty, { once: true })
@@ -61,7 +62,10 @@ async function supply(element: HTMLMediaElement, open: (mustDownload: boolean) =
       source?.release()
       source = next
       signal.throwIfAborted()
+      // The user may have sought meanwhile.
+      if (hasLoaded && element.currentTime > 0) state.position = element.currentTime
       if (await load(element, source, state, signal)) {
+        hasLoaded = true
         onLoaded()
         state = await untilInterrupted(element, source, signal)
       }
@@ -96,9 +100,12 @@ async function load(element: HTMLMediaElement, { url, size }: MediaUrl, state: P
 
 /** Waits until the element fails, or waits for data from a node that the client has left. */
 async function untilInterrupted(element: HTMLMediaElement, source: MediaUrl, signal: AbortSignal): Promise<PlaybackState> {
+  // Chromium sets `paused` before it reports an error, but fires `pause` afterwards.
+  let isPlaying = !element.paused
   for (;;) {
-    const event = await nextEvent(element, ['error', 'stalled', 'waiting'], signal)
-    if (event === 'error' || source.isStale()) return { position: element.currentTime, isPlaying: !element.paused, rate: element.playbackRate }
+    const event = await nextEvent(element, ['error', 'stalled', 'waiting', 'play', 'pause'], signal)
+    if (event === 'play' || event === 'pause') isPlaying = event === 'play'
+    else if (event === 'error' || source.isStale()) return { position: element.currentTime, isPlaying, rate: element.playbackRate }
   }
 }
 

@@ -75,7 +75,7 @@
 </div>
 
 <style>
-  ul { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(14rem, 100%), 1fr)); gap: 0.4rem; max-height: 8.6rem; margin-bottom: 0.5rem; overflow-y: auto; }
+  ul { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(14rem, 100%), 1fr)); gap: 0.4rem; max-height: min(9.6rem, 30dvh); margin-bottom: 0.5rem; overflow-y: auto; }
   li { display: flex; align-items: center; gap: 0.5rem; padding: 0.25rem; border-radius: 0.6rem; background: var(--raised); }
   li p { flex: 1; display: grid; min-width: 0; justify-items: start; }
   bdi { max-width: 100%; }

@@ -17,9 +17,10 @@
 </script>
 
 <div>
-  <button onclick={toggle} aria-label={t(saving.isRunning ? 'media.cancelDownload' : 'attachment.save', { name: file.name })}>
+  <button onclick={toggle}>
     <Icon name={saving.isRunning ? 'close' : 'download'} />
-    <bdi class="cut">{file.name}</bdi>
+    <span class="sr-only">{t(saving.isRunning ? 'media.cancelDownload' : 'attachment.save', { name: file.name })}</span>
+    <bdi class="cut" aria-hidden="true">{file.name}</bdi>
     {#if file.size > 0}<span class="small soft">{formatSize(file.size)}</span>{/if}
   </button>
   {#if saving.fraction !== undefined}<progress value={saving.fraction} aria-label={t('media.downloading', { name: file.name })}></progress>{/if}

@@ -14,7 +14,7 @@
   let latest = $state.raw<UploadProgress>()
   const files = $derived(message.files.map((file, index) => ({
     ...file, index, name: file.voice ? t('voice.note') : cleanFileName(file.name), isPicture: fileKind(file.type) === 'picture',
-    fraction: file.uri ? 1 : latest?.fileIndex === index ? latest.fileFraction : 0,
+    fraction: file.uri || index < (latest?.fileIndex ?? 0) ? 1 : latest?.fileIndex === index ? latest.fileFraction : 0,
   })))
   const pictures = $derived(files.filter(({ isPicture }) => isPicture))
 

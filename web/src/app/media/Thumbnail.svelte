@@ -17,6 +17,7 @@
   const loader = new PictureLoader()
   const size = $derived(frameSize(file, isTile ? 'tile' : 'single'))
   const failure = $derived(loader.error instanceof SynodError ? loader.error : undefined)
+  const label = $derived(t('media.view', { name: file.name }))
   const isLarge = $derived(file.size > AUTOMATIC_BYTES_MAX)
 
   function load() {
@@ -26,13 +27,14 @@
 </script>
 
 <Frame {size}>
-  <button onclick={open} aria-label={t('media.view', { name: file.name })} {@attach whenNear(load)}>
+  <button onclick={open} aria-label={loader.picture && label} {@attach whenNear(load)}>
     {#if loader.picture}
       <img src={loader.picture.url} alt={file.name} draggable="false" />
     {:else}
       <Icon name={loader.error && failure?.code !== 'too_large' ? 'failed' : 'picture'} />
+      <span class="sr-only">{label}</span>
       {#if size.width >= 120 && size.height >= 100}
-        <span class="cut small" dir="auto">{file.name}</span>
+        <span class="cut small" dir="auto" aria-hidden="true">{file.name}</span>
         {#if isLarge}<span class="small">{formatSize(file.size)}</span>
         {:else if failure?.code !== 'too_large'}<span class="small">{loader.problem}</span>{/if}
       {/if}

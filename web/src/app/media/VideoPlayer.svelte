@@ -50,8 +50,8 @@
     <!-- svelte-ignore a11y_media_has_caption (people send what they have) -->
     <video bind:this={video} hidden={!isLoaded} controls playsinline preload="metadata" aria-label={file.name}></video>
     {#if !isLoaded}
-      <button onclick={() => (transfer.fraction === undefined ? play() : transfer.cancel())}
-        aria-label={t(transfer.fraction === undefined ? 'media.play' : 'media.cancelDownload', { name: file.name })}>
+      <button onclick={() => (transfer.fraction === undefined ? play() : transfer.cancel())}>
+        <span class="sr-only">{t(transfer.fraction === undefined ? 'media.play' : 'media.cancelDownload', { name: file.name })}</span>
         <span class="round"><Icon name={transfer.fraction === undefined ? 'play' : 'close'} size={24} /></span>
         {#if transfer.problem}<span class="small problem" role="alert">{transfer.problem}</span>
         {:else if file.durationMs}<span class="small">{formatPlayTime(file.durationMs / 1_000)}</span>{/if}
@@ -65,7 +65,7 @@
 </div>
 
 <style>
-  .video { max-width: 100%; }
+  .video { display: grid; grid-template-columns: minmax(0, 1fr); gap: 0.2rem; max-width: 100%; }
   video { background: #000; }
   button { display: flex; flex-direction: column; align-items: center; justify-content: center; gap: 0.3rem; }
   .round { display: grid; place-items: center; flex: none; width: 3rem; height: 3rem; border-radius: 50%; background: var(--accent); color: var(--on-accent); }

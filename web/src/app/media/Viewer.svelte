@@ -78,7 +78,9 @@
 </dialog>
 
 <style>
-  dialog { color-scheme: dark; width: 100vw; max-width: none; height: 100dvh; max-height: none; padding: 0; border: 0; background: #0d0f0e; color: var(--ink); }
+  /* The viewer is dark in both themes. */
+  dialog { --ink: #e9ece9; --soft: #a5afab; --raised: #2a302e; --accent: #83cfc2; --bad: #ff9c91; color-scheme: dark; accent-color: var(--accent); }
+  dialog { width: 100vw; max-width: none; height: 100dvh; max-height: none; padding: 0; border: 0; background: #0d0f0e; color: var(--ink); }
   dialog[open] { display: flex; flex-direction: column; }
   .bar { display: flex; align-items: center; gap: 0.25rem; padding: 0.5rem; padding-inline-start: 1rem; }
   .title { flex: 1; min-width: 0; display: flex; align-items: baseline; gap: 0.7rem; }
