@@ -2976,7 +2976,7 @@ export interface components {
         };
         /** @description Creates a key backup. */
         CreateKeyBackupRequest: {
-            /** @description The key that will encrypt the entries. */
+            /** @description The id of the key that will encrypt the entries. */
             keyId: components["schemas"]["BackupKeyId"];
             replaces?: components["schemas"]["BackupKeyId"] | null;
         };
@@ -3142,7 +3142,7 @@ export interface components {
             handshake?: components["schemas"]["Handshake"];
             /** @description An MLS PrivateMessage; either this or `handshake` is present. */
             message?: components["schemas"]["Base64"];
-            /** @description True for an edit or a reaction, which triggers no push notification and is not unread. */
+            /** @description Triggers no push notification and is not unread. Clients set it for edits and reactions. */
             silent?: boolean;
         };
         /** @description The encryption state of a conversation as of its latest handshake. */
@@ -3391,7 +3391,7 @@ export interface components {
              * @description The number of entries.
              */
             entries: number;
-            /** @description The key that encrypts the entries. */
+            /** @description The id of the key that encrypts the entries. */
             keyId: components["schemas"]["BackupKeyId"];
         };
         /** @description An entry of a key backup. */
@@ -3405,7 +3405,7 @@ export interface components {
         KeyBackupPage: {
             /** @description The entries, in ascending order of their ids. */
             entries: components["schemas"]["KeyBackupEntry"][];
-            /** @description The key that encrypts the entries. */
+            /** @description The id of the key that encrypts the entries. */
             keyId: components["schemas"]["BackupKeyId"];
             /** @description The `after` of the next page; `null` on the last page. */
             next: string | null;
@@ -4735,7 +4735,7 @@ export interface components {
         UpdateKeyBackupRequest: {
             /** @description The ids of the entries to delete, which need not exist. An id in both lists is deleted. */
             delete?: string[];
-            /** @description The key of the current backup. */
+            /** @description The key id of the current backup. */
             keyId: components["schemas"]["BackupKeyId"];
             /** @description The entries to store. Each replaces any earlier entry with its id. */
             put?: components["schemas"]["KeyBackupEntry"][];
