@@ -13,7 +13,7 @@ class FakeElement extends EventTarget {
   constructor(private readonly accepts: (url: string) => boolean) { super() }
 
   set src(url: string) {
-    Object.assign(this, { url, currentTime: 0, paused: true, playbackRate: 1 })
+    Object.assign(this, { url, currentTime: 0, paused: true, seeking: false, playbackRate: 1 })
     queueMicrotask(() => this.fire(this.accepts(url) ? 'loadedmetadata' : 'error'))
   }
   async play() { this.paused = false }
@@ -60,19 +60,18 @@ test('a second failure at one position ends playback', async () => {
     element.fire('error')
     await nextTask()
   }
-  expect(onError.mock.calls).toMatchObject([[{ code: 'unsupported_file' }]])
+  expect(onError.mock.calls).toMatchObject([[{ code: 'unsupported_file' }, { position: 10 }]])
 })
 
 test('waiting for data replaces the link only if the client has left its node', async () => {
   let isStale = false
   const { element, loaded } = start(() => true, { isStale: () => isStale })
   await loaded
-  for (const url of ['link 1', 'link 2']) {
-    element.fire('waiting')
-    await nextTask()
-    expect(element.url).toBe(url)
-    isStale = true
-  }
+  Object.assign(element, { seeking: true }).fire('seeking')
+  await nextTask()
+  expect(element.url).toBe('link 1')
+  isStale = true
+  await vi.waitFor(() => expect(element.url).toBe('link 2'), { timeout: 20_000 })
 })
 
 test('the file is downloaded if the page refuses links to another node', async () => {

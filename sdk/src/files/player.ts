@@ -13,12 +13,13 @@ const SAME_FAILURE_MS = 10 * 60_000
 /** A file without a duration in its header is read to its end, up to this size. */
 const SCANNED_BYTES_MAX = 64 << 20
 const SCAN_TIMEOUT_MS = 10_000
+const STALE_CHECK_MS = 500
 
 export interface PlayerOptions extends DownloadOptions {
   /** Empties the element and releases the URL. */
   signal: AbortSignal
-  /** Receives a failure that ends playback after `attach` has resolved. */
-  onError?: ((error: unknown) => void) | undefined
+  /** Receives a failure that ends playback after `attach` has resolved, and where playback was. */
+  onError?: ((error: unknown, state: PlaybackState) => void) | undefined
 }
 
 export interface MediaUrl extends FileUrl {
@@ -30,24 +31,18 @@ export interface MediaUrl extends FileUrl {
   isStale(): boolean
 }
 
+type OpenUrl = (mustDownload: boolean) => Promise<MediaUrl>
+
 /** Where playback was interrupted. `position` is in seconds. */
-interface PlaybackState { position: number; isPlaying: boolean; rate: number }
+export interface PlaybackState { position: number; isPlaying: boolean; rate: number }
 
 /** See `Files.attach`. */
-export function attachPlayer(element: HTMLMediaElement, open: (mustDownload: boolean) => Promise<MediaUrl>, options: PlayerOptions): Promise<void> {
-  const { signal, onError } = options
-  return new Promise((resolve, reject) => {
-    let hasLoaded = false
-    const onLoaded = () => { hasLoaded = true; resolve() }
-    supply(element, open, signal, onLoaded).catch((error: unknown) => {
-      if (!hasLoaded) reject(error)
-      else if (!signal.aborted) onError?.(error)
-    })
-  })
+export function attachPlayer(element: HTMLMediaElement, open: OpenUrl, options: PlayerOptions): Promise<void> {
+  return new Promise((resolve, reject) => { supply(element, open, options, resolve).catch(reject) })
 }
 
-/** Runs until it rejects, with the signal's reason or a failure. */
-async function supply(element: HTMLMediaElement, open: (mustDownload: boolean) => Promise<MediaUrl>, signal: AbortSignal, onLoaded: () => void) {
+/** Runs until the signal aborts or playback fails. Rejects only if that happens before `onLoaded`. */
+async function supply(element: HTMLMediaElement, open: OpenUrl, { signal, onError }: PlayerOptions, onLoaded: () => void): Promise<void> {
   let state: PlaybackState = { position: 0, isPlaying: false, rate: 1 }
   let failure: { position: number; at: number } | undefined
   let source: MediaUrl | undefined
@@ -75,6 +70,9 @@ async function supply(element: HTMLMediaElement, open: (mustDownload: boolean) =
       if (isRepeated) mustDownload = true
       failure = { position: state.position, at: Date.now() }
     }
+  } catch (error) {
+    if (!hasLoaded) throw error
+    if (!signal.aborted) onError?.(error, state)
   } finally {
     source?.release()
   }
@@ -102,10 +100,12 @@ async function load(element: HTMLMediaElement, { url, size }: MediaUrl, state: P
 async function untilInterrupted(element: HTMLMediaElement, source: MediaUrl, signal: AbortSignal): Promise<PlaybackState> {
   // Chromium sets `paused` before it reports an error, but fires `pause` afterwards.
   let isPlaying = !element.paused
+  const isStarved = () => element.seeking || (isPlaying && element.readyState < element.HAVE_FUTURE_DATA)
   for (;;) {
-    const event = await nextEvent(element, ['error', 'stalled', 'waiting', 'play', 'pause'], signal)
+    // A browser retries a dead node for half a minute, and the client moves at some point in that time.
+    const event = await nextEvent(element, ['error', 'seeking', 'waiting', 'play', 'pause'], signal, isStarved() ? STALE_CHECK_MS : undefined)
     if (event === 'play' || event === 'pause') isPlaying = event === 'play'
-    else if (event === 'error' || source.isStale()) return { position: element.currentTime, isPlaying, rate: element.playbackRate }
+    if (event === 'error' || (isStarved() && source.isStale())) return { position: element.currentTime, isPlaying, rate: element.playbackRate }
   }
 }
 

@@ -1,7 +1,7 @@
 <!-- A video. A plaintext one streams; an encrypted one is downloaded when the user asks to play it. -->
 <script lang="ts">
   import { tick } from 'svelte'
-  import { isEncryptedFile, SynodError } from '@synod/sdk'
+  import { isEncryptedFile, SynodError, type PlaybackState } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { t } from '../i18n'
@@ -19,12 +19,12 @@
   /** Where playback failed, in seconds. */
   let resumeAt = 0
 
-  function onError(error: unknown) {
+  function onError(error: unknown, { position, isPlaying }: PlaybackState) {
     isLoaded = false
-    resumeAt = video.currentTime
+    resumeAt = position
     // Streaming is no longer possible. A user who is watching gets the download, with its progress.
     if (!(error instanceof SynodError && error.code === 'too_large')) transfer.error = error
-    else if (video.played.length > 0) void play()
+    else if (isPlaying) void play()
   }
   /** Shows the first frame, if that takes no large download. A failure is shown when the user asks to play. */
   async function preload() {
