@@ -59,6 +59,7 @@ export default defineConfig({
   plugins: [svelte(), listLazyChunks, copyApiViewer, buildServiceWorker, stripCspInDev],
   build: {
     target: 'es2022', assetsInlineLimit: 0, modulePreload: false, reportCompressedSize: true,
+    license: { fileName: 'third-party-licenses.txt' },
     rolldownOptions: { input: { index: 'index.html', console: 'console.html' } },
   },
   server: { fs: { allow: ['.', '../sdk'] }, proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },

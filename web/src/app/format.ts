@@ -92,3 +92,6 @@ export function cleanFileName(name: string): string {
 }
 
 function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }
+
+/** Wraps text in Unicode isolates, so that a right-to-left name cannot reorder the sentence around it. */
+export const isolate = (text: string): string => `\u2068${text}\u2069`

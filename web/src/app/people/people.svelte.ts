@@ -3,6 +3,7 @@
 import { createContext } from 'svelte'
 import { createSubscriber, SvelteMap } from 'svelte/reactivity'
 import type { Client, User } from '@synod/sdk'
+import { isolate } from '../format'
 import { t } from '../i18n'
 
 /** A file of 64 KiB can decode to gigabytes. Larger avatars are not shown. */
@@ -44,8 +45,7 @@ export class People {
   /** Returns the name and the id as one text, for a sentence in which it matters who is meant. */
   labelOf(userId: string): string {
     const name = this.nameOf(userId)
-    // The isolates keep a right-to-left name from reordering the sentence.
-    return name === userId ? userId : t('people.label', { name: `\u2068${name}\u2069`, userId })
+    return name === userId ? userId : t('people.label', { name: isolate(name), userId })
   }
 
   /** Returns the URL of the image that `loadAvatar` has loaded. */

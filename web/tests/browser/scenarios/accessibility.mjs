@@ -33,7 +33,7 @@ scenario('starting a conversation, sending, reacting and replying work by keyboa
   await amy.tabsTo('Participants')
   await keyboard.type('bill')
   await keyboard.press('Enter')
-  await amy.page.getByRole('button', { name: 'Leave out bill' }).waitFor()
+  await amy.page.getByRole('button', { name: 'Remove bill' }).waitFor()
   await keyboard.press('Enter')
   await amy.page.getByRole('heading', { name: 'bill' }).waitFor()
   await amy.tabsTo('Message to bill')

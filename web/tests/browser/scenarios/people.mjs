@@ -78,7 +78,7 @@ scenario('a user sets a name and a picture, and finds people as the policy allow
   await option.locator('img').waitFor()
   await inspect(page, 'people-picker')
   await option.click()
-  await page.getByRole('button', { name: /^Leave out .*@pretender/ }).click()
+  await page.getByRole('button', { name: /^Remove .*@pretender/ }).click()
   await page.getByRole('button', { name: 'Start conversation' }).click()
   await page.getByRole('heading', { name: 'Pablo Núñez @pablo' }).waitFor()
   await philippa.sendAndWait('hello')

@@ -57,11 +57,13 @@ export async function startCluster() {
   }
   /** Asks for the voters, because `synod health` also reports the delays of a busy machine. */
   async function waitUntilReplicated() {
+    const token = (await readFile(join(data, 'synod', 'contexts', 'test.operator'), 'utf8')).trim()
     let report = ''
     await until(() => `every shard has a leader and three voters:\n${report}`, async () => {
-      report = await synod('shard', 'ls', '--json').catch(String)
+      const response = await fetch(`${plainUrl(1)}v1/cluster/shards`, { headers: { authorization: `Bearer ${token}` } })
+      report = await response.text()
       const isReplicated = ({ leader, moving, votersInForce }) => leader && !moving && votersInForce.length === NODES.length
-      return report.startsWith('{') && JSON.parse(report).shards.every(isReplicated)
+      return response.ok && JSON.parse(report).shards.every(isReplicated)
     }, STARTUP_TIMEOUT_MS, 500)
   }
 
