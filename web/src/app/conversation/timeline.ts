@@ -54,7 +54,7 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     notedSeq = message.seq
     for (const note of notes) if (note.after >= since && note.after < message.seq) items.push({ kind: 'note', key: note.key, text: note.text })
     if (message.encryption === 'keys') {
-      items.push({ kind: 'note', key: `at ${message.seq}`, text: describeNewDevices(message.newDevices ?? [], me) })
+      items.push({ kind: 'note', key: `at ${message.seq}`, text: describeNewDevices(message.newDevices ?? [], me, labelOf) })
       continue
     }
     const sameDay = before !== undefined && dayOf(before.at) === dayOf(message.at)
@@ -96,12 +96,12 @@ export function wasSetToDisappear({ seq }: Message, { conversation, changes }: P
 function keyOf(messageId: string): string { return `id ${messageId}` }
 
 /** Returns a sentence about the user's own new devices, and one about those of others. */
-function describeNewDevices(devices: NewDevice[], me: string): string {
+function describeNewDevices(devices: NewDevice[], me: string, labelOf: (user: string) => string): string {
   const others = devices.filter(({ user }) => user !== me).map(({ user }) => user)
   const own = devices.length - others.length
   return [
     own > 0 && t('timeline.ownNewDevices', { count: own }),
-    others.length > 0 && t('timeline.newDevices', { count: others.length, names: formatList([...new Set(others)]) }),
+    others.length > 0 && t('timeline.newDevices', { count: others.length, names: formatList([...new Set(others)].map((user) => labelOf(user))) }),
   ].filter(Boolean).join(' ')
 }
 
