@@ -120,7 +120,12 @@ fn retention_frees_a_full_quota(test: &Fixture<'_>, ann: &str, backend: &str) {
     assert_eq!(test.storage(ann, "quotaBytes"), 2 << 30);
     test.set("storage_quota_bytes", &json!(30_000));
     assert_eq!(test.send(ann, "ben", "large", 30_000).0, 201);
-    eventually("the usage is reported", || test.storage(ann, "usedBytes") > 30_000);
+    eventually("the node that takes the sends has the usage", || {
+        let (_, usage) = test.call(0, "GET /v1/users/me/storage", ann, json!({}));
+        usage["usedBytes"].as_u64() > Some(30_000)
+    });
+    // A node admits sends for up to a second from its estimate, which may predate the report.
+    std::thread::sleep(std::time::Duration::from_secs(1));
     assert_eq!(code(&test.send(ann, "ben", "2", 1)), (422, "quota_exceeded"));
     assert_eq!(test.send(ann, "ben", "large", 30_000).0, 200, "a retry is a duplicate");
     assert_eq!(test.send(backend, "ben", "2", 30_000).0, 201);
