@@ -125,7 +125,7 @@ fn retention_frees_a_full_quota(test: &Fixture<'_>, ann: &str, backend: &str) {
         usage["usedBytes"].as_u64() > Some(30_000)
     });
     // A node admits sends for up to a second from its estimate, which may predate the report.
-    std::thread::sleep(std::time::Duration::from_secs(1));
+    test.runtime.block_on(async { tokio::time::sleep(std::time::Duration::from_secs(1)).await });
     assert_eq!(code(&test.send(ann, "ben", "2", 1)), (422, "quota_exceeded"));
     assert_eq!(test.send(ann, "ben", "large", 30_000).0, 200, "a retry is a duplicate");
     assert_eq!(test.send(backend, "ben", "2", 30_000).0, 201);

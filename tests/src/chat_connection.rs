@@ -163,15 +163,19 @@ impl ChatConnection {
         self.send_ok(item).await
     }
 
-    /// Sends a message and returns its acknowledgement. Retries once after a retryable error;
+    /// Sends a message and returns its acknowledgement. Retries after a retryable error;
     /// deduplication ensures that the message is stored only once.
     ///
     /// # Panics
     /// If the message is refused.
     pub async fn send_ok(&mut self, item: Value) -> Value {
         let mut response = self.request(item.clone()).await;
-        if response["error"]["retryable"] == true {
-            response = self.request(item).await;
+        for _ in 0..crate::http::RETRIES_MAX {
+            if response["error"]["retryable"] != true {
+                break;
+            }
+            tokio::time::sleep(crate::http::RETRY_PAUSE).await;
+            response = self.request(item.clone()).await;
         }
         assert_eq!(response["receivedServer"], json!(true), "{response}");
         response

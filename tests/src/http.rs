@@ -178,6 +178,31 @@ pub async fn json_with_retry(
     (status, response, true)
 }
 
+/// How often a request that must succeed is repeated. A busy machine can stall a cluster for seconds.
+pub(crate) const RETRIES_MAX: usize = 5;
+pub(crate) const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
+
+/// Like [`json_with_retry`], but for a request that must succeed: retries more often.
+///
+/// # Panics
+/// As for [`json`].
+pub async fn json_until_available(
+    address: SocketAddr,
+    method: &str,
+    path: &str,
+    bearer: Option<&str>,
+    body: Option<&Value>,
+) -> (u16, Value, bool) {
+    let (mut status, mut response) = json(address, method, path, bearer, body).await;
+    let mut retries = 0;
+    while matches!(status, 503 | 504) && response["retryable"] == true && retries < RETRIES_MAX {
+        tokio::time::sleep(RETRY_PAUSE).await;
+        (status, response) = json(address, method, path, bearer, body).await;
+        retries += 1;
+    }
+    (status, response, retries > 0)
+}
+
 /// Percent-encodes `text` as a path segment or query value: everything except unreserved characters
 /// is escaped (RFC 3986, 2.1).
 #[must_use]

@@ -32,7 +32,8 @@ impl ExternalClient {
     /// If either request is refused.
     pub async fn register(node: SocketAddr, user: &str) -> Self {
         let account = json!({ "userId": user, "password": PASSWORD });
-        let result = http::json_with_retry(node, "POST", "/v1/users", None, Some(&account)).await;
+        let result =
+            http::json_until_available(node, "POST", "/v1/users", None, Some(&account)).await;
         let (status, body, was_retried) = result;
         // A retry may find the name taken by the first attempt.
         if !(was_retried && body["code"] == "name_taken") {
@@ -47,7 +48,8 @@ impl ExternalClient {
     /// If the request is refused.
     pub async fn log_in(node: SocketAddr, user: &str, device: &str) -> Self {
         let login = json!({ "userId": user, "password": PASSWORD, "deviceName": device });
-        let session = http::json_with_retry(node, "POST", "/v1/sessions", None, Some(&login)).await;
+        let session =
+            http::json_until_available(node, "POST", "/v1/sessions", None, Some(&login)).await;
         let (status, body, _) = session;
         assert_eq!(status, 201, "{body}");
         Self::from_session(node, &body)

@@ -814,5 +814,12 @@ async fn link_serves_ranges_without_a_header_until_its_session_ends() {
     assert_eq!(page.header("content-security-policy"), Some("default-src 'none'; sandbox"));
 
     anna.request_ok("DELETE", "/v1/sessions/current", None).await;
+    // A node may serve a session for a few seconds after it has ended.
+    with_timeout(async {
+        while fetch(1, "GET", &url, &[]).await.status == 200 {
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+        }
+    })
+    .await;
     assert_eq!(fetch(1, "GET", &url, &[]).await.json()["code"], "session_ended");
 }
