@@ -2,7 +2,7 @@
 
 import type { WebTransportInfo } from './connection.js'
 import { CLOSED, invalid, isAuthProblem, localProblem, notInChannel, SIGNED_OUT, SynodError } from './errors.js'
-import { fetchResponse, pathSegment, readError, unreachable, type FetchOptions } from './http.js'
+import { fetchResponse, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable, type FetchOptions } from './http.js'
 import type { Peer } from './ids.js'
 import type { ByteSource } from './keys/file.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
@@ -33,6 +33,8 @@ const CHUNK_BYTES = 1 << 20
 const CHUNK_TIMEOUT_MS = 60_000
 /** 32 kbit/s. A transfer that cannot be resumed gets the time that it takes at this rate. */
 const BYTES_PER_MS_MIN = 4
+/** 2 MB/s. Before a node answers the request that completes an upload, it copies the whole file to other nodes. */
+const REPLICATED_BYTES_PER_MS_MIN = 2_000
 /** An upload's bytes are on one node. These retries last long enough for that node to restart. */
 const OFFSET_ATTEMPTS_MAX = 5
 const OFFSET_RETRY_DELAY_MS = 3_000
@@ -314,7 +316,7 @@ export class RestClient {
   async upload(blob: ByteSource, { name, type }: { name: string; type: string }, options: UploadOptions): Promise<string> {
     const { resumeFrom, onCreated, onProgress, signal } = options
     let at = resumeFrom ?? ''
-    let received = resumeFrom ? await this.#uploadOffset(resumeFrom) : undefined
+    let received = resumeFrom ? await this.#uploadOffset(resumeFrom, blob.size, signal) : undefined
     if (received === undefined) {
       const filename = btoa(String.fromCharCode(...new TextEncoder().encode(name)))
       const extraHeaders = { 'upload-length': String(blob.size), 'upload-metadata': `filetype ${btoa(type || 'application/octet-stream')},filename ${filename}` }
@@ -342,6 +344,7 @@ export class RestClient {
       const headers = { ...TUS_HEADERS, ...extraHeaders, authorization, 'content-type': 'application/offset+octet-stream' }
       // The POST cannot be resumed, because only its response has the upload's URL, so it gets time to finish.
       const timeoutMs = CHUNK_TIMEOUT_MS + (method === 'POST' ? Math.ceil(body.size / BYTES_PER_MS_MIN) : 0)
+        + (from + body.size === blob.size ? blob.size / REPLICATED_BYTES_PER_MS_MIN : 0)
       return this.#fetch(path, { method, headers, body, timeoutMs, signal })
     })
   }
@@ -350,10 +353,12 @@ export class RestClient {
    * Returns the bytes received so far; undefined if the upload is gone or its node stays
    * unreachable.
    */
-  async #uploadOffset(upload: string): Promise<number | undefined> {
+  async #uploadOffset(upload: string, size: number, signal?: AbortSignal): Promise<number | undefined> {
+    // If all bytes have arrived, this request completes the upload.
+    const timeoutMs = REQUEST_TIMEOUT_MS + size / REPLICATED_BYTES_PER_MS_MIN
     for (let attempt = 0; attempt < OFFSET_ATTEMPTS_MAX; attempt += 1) {
       const authorization = `Bearer ${await this.#accessToken()}`
-      const response = await this.#fetchRaw(upload, { method: 'HEAD', headers: { ...TUS_HEADERS, authorization } })
+      const response = await this.#fetchRaw(upload, { method: 'HEAD', headers: { ...TUS_HEADERS, authorization }, timeoutMs, signal })
       if (response.ok) return Number(response.headers.get('upload-offset'))
       if (response.status < 500) return undefined
       await new Promise((resolve) => setTimeout(resolve, OFFSET_RETRY_DELAY_MS))
