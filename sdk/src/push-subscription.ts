@@ -26,6 +26,7 @@ interface RegistrationList {
   applicationServerKey: string | null
 }
 
+/** @internal */
 export class PushSubscriber {
   /** Set once push was enabled through this client. */
   #enabled: { worker: PushWorker; user: string } | undefined

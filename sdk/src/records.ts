@@ -62,7 +62,7 @@ export function isUndecrypted({ encryption, deleted }: Message): boolean {
 /** Whether the message has content that this device can show. */
 export function isReadable({ encryption = 'opened', deleted }: Message): boolean { return !deleted && encryption === 'opened' }
 
-/** Whether the message is an edit or a reaction. Without its keys, only the sender's flag says so. */
+/** @internal Whether the message is an edit or a reaction. Without its keys, only the sender's flag says so. */
 export function isRelation({ relation, silent, encryption }: Message): boolean {
   return relation !== undefined || (silent === true && (encryption === 'before' || encryption === 'gone'))
 }

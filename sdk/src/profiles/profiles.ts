@@ -21,6 +21,7 @@ export interface FoundUsers {
   unavailable?: boolean
 }
 
+/** @internal */
 export interface ProfilesHost {
   readonly cache: ProfileCache
   readonly store: ProfileStore
