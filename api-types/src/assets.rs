@@ -39,7 +39,7 @@ pub struct StoredAsset {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct AssetLink {
-    /// The path, which is valid on every node. Whoever has it can read the file.
+    /// The path, which is valid on every node. Any client with it can read the file.
     pub url: String,
     /// When the link stops working.
     pub expires_at: DateTime,

@@ -2295,7 +2295,7 @@ export interface components {
         AssetLink: {
             /** @description When the link stops working. */
             expiresAt: components["schemas"]["DateTime"];
-            /** @description The path, which is valid on every node. Whoever has it can read the file. */
+            /** @description The path, which is valid on every node. Any client with it can read the file. */
             url: string;
         };
         /** @description An uploaded file that a message refers to. */

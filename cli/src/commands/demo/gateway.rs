@@ -160,7 +160,7 @@ async fn read_head(browser: &mut BufReader<TcpStream>) -> io::Result<String> {
     Ok(head)
 }
 
-/// Makes the node close the connection after its response, so that every request is routed anew.
+/// Makes the node close the connection after its response, so that the gateway routes each request.
 /// A WebSocket handshake is left as it is.
 fn without_keep_alive(head: &str) -> String {
     let is_header = |line: &str, name: &str| {
