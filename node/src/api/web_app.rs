@@ -5,7 +5,6 @@
 //! nodes. There is no fallback to `index.html` for unknown paths, because the application routes by
 //! URL fragment.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -29,10 +28,9 @@ const CACHE_FOREVER: &str = "public, max-age=31536000, immutable";
 /// Revalidate on every use; an unchanged file costs only a 304.
 const CACHE_REVALIDATE: &str = "no-cache";
 
-/// The content security policy. Node addresses are appended to its final `connect-src` directive.
+/// The directives of the content security policy that do not name the cluster's nodes.
 const BASE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; \
-    media-src 'self' blob:; manifest-src 'self'; worker-src 'self'; base-uri 'none'; form-action 'none'; \
-    frame-ancestors 'none'; connect-src 'self'";
+    manifest-src 'self'; worker-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 struct StaticFile {
     name: &'static str,
@@ -87,16 +85,18 @@ impl StaticFile {
     }
 }
 
-/// Builds a content security policy that allows connections to every node of the cluster.
+/// Builds a content security policy that allows connections to every node of the cluster, and
+/// streaming audio and video from it.
 fn content_security_policy(nodes: &[String]) -> String {
     // Addresses come from each node's own config, so skip any that could inject directives.
     let is_address = |node: &&String| {
         node.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".:-[]".contains(&byte))
     };
-    nodes.iter().filter(is_address).fold(BASE_POLICY.to_owned(), |mut policy, node| {
-        write!(policy, " https://{node} wss://{node}").expect("writing to a String cannot fail");
-        policy
-    })
+    let origins = |scheme: &str| -> String {
+        nodes.iter().filter(is_address).flat_map(|node| [" ", scheme, "://", node]).collect()
+    };
+    let (https, wss) = (origins("https"), origins("wss"));
+    format!("{BASE_POLICY}; media-src 'self' blob:{https}; connect-src 'self'{https}{wss}")
 }
 
 fn media_type(name: &str) -> &'static str {
@@ -208,9 +208,8 @@ mod tests {
     #[test]
     fn node_address_cannot_inject_policy_directives() {
         let nodes = ["a.example:1".to_owned(), "x; script-src *".to_owned()];
-        assert!(
-            content_security_policy(&nodes)
-                .ends_with("connect-src 'self' https://a.example:1 wss://a.example:1")
-        );
+        let expected = "; media-src 'self' blob: https://a.example:1; \
+            connect-src 'self' https://a.example:1 wss://a.example:1";
+        assert_eq!(content_security_policy(&nodes), format!("{BASE_POLICY}{expected}"));
     }
 }
