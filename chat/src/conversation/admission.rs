@@ -23,10 +23,10 @@ use crate::slot::ConversationId;
 pub struct Departure {
     /// The user left, so other users cannot add them.
     pub left: bool,
-    /// The change in which another member removed them; 0 if none did. Invitations from before it
-    /// do not admit them. In a channel it is a membership epoch.
+    /// The group's [invitation epoch](crate::ConversationHead::invitation_epoch) just after another
+    /// member removed them; 0 if none did. Invitations from before it do not admit them.
     pub removed: ChangeNumber,
-    /// Nothing admits the user.
+    /// The user is banned: they can neither be added nor join by invitation.
     pub banned: bool,
 }
 
@@ -36,7 +36,8 @@ impl Departure {
         Self { left, removed: if left { ChangeNumber(0) } else { number }, banned: false }
     }
 
-    /// Checks that the user may be added, by another user or else by the application's backend.
+    /// Checks that the user may be added. `by_user` is true if another user adds them, and false if
+    /// the application's backend does or they accept an invitation.
     ///
     /// # Errors
     /// `Banned` or `LeftGroup`.
@@ -74,7 +75,8 @@ impl Conversation {
         if self.head.deleted {
             return Err(Refusal::NoSuchConversation);
         }
-        // A revocation is forgotten at this time, so the proposer's own check is not enough.
+        // A revocation is dropped once its invitation expires. The proposer has checked the expiry
+        // too, but earlier and by its own clock.
         if invitation.expires_at <= at {
             return Err(Refusal::InvitationExpired);
         }

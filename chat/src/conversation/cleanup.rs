@@ -29,13 +29,14 @@ pub enum CleanupCommand {
         /// The message to delete.
         seq: Seq,
     },
-    /// Removes a user's reaction from a message, and blanks a change in which they reacted to it.
+    /// Removes a user's reaction from a message, and erases its text from the change log entry
+    /// `change`.
     EraseReaction {
         /// The user who reacted.
         user: UserId,
         /// The message reacted to.
         seq: Seq,
-        /// The change to blank.
+        /// The change that recorded the reaction.
         change: ChangeNumber,
     },
     /// Closes a direct conversation for good, because one of its users was deleted.
@@ -53,7 +54,8 @@ pub enum CleanupCommand {
         /// At most [`CHANNEL_BATCH_MAX`](crate::limits::CHANNEL_BATCH_MAX) former members.
         members: BTreeSet<UserId>,
     },
-    /// Folds the rows of a device without a session into its user's [`UserRecord`].
+    /// Deletes the [`Cursor`] and [`Producer`] rows of a device without a session, after merging
+    /// their positions and message count into its user's [`UserRecord`].
     ///
     /// Refused ([`Refusal::NotAllowed`]) if the rows differ from those given, so that a delayed
     /// command cannot remove what a later session with the same device id has written.
@@ -82,19 +84,19 @@ impl CleanupCommand {
     }
 }
 
-/// What a conversation keeps of all the ended devices of one user, and whatever else about the user
-/// outlives their devices. It outlives the membership too.
+/// A conversation's state for one user that belongs to no current device: mainly the merged cursors
+/// and message counts of their ended (signed-out) devices. It stays after the user has left.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRecord {
-    /// The furthest positions of their cursors.
+    /// The highest delivered and read positions of the ended devices.
     pub progress: UserProgress,
-    /// The number of messages that they sent.
+    /// The number of messages that the ended devices sent.
     pub sent: u64,
     /// None of those messages has a higher seq.
     pub sent_up_to: Seq,
     /// The user was deleted, which closes the conversation. Only set in a direct conversation.
     pub user_deleted: bool,
-    /// The messages that the user confirmed as unreadable, on any device.
+    /// The messages that the user marked as read but could not decrypt, on any device.
     pub unreadable: UserUnreadable,
 }
 
@@ -102,13 +104,13 @@ impl Conversation {
     /// Returns the number of messages that `user` has ever sent here, from any device.
     pub fn sent_by(&self, user: &UserId) -> u64 {
         let own = self.producers.values().filter(|producer| producer.user == *user);
-        let ended = self.user_records.get(user).map_or(0, |ended| ended.sent);
+        let ended = self.user_records.get(user).map_or(0, |record| record.sent);
         ended + own.map(|producer| producer.last_order.0).sum::<u64>()
     }
 
     /// Returns whether this is a direct conversation that was closed because `user` was deleted.
     pub fn is_closed_for(&self, user: &UserId) -> bool {
-        self.user_records.get(user).is_some_and(|ended| ended.user_deleted)
+        self.user_records.get(user).is_some_and(|record| record.user_deleted)
     }
 
     /// Returns the command that removes each device of `user` that has a cursor or a producer.
@@ -193,7 +195,7 @@ fn delete_message(
     if let Some(duplicate) = changes::earlier_deletion(conversation, target) {
         return duplicate;
     }
-    // Devices that were offline need every handshake to catch up.
+    // Devices that were offline need every MLS handshake to catch up.
     if message.body.handshake().is_some() {
         return refused(Refusal::NotAllowed);
     }
@@ -220,15 +222,15 @@ fn remove_device(
 ) -> ApplyResult {
     let before = (conversation.user_progress(&user), conversation.floors());
     let mut writes = WriteSet::default();
-    let ended = conversation.user_records.entry(user.clone()).or_default();
+    let record = conversation.user_records.entry(user.clone()).or_default();
     if let Some(cursor) = cursor {
-        ended.progress.include(&cursor);
+        record.progress.include(&cursor);
         conversation.cursors.remove(&device);
         writes.cursor = Some(device);
     }
     if let Some(producer) = producer {
-        ended.sent += producer.last_order.0;
-        ended.sent_up_to = conversation.head.last_seq;
+        record.sent += producer.last_order.0;
+        record.sent_up_to = conversation.head.last_seq;
         conversation.producers.remove(&device);
         writes.producer = Some(device);
     }

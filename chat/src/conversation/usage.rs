@@ -1,9 +1,10 @@
 //! Counts the bytes that each user stores in a conversation, for their storage quota (decision 0065).
 //!
-//! The figure is exact. It is reported to the user's shard through the outbox, but only once it has
-//! moved by a step, so most messages cause no report. A message costs no extra row either: it saves
-//! the figure in its device's [`Producer`](super::Producer), which is rewritten anyway. Every other
-//! command saves it in the user's usage row. Loading takes the newest copy.
+//! The count is exact. It is reported to the user's shard through the outbox, but only once it has
+//! changed by at least [`USAGE_STEP_BYTES_MIN`], so most messages cause no report. A message writes
+//! no extra row either: it saves the count in its device's [`Producer`](super::Producer), which is
+//! rewritten anyway. Every other command saves it in the user's usage row. Loading takes the newest
+//! copy.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,22 +25,24 @@ use crate::slot::ConversationId;
 pub struct UsageReport {
     /// The bytes charged to the user.
     pub bytes: u64,
-    /// When the figure last changed. Strictly increasing, so it serves as a version; unlike a
-    /// counter, it also does after a restore has rolled the conversation back.
+    /// When `bytes` last changed. It serves as a version: it increases strictly and, unlike a
+    /// counter, does not repeat after a restore has rolled the conversation back.
     pub changed_at: Timestamp,
 }
 
 /// One user's storage usage in a conversation, and how much of it their shard knows of.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// The current figure.
+    /// The current byte count.
     pub current: UsageReport,
     /// The bytes in the last report to the user's shard.
     pub reported: u64,
 }
 
 impl Usage {
-    /// A decrease always uses the smallest step, so that a user who deletes can soon write again.
+    /// Returns whether the count has changed enough since the last report. The threshold for an
+    /// increase is a sixteenth of the reported bytes, within bounds. That for a decrease is always
+    /// the lower bound, so that a user who deletes can soon write again.
     fn is_report_due(&self) -> bool {
         match self.current.bytes.checked_sub(self.reported) {
             Some(up) => {
@@ -137,7 +140,7 @@ fn erasable_bytes(stored: &MessageWithOverlay) -> u64 {
     content_bytes(&stored.message.body) + stored.overlay.edit_bytes
 }
 
-/// A deletion is free: there is at most one per message, and it must never raise the figure.
+/// A deletion is free: there is at most one per message, and it must never raise the usage.
 fn change_bytes(kind: &ChangeKind) -> u64 {
     match kind {
         ChangeKind::Deleted { .. } => 0,

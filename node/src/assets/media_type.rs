@@ -31,20 +31,22 @@ pub(super) fn validate(media_type: &str) -> Result<(), Problem> {
 /// Returns `declared`, unless the first bytes of the content contradict it.
 pub(super) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
     let essence = essence_of(declared);
-    if !is_media(&essence) || infer::is_mime(head, &essence) {
+    if !is_image_audio_or_video(&essence) || infer::is_mime(head, &essence) {
         return declared;
     }
-    let (is_known, is_image) = (infer::is_mime_supported(&essence), essence.starts_with("image/"));
+    let (is_detectable, is_image) =
+        (infer::is_mime_supported(&essence), essence.starts_with("image/"));
     match infer::get(head).map(|found| found.mime_type()) {
         Some(found @ ("image/jpeg" | "image/png" | "image/gif" | "image/webp")) => found,
-        Some(found) if is_media(found) => {
+        Some(found) if is_image_audio_or_video(found) => {
             // `infer` has one name per container: it reports `audio/webm` as `video/webm`.
-            let may_be_alias = !is_known && is_image == found.starts_with("image/");
+            let may_be_alias = !is_detectable && is_image == found.starts_with("image/");
             if may_be_alias { declared } else { found }
         }
+        // Content such as HTML or a program must not be served inline as the declared type.
         Some(_) if is_safe_inline(declared) => DEFAULT_MEDIA_TYPE,
         // Audio and video have valid variants that `infer` does not recognize.
-        None if is_known && is_image => DEFAULT_MEDIA_TYPE,
+        None if is_detectable && is_image => DEFAULT_MEDIA_TYPE,
         _ => declared,
     }
 }
@@ -54,17 +56,18 @@ pub(super) fn resolve<'a>(declared: &'a str, head: &[u8]) -> &'a str {
 pub(crate) fn is_safe_inline(media_type: &str) -> bool {
     let essence = essence_of(media_type);
     // Browsers use the last type of a list such as `image/png;,text/html`.
-    is_media(&essence)
+    is_image_audio_or_video(&essence)
         && !essence.contains("xml")
         && !essence.contains("/vnd.")
         && media_type.matches('/').count() == 1
 }
 
-fn is_media(essence: &str) -> bool {
+fn is_image_audio_or_video(essence: &str) -> bool {
     matches!(essence.split_once('/'), Some(("image" | "audio" | "video", _)))
 }
 
-/// Returns the type without its parameters, in lower case.
+/// Returns the type without its parameters, in lower case: its "essence" in the WHATWG MIME
+/// Sniffing standard.
 fn essence_of(media_type: &str) -> String {
     media_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
 }

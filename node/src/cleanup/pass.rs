@@ -1,5 +1,5 @@
-//! One pass over everything that a user's deletion, ended devices or former key backups have
-//! left to do.
+//! One cleanup pass for one user. It removes a deleted user from their conversations, or else the
+//! rows of the user's ended (signed-out) devices. It then deletes discarded key backups.
 
 use std::pin::pin;
 
@@ -34,11 +34,11 @@ const CHANGES_PER_PAGE: usize = 128;
 /// What a pass does in one conversation.
 #[derive(Clone, Copy)]
 enum Step {
-    /// Ends a deleted user's membership, after which nothing of theirs is accepted.
-    Close,
+    /// Ends a deleted user's membership, after which the conversation refuses their commands.
+    EndMembership,
     /// Removes a deleted user's devices and, if `erase` is set, their messages and reactions.
-    Clear { erase: bool },
-    /// Removes the devices of a remaining user that ended up to this time.
+    RemoveData { erase: bool },
+    /// Removes the devices whose sessions ended up to this time, for a user who is not deleted.
     RemoveDevices { ended_up_to: Timestamp },
 }
 
@@ -83,21 +83,22 @@ pub(crate) fn register_queries(server: &QueryServer) {
 pub(super) fn is_due(cleanup: &Cleanup, now: Timestamp) -> bool {
     cleanup.finished < cleanup.requested
         || cleanup.ended.len() >= ENDED_DEVICES_MAX
-        || cleanup.ended.values().any(|at| *at <= grace_start(now))
+        || cleanup.ended.values().any(|at| *at <= grace_cutoff(now))
 }
 
-fn grace_start(now: Timestamp) -> Timestamp {
+/// Returns the latest time at which a session can have ended if its [`GRACE_MS`] is over at `now`.
+fn grace_cutoff(now: Timestamp) -> Timestamp {
     Timestamp(now.0.saturating_sub(GRACE_MS))
 }
 
 impl CleanupWorker {
     /// Does all pending work of `user`, and records that in their shard.
     pub(super) async fn clean_up(&self, user: &UserId) -> Result<(), Problem> {
-        let ended_up_to = grace_start(self.clock.now());
+        let ended_up_to = grace_cutoff(self.clock.now());
         let Account { state, cleanup, .. } = self.current_account(user).await?;
         if state == AccountState::Deleted {
-            self.for_each_conversation(user, Step::Close).await?;
-            self.for_each_conversation(user, Step::Clear { erase: cleanup.erase }).await?;
+            self.for_each_conversation(user, Step::EndMembership).await?;
+            self.for_each_conversation(user, Step::RemoveData { erase: cleanup.erase }).await?;
             self.unmute_all(user).await?;
             self.assets.delete_uploads(user, cleanup.erase).await?;
         } else {
@@ -156,7 +157,7 @@ impl CleanupWorker {
         Ok(())
     }
 
-    /// Clears the mute flags that remain on a deleted user's list.
+    /// Clears the mute flags that remain in a deleted user's conversation list.
     async fn unmute_all(&self, user: &UserId) -> Result<(), Problem> {
         let mut links = self.read_user_rows(user, |shard| shard.links(user))?;
         links.retain(|(_, link)| link.muted);
@@ -185,8 +186,8 @@ impl CleanupWorker {
         let participation = Participation::read(&self.shards, id, user).await?;
         let Some(participation) = participation else { return Ok(()) };
         match step {
-            Step::Close => self.close(user, id, &participation).await,
-            Step::Clear { erase } => {
+            Step::EndMembership => self.end_membership(user, id, &participation).await,
+            Step::RemoveData { erase } => {
                 if erase {
                     self.erase_messages(user, id, &participation).await?;
                     self.erase_reactions(user, id).await?;
@@ -202,7 +203,7 @@ impl CleanupWorker {
         }
     }
 
-    async fn close(
+    async fn end_membership(
         &self,
         user: &UserId,
         id: ConversationId,
@@ -270,8 +271,9 @@ impl CleanupWorker {
         if removals.is_empty() {
             return Ok(());
         }
-        // The sessions must be at least as new as the rows, or a new device would look ended. They
-        // are read before the list of ended devices, to which they move.
+        // Check again after a read barrier: on a stale replica, a new device would look ended. Read
+        // the sessions before the list of ended devices, so that a device whose session ends in
+        // between is found in one of them.
         self.linearize(user).await?;
         self.retain_sessionless(user, &mut removals)?;
         let account = self.read_user_rows(user, |shard| shard.user(user))?;
@@ -280,7 +282,8 @@ impl CleanupWorker {
         self.propose_all(id, removals.into_iter().map(|(_, removal)| removal).collect()).await
     }
 
-    /// Drops the removals of devices that have a session or need none.
+    /// Keeps only the removals of devices without a session. The backend's device never has one, and
+    /// is not removed.
     fn retain_sessionless(
         &self,
         user: &UserId,

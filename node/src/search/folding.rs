@@ -61,8 +61,9 @@ fn fold_grapheme(grapheme: &str, folded: &mut String) {
 
 /// Whether `ch` is an accent, a decoration or invisible.
 fn is_ignored(ch: char) -> bool {
-    // UAX #44, section 5.7.4: overlays, nuktas, the vowel points of Hebrew, Arabic and Syriac, and
-    // accents. In Southeast Asian scripts, these classes hold tone marks and vowels instead.
+    // Canonical combining classes (UAX #44, section 5.7.4): overlays (1), nuktas (7), the vowel
+    // points of Hebrew, Arabic and Syriac (10 to 36), and accents (from 200). In Southeast Asian
+    // scripts (`ComplexContext`), these classes hold tone marks and vowels instead.
     let is_accent = matches!(CanonicalCombiningClassMap::new().get_u8(ch), 1 | 7 | 10..=36 | 200..)
         && LineBreak::for_char(ch) != LineBreak::ComplexContext;
     is_accent

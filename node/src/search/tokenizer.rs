@@ -88,6 +88,7 @@ fn fold_message(text: &str) -> String {
     }
 }
 
+/// Returns each token and each bigram of `folded`, followed by a space: `東京` gives `東 東京 京 `.
 fn join_terms(folded: &str) -> String {
     let mut joined = String::with_capacity(folded.len() + 1);
     for word in split_words(folded) {
@@ -104,8 +105,9 @@ fn join_terms(folded: &str) -> String {
     joined
 }
 
-/// Returns the tokens with a space around each, and a second space between words. The second space
-/// is omitted where writers disagree about it, as in `3 月` and `3月`.
+/// Returns the tokens with a space around each, so that a substring search matches whole tokens. A
+/// second space between words keeps a match from spanning two of them. It is omitted between a
+/// script with spaces and one without, where people write both `3 月` and `3月`.
 fn join_tokens(folded: &str) -> String {
     let (mut joined, mut was_unspaced) = (String::from(" "), None);
     for (position, token) in split_words(folded).flat_map(|word| split_tokens(word).enumerate()) {

@@ -91,7 +91,7 @@ impl HookClient {
 
     async fn request(&self, hook: &BeforeSendHook, call: &HookCall) -> Result<HookVerdict, String> {
         let body = serde_json::to_string(call).map_err(|error| error.to_string())?;
-        // A client's retry repeats the id, and other content never does.
+        // The id is a hash of the body, so the hook sees the same id when a client retries.
         let id = format!("msg_{}", hex::encode(digest(&SHA256, body.as_bytes())));
         let request = signed_request((&hook.url, &hook.secret), id, self.clock.now(), body);
         let response = self.http.send_pooled(request).await.map_err(|error| error.to_string())?;

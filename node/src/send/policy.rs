@@ -47,7 +47,7 @@ impl Policies {
         Self { settings, shards, profiles, usage: Mutex::default() }
     }
 
-    /// Returns the storage quota that binds `caller`, in bytes.
+    /// Returns the storage quota that applies to `caller`, in bytes.
     pub(crate) fn quota_bytes(&self, caller: &Identity) -> u64 {
         if caller.is_backend() { u64::MAX } else { (self.settings)().storage_quota_bytes }
     }
@@ -139,7 +139,9 @@ impl Policies {
             Box::pin(self.check_direct(settings.start_direct, user, receiver)).await?;
         }
         let (cost, limit) = (ROW_OVERHEAD_BYTES + content as u64, settings.storage_quota_bytes);
-        if self.admit_from_cache(user, cost, limit)
+        // Try the cached estimates before reading a row. `profiles` has one only for a user whose
+        // shard is on other nodes.
+        if self.try_charge_estimate(user, cost, limit)
             || is_backend()
             || self.profiles.charge(user, cost, limit)
             || Box::pin(self.removes_reaction(proposal)).await?
@@ -152,7 +154,7 @@ impl Policies {
     }
 
     /// Adds `cost` to the user's estimate, if there is one and it is below `limit`.
-    fn admit_from_cache(&self, user: &UserId, cost: u64, limit: u64) -> bool {
+    fn try_charge_estimate(&self, user: &UserId, cost: u64, limit: u64) -> bool {
         let (now, mut cache) = (Instant::now(), self.usage.lock());
         if cache.cleared_at.is_none_or(|at| now >= at + USAGE_CACHE_TTL) {
             *cache = UsageCache { cleared_at: Some(now), estimates: BTreeMap::new() };
@@ -161,7 +163,8 @@ impl Policies {
         estimate.map(|estimate| *estimate = estimate.saturating_add(cost)).is_some()
     }
 
-    /// Returns the user's usage if it is below `limit`. Only a refusal is linearizable.
+    /// Returns the user's usage if it is below `limit`. The first read may be stale, so a
+    /// linearizable read confirms the usage before a refusal.
     async fn require_space(&self, user: &UserId, limit: u64) -> Result<u64, Problem> {
         let mut used = self.shards.storage(user).await?.total();
         if used >= limit {
@@ -171,8 +174,8 @@ impl Policies {
         if used < limit { Ok(used) } else { Err(Refusal::QuotaExceeded { limit }.into()) }
     }
 
-    /// Taking back a reaction counts as deleting. Removing one that is not there still stores a
-    /// change, so it does not.
+    /// Returns whether the proposal removes an existing reaction, which like a deletion is allowed
+    /// over the quota. Removing one that does not exist would only store another change.
     async fn removes_reaction(&self, proposal: &Proposal) -> Result<bool, Problem> {
         let Command::Change(change) = &proposal.command else { return Ok(false) };
         if !matches!(&change.op, MessageOp::React(reaction) if reaction.is_empty()) {
@@ -218,9 +221,9 @@ impl Policies {
     async fn share_group(&self, one: &UserId, other: &UserId) -> Result<bool, Problem> {
         let (ones, others) = try_join(self.groups_of(one), self.groups_of(other)).await?;
         let shared: Vec<ConversationId> = ones.intersection(&others).copied().collect();
-        // A list may still name a group that its user has left.
+        // A conversation list may still name a group that its user has left.
         let read = AreBothMembers(one.clone(), other.clone());
-        // The first one usually decides, so the other groups' shards are not needed.
+        // The first group usually decides, so the other groups' shards are not needed.
         let (first, rest) = shared.split_at(shared.len().min(1));
         // A shard that does not answer is an error only if no other has a shared group.
         let mut result = Ok(false);

@@ -1,5 +1,6 @@
 //! Per-conversation queues of the messages and changes that wait behind one whose approval is
-//! pending: a call of the before-send hook, or a grant of its attachments.
+//! pending: a call of the before-send hook, or granting the conversation access to its
+//! attachments.
 //!
 //! This preserves send order without affecting other conversations. Queued proposals are
 //! unanswered, so the session's in-flight limits bound the queues.
@@ -23,7 +24,8 @@ pub(super) struct QueuedProposal {
 pub(super) struct ApprovalQueues(BTreeMap<ConversationId, VecDeque<QueuedProposal>>);
 
 impl ApprovalQueues {
-    /// Returns the proposal if it may proceed, and otherwise queues it. Confirmations never wait.
+    /// Returns the proposal if it may proceed, and otherwise queues it. Only messages and changes
+    /// wait; delivery and read confirmations do not.
     pub(super) fn admit(&mut self, queued: QueuedProposal) -> Option<QueuedProposal> {
         let is_ordered = matches!(queued.proposal.command, Command::Send(_) | Command::Change(_));
         match self.0.get_mut(&queued.proposal.conversation).filter(|_| is_ordered) {

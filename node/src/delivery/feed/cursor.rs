@@ -1,8 +1,8 @@
 //! A position in the event feed, and its text form.
 //!
-//! The text is base64url of a history id (8 bytes), a group and an event number for each shard
-//! (varints), and a checksum (8 bytes). The checksum catches a cursor that was cut off or edited.
-//! It is not a signature, because a caller may read any position.
+//! The text is base64url of a history id (8 bytes), a Raft group id and an event number for each
+//! shard (varints), and a checksum (8 bytes). The checksum catches a cursor that was cut off or
+//! edited. It is not a signature, because a caller may read any position.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,8 @@ use crate::shard::state::ShardFeed;
 /// How far a consumer has read each shard's feed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FeedCursor {
-    /// Identifies the cluster and its history epoch. Event numbers are reused in another one.
+    /// Identifies the cluster and its history epoch. A restore or recovery starts a new epoch,
+    /// in which the same event numbers can mean other events.
     history: [u8; 8],
     /// The number of the last event read. A shard that is missing, such as one that was split off
     /// since, is at 0.
@@ -78,7 +79,8 @@ impl FeedCursor {
         }
     }
 
-    /// Checks the positions against up-to-date `feeds`, which are all there are if `is_complete`.
+    /// Checks the positions against up-to-date `feeds`. `is_complete` says that no shard is missing
+    /// from them.
     pub(super) fn check_positions(
         &self,
         feeds: &[ShardFeed],

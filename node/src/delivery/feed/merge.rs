@@ -1,4 +1,8 @@
 //! Merges the feeds of the shards, oldest event first, so that a busy shard cannot starve another.
+//!
+//! A split moves slots from a parent shard to a new child. To keep each conversation's events in
+//! order, the child's feed is read only after the parent's events from before the split. `feeds`
+//! may lack a shard that did not answer in time; the others are merged without it.
 
 use std::collections::VecDeque;
 
@@ -19,7 +23,8 @@ const REMOTE_ROWS_MAX: usize = 512;
 /// Most events per scan, which bounds a response.
 const SCAN_EVENTS_MAX: u64 = 4096;
 
-/// Reads the first of the events numbered `after + 1 ..= end` of the shard `group`, which has `slot`.
+/// Reads the events numbered `after + 1 ..= end` of the shard `group`, or as many as fit in one
+/// scan. `slot` is any slot of that shard, and only routes the query.
 #[derive(Serialize, Deserialize)]
 pub(super) struct ReadEvents {
     slot: u16,
@@ -65,14 +70,15 @@ struct ShardStream<'a> {
     position: u64,
     /// The number of the last event that may be taken.
     end: u64,
-    /// Whether events may be taken yet. They wait for the parent's events from before the split.
-    is_open: bool,
+    /// Whether the parent shard's events from before the split have all been taken, or there is no
+    /// parent. Until then, this shard's events are held back.
+    is_unblocked: bool,
     buffer: VecDeque<NumberedEvent>,
 }
 
 impl ShardStream<'_> {
     fn needs_events(&self) -> bool {
-        self.is_open && self.buffer.is_empty() && self.position < self.end
+        self.is_unblocked && self.buffer.is_empty() && self.position < self.end
     }
 
     /// Reads ahead, but no further than a page with room for `limit` more events can use.
@@ -99,10 +105,10 @@ pub(super) async fn next_events(
     for feed in feeds {
         let until = query.until.map_or(u64::MAX, |until| until.position(feed.group));
         let (position, end) = (query.after.position(feed.group), feed.bounds.last.min(until));
-        let is_open = position > 0 || feed.bounds.parent.is_none();
-        streams.push(ShardStream { feed, position, end, is_open, buffer: VecDeque::new() });
+        let is_unblocked = position > 0 || feed.bounds.parent.is_none();
+        streams.push(ShardStream { feed, position, end, is_unblocked, buffer: VecDeque::new() });
     }
-    // An event from before a split may refer to rows of a shard that was left out.
+    // An event from before a split may refer to rows of a shard that is missing from `feeds`.
     let is_complete = covers_all_slots(feeds);
     let is_readable = |next: &NumberedEvent| {
         is_complete || {
@@ -115,7 +121,8 @@ pub(super) async fn next_events(
         for index in 0..streams.len() {
             // A parent has a lower id than its children, so it comes first.
             let (earlier, rest) = streams.split_at_mut(index);
-            rest[0].is_open = rest[0].is_open || has_passed_split(earlier, rest[0].feed, query);
+            rest[0].is_unblocked =
+                rest[0].is_unblocked || has_passed_split(earlier, rest[0].feed, query);
         }
         let mut fills = Vec::new();
         for stream in &mut streams {
@@ -142,8 +149,9 @@ fn has_passed_split(streams: &[ShardStream<'_>], child: &ShardFeed, query: &Page
         return false;
     }
     match streams.iter().find(|stream| stream.feed.group == parent) {
-        Some(stream) => stream.is_open && stream.position >= split_after,
-        // The parent was left out. A position above 0 shows that it had been opened.
+        Some(stream) => stream.is_unblocked && stream.position >= split_after,
+        // The parent is missing from `feeds`, so use the cursor. A position above 0 also shows that
+        // the parent no longer waited for its own parent.
         None => query.after.position(parent) >= split_after.max(1),
     }
 }

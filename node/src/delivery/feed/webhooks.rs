@@ -28,11 +28,12 @@ use crate::runtime::clock::{Clock, Entropy};
 
 /// How often to look for new webhooks and for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Shortest time between two log entries of one webhook. A new leader repeats about this much.
+/// Shortest time between two saves of a webhook's progress to the Raft log, unless a request
+/// failed. A new leader sends the events of about this much time again.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most events in one request.
 const BATCH_EVENTS_MAX: usize = 1000;
-/// A batch ends with the event that makes it this long.
+/// Soft size limit of a batch: the event that reaches it is the last one.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The delay after the first failure, and the longest one.
 const RETRY_DELAY_MS: RangeInclusive<u64> = 500..=30_000;
@@ -67,7 +68,7 @@ impl WebhookSender {
                     Err(_) => {}
                 }
             }
-            for id in self.own_webhooks().into_keys().filter(|id| running.insert(*id)) {
+            for id in self.assigned_webhooks().into_keys().filter(|id| running.insert(*id)) {
                 let sender = self.clone();
                 tasks.spawn(async move {
                     if let Err(problem) = sender.deliver(id).await {
@@ -80,7 +81,7 @@ impl WebhookSender {
     }
 
     /// Returns the webhooks to which this node should deliver.
-    fn own_webhooks(&self) -> chat::Webhooks {
+    fn assigned_webhooks(&self) -> chat::Webhooks {
         let shard = self.feed.shards.held(WEBHOOK_SLOT).filter(|_| (self.is_leader)(WEBHOOK_SLOT));
         let Some(shard) = shard else { return chat::Webhooks::new() };
         shard.reader().webhooks().unwrap_or_else(|error| {
@@ -100,11 +101,11 @@ impl WebhookSender {
             cursor: FeedCursor::parse(&webhook.progress.cursor)?,
             saved: (webhook.progress.clone(), Instant::now()),
             webhook,
-            retry_until: None,
+            failed_batch_end: None,
             failures: 0,
             bytes_max: BATCH_BYTES_MAX,
         };
-        while delivery.is_current() {
+        while delivery.is_still_assigned() {
             delivery.step().await?;
         }
         Ok(())
@@ -120,23 +121,24 @@ struct Delivery<'a> {
     /// The progress that was last replicated, and when that was last tried.
     saved: (WebhookProgress, Instant),
     /// The end of the batch that failed, so that a retry has the same events and id.
-    retry_until: Option<FeedCursor>,
+    failed_batch_end: Option<FeedCursor>,
     /// Failures since the last success.
     failures: u32,
-    /// A batch ends with the event that makes it this long; see [`reduced_batch_bytes`].
+    /// Starts at [`BATCH_BYTES_MAX`] and shrinks after a 413; see [`reduced_batch_bytes`].
     bytes_max: usize,
 }
 
 impl Delivery<'_> {
-    fn is_current(&self) -> bool {
-        self.sender.own_webhooks().contains_key(&self.id)
+    /// Returns whether the webhook still exists and this node still leads its shard.
+    fn is_still_assigned(&self) -> bool {
+        self.sender.assigned_webhooks().contains_key(&self.id)
     }
 
     /// Makes one attempt at the next batch, if one turns up within [`SAVE_INTERVAL`].
     async fn step(&mut self) -> Result<(), Problem> {
         let query = PageQuery {
             after: &self.cursor,
-            until: self.retry_until.as_ref(),
+            until: self.failed_batch_end.as_ref(),
             types: &self.webhook.types,
             limit: BATCH_EVENTS_MAX,
             bytes_max: self.bytes_max,
@@ -144,11 +146,13 @@ impl Delivery<'_> {
         let mut delay = None;
         match self.sender.feed.next_page(&query, sleep(SAVE_INTERVAL)).await {
             Ok(page) if page.count == 0 => self.advance(page.cursor),
-            Ok(page) if self.is_current() => delay = self.post(page).await,
+            Ok(page) if self.is_still_assigned() => delay = self.post(page).await,
             Ok(_) => return Ok(()),
-            // The rest of the failed batch may be in the shard without a leader. Do not let it hold
-            // up the others.
-            Err(problem) if problem.code == ProblemCode::Unavailable => self.retry_until = None,
+            // The rest of the failed batch may be in a shard that is unavailable. Start a new batch,
+            // so that the events of the other shards are still delivered.
+            Err(problem) if problem.code == ProblemCode::Unavailable => {
+                self.failed_batch_end = None;
+            }
             Err(problem) if problem.code == ProblemCode::CursorExpired => {
                 self.advance(self.sender.feed.nearest(&self.cursor).await?);
                 self.webhook.progress.lost_at = Some(self.sender.clock.now());
@@ -167,7 +171,7 @@ impl Delivery<'_> {
 
     fn advance(&mut self, cursor: FeedCursor) {
         self.webhook.progress.cursor = cursor.to_string();
-        (self.cursor, self.retry_until) = (cursor, None);
+        (self.cursor, self.failed_batch_end) = (cursor, None);
     }
 
     /// Posts a batch. If that fails, returns how long to wait before the next attempt.
@@ -202,7 +206,7 @@ impl Delivery<'_> {
         }
         self.webhook.progress.failure = Some((clock.now(), reason));
         self.failures = self.failures.saturating_add(1);
-        self.retry_until = (!is_too_large).then_some(page.cursor);
+        self.failed_batch_end = (!is_too_large).then_some(page.cursor);
         if is_too_large {
             self.bytes_max = reduced_batch_bytes(self.bytes_max, page.count, bytes);
         }

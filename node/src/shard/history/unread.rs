@@ -2,7 +2,7 @@
 //! delivered to them.
 //!
 //! Unread messages are those after the read cursor, except the user's own. Messages are not indexed
-//! by sender, so a user's own are counted directly when the range is short, and derived from each
+//! by sender, so a user's own are own_scanned directly when the range is short, and derived from each
 //! device's send counter when it is long. Deleted messages do not count either, nor do
 //! handshakes and silent messages among the newest [`SCAN_MAX`] messages.
 
@@ -18,11 +18,13 @@ const SCAN_MAX: usize = 1000;
 /// Number of older messages with edits, deletions or reactions after which the search for
 /// deletions stops, which bounds the cost of one count.
 const OVERLAYS_MAX: usize = 10_000;
-/// Maximum number of messages scanned for those of the user's ended devices, which have no counters.
+/// Maximum number of messages scanned for those of the user's ended (signed-out) devices, which no
+/// longer have a send counter each.
 const ENDED_SCAN_MAX: u64 = 10_000;
 
 /// Returns how many messages from other users `user` has not read, or 0 for a non-member. `view`
-/// must have been read for `user`. A long count loads the whole conversation.
+/// must have been read for `user`. With [`SCAN_MAX`] or more messages after the read cursor, this
+/// loads the state of all members and devices.
 ///
 /// # Errors
 /// On a storage error.
@@ -51,7 +53,7 @@ pub(crate) fn unread_count_with_devices(
     let read_up_to = view.user_progress(user).read.max(Seq(visible_from.0 - 1));
     let last = view.head.last_seq;
     if last.0 - read_up_to.0 >= SCAN_MAX as u64 {
-        return long_unread_count(replica, id, user, devices);
+        return unread_count_from_counters(replica, id, user, devices);
     }
     // Later messages are not part of `view` as it was read.
     let unread = newest_messages(replica, id, read_up_to, last.next())?;
@@ -64,8 +66,9 @@ fn is_countable(message: &Message) -> bool {
     message.has_content() && !message.body.is_silent()
 }
 
-/// Like [`unread_count`], for more messages than are scanned. It needs the devices' send counters.
-fn long_unread_count(
+/// Like [`unread_count`], for [`SCAN_MAX`] or more messages after the read cursor. Subtracts from
+/// their number the user's own messages and those that do not count.
+fn unread_count_from_counters(
     replica: &dyn Replica,
     id: ConversationId,
     user: &UserId,
@@ -80,18 +83,20 @@ fn long_unread_count(
     // Later messages are not part of `view` as it was read.
     let newest = newest_messages(replica, id, read_up_to, last.next())?;
     let own = count_own_after(replica, id, &counters, (user, read_up_to), &newest)?;
-    let empty = newest.iter().filter(|message| message.sender != *user && !is_countable(message));
+    let excluded =
+        newest.iter().filter(|message| message.sender != *user && !is_countable(message));
     let deleted_earlier = match newest.get(SCAN_MAX - 1) {
         Some(oldest) if view.head.last_change.0 > 0 => {
             count_deleted(replica, id, user, read_up_to, oldest.seq)?
         }
         _ => 0,
     };
-    Ok((last.0 - read_up_to.0).saturating_sub(own + empty.count() as u64 + deleted_earlier))
+    Ok((last.0 - read_up_to.0).saturating_sub(own + excluded.count() as u64 + deleted_earlier))
 }
 
-/// Counts the deleted messages of other users between `after` and `before`, both exclusive. Reads
-/// only overlays, which messages without changes do not have.
+/// Counts the deleted messages of other users between `after` and `before`, both exclusive. Scans
+/// [overlays](chat::Overlay), which exist only for messages with an edit, deletion or reaction, and
+/// then each deleted message for its sender.
 fn count_deleted(
     replica: &dyn Replica,
     id: ConversationId,
@@ -159,7 +164,7 @@ pub(crate) fn delivered_up_to(
 
 /// Returns how many messages after `cursor` are the user's own, given the `newest` of them.
 ///
-/// A short range is counted directly. For a long one, each device's counter at `cursor`, taken from
+/// A short range is own_scanned directly. For a long one, each device's counter at `cursor`, taken from
 /// its last message up to there, is subtracted from its current counter. A device with no message
 /// in the scanned range before `cursor` contributes only its messages among the newest ones, so the
 /// result may be slightly too low.
@@ -174,12 +179,14 @@ fn count_own_after(
         return Ok(newest.iter().filter(|message| message.sender == *user).count() as u64);
     }
     let ended_up_to = counters.ended.sent_up_to;
+    // Few messages precede the cursor, so count those and subtract them from the total.
     if cursor.0 < SCAN_MAX as u64 {
         return Ok(counters.total().saturating_sub(count_own(replica, id, user, Seq(0), cursor)?));
     }
-    // The counters only cover what was sent after the last device was removed.
+    // Ended devices have no counter of their own, so read the messages up to the last one that they
+    // may have sent, and use the counters from there on.
     let scan_end = ended_up_to.min(Seq(cursor.0 + ENDED_SCAN_MAX));
-    let counted = count_own(replica, id, user, cursor, scan_end)?;
+    let own_scanned = count_own(replica, id, user, cursor, scan_end)?;
     let cursor = cursor.max(ended_up_to);
     let before = self::newest_messages(replica, id, Seq(0), cursor.next())?;
     let sent = counters.last_orders.iter().map(|(device, last_order)| {
@@ -189,7 +196,7 @@ fn count_own_after(
         let by_counter = last.map_or(0, |last| last_order.0.saturating_sub(last.order.0));
         by_counter.max(newest.iter().filter(is_later).count() as u64)
     });
-    Ok(counted + sent.sum::<u64>())
+    Ok(own_scanned + sent.sum::<u64>())
 }
 
 /// Counts the messages of `user` after `after`, up to and including `up_to`, by reading them.

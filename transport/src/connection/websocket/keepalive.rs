@@ -2,10 +2,14 @@
 //! accept.
 //!
 //! The server pings after two fifths of the timeout without input and repeats at that interval.
-//! After the full timeout it reports the client as silent, and much later it gives up. A client
-//! pings after three fifths, so only if the server is late, and gives up after the timeout because
-//! it can use another node. Times come from the tokio clock, and an idle connection wakes once per
-//! ping.
+//! After the full timeout it reports the client as silent, so that presence shows it as offline. It
+//! closes the connection only after [`SERVER_GRACE_TIMEOUTS`] further timeouts, because the ping may
+//! be queued behind a large frame on a slow link.
+//!
+//! A client pings after three fifths, so only if the server is late. It closes the connection after
+//! one timeout, because it can use another node.
+//!
+//! Times come from the tokio clock, and an idle connection wakes once per ping.
 
 use std::{
     future::Future,
@@ -25,6 +29,7 @@ const PINGS_MAX: u32 = 64;
 /// the largest frame arrives at 22 kbit/s.
 const SERVER_GRACE_TIMEOUTS: u32 = 5;
 
+/// Called with `true` when the peer becomes silent, and with `false` when it sends data again.
 struct SilenceListener(Box<dyn Fn(bool) + Send>);
 
 impl std::fmt::Debug for SilenceListener {
