@@ -1,5 +1,5 @@
 //! One cleanup pass for one user. It removes a deleted user from their conversations, or else the
-//! rows of the user's ended (signed-out) devices. It then deletes discarded key backups.
+//! rows of the user's ended (signed-out) devices. It also deletes discarded key backups.
 
 use std::pin::pin;
 
@@ -9,7 +9,7 @@ use chat::{
     ConversationKind, DeviceId, KeyBackupCommand, Outcome, Refusal, Seq, Timestamp, UserCommand,
     UserId,
 };
-use futures::future::try_join_all;
+use futures::future::{join, try_join_all};
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
@@ -96,17 +96,34 @@ impl CleanupWorker {
     pub(super) async fn clean_up(&self, user: &UserId) -> Result<(), Problem> {
         let ended_up_to = grace_cutoff(self.clock.now());
         let Account { state, cleanup, .. } = self.current_account(user).await?;
-        if state == AccountState::Deleted {
-            self.for_each_conversation(user, Step::EndMembership).await?;
-            self.for_each_conversation(user, Step::RemoveData { erase: cleanup.erase }).await?;
-            self.unmute_all(user).await?;
-            self.assets.delete_uploads(user, cleanup.erase).await?;
-        } else {
-            self.for_each_conversation(user, Step::RemoveDevices { ended_up_to }).await?;
-        }
-        self.purge_key_backups(user, state).await?;
+        // A discarded backup no longer counts against the quota, so a failure in another shard must
+        // not stop its purge.
+        let (visited, purged) = join(
+            Box::pin(self.clean_up_content(user, state, cleanup.erase, ended_up_to)),
+            Box::pin(self.purge_key_backups(user, state)),
+        )
+        .await;
+        visited?;
+        purged?;
         let finish = UserCommand::FinishCleanup { requested: cleanup.requested, ended_up_to };
         require_accepted(&propose_to_user(self.shards.router(), user, &finish).await?.outcome)
+    }
+
+    /// Does the work in the conversations and uploads of `user`, which may be in any shard.
+    async fn clean_up_content(
+        &self,
+        user: &UserId,
+        state: AccountState,
+        erase: bool,
+        ended_up_to: Timestamp,
+    ) -> Result<(), Problem> {
+        if state != AccountState::Deleted {
+            return self.for_each_conversation(user, Step::RemoveDevices { ended_up_to }).await;
+        }
+        self.for_each_conversation(user, Step::EndMembership).await?;
+        self.for_each_conversation(user, Step::RemoveData { erase }).await?;
+        self.unmute_all(user).await?;
+        self.assets.delete_uploads(user, erase).await
     }
 
     /// Reads this node's replica of the shard of `user`. Fails if the shard has moved away, which
