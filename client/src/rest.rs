@@ -61,6 +61,8 @@ enum AttemptOutcome {
     Final(Response),
     /// The request definitely had no effect, so another node can be tried.
     NotExecuted(String),
+    /// Like `NotExecuted`, but the node is overloaded and asks for this delay before a retry.
+    Overloaded(String, Duration),
     /// The request may have taken effect.
     Unknown(String),
 }
@@ -351,7 +353,7 @@ impl RestClient {
         let mut backoff = BACKOFF_INITIAL;
         let mut unknown = None;
         loop {
-            let mut reason = String::new();
+            let (mut reason, mut pause) = (String::new(), backoff);
             for (tried, node) in self.current_nodes().into_iter().enumerate() {
                 // Each round tries at least as many nodes as were configured, even past the
                 // deadline.
@@ -366,6 +368,11 @@ impl RestClient {
                         return (response::success_body(response), unknown);
                     }
                     AttemptOutcome::NotExecuted(detail) => reason = detail,
+                    AttemptOutcome::Overloaded(detail, retry_after) => {
+                        reason = detail;
+                        // The other nodes should not wait long for this one.
+                        pause = pause.max(retry_after.min(BACKOFF_MAX));
+                    }
                     AttemptOutcome::Unknown(detail) if request.idempotent => {
                         unknown = Some(detail.clone());
                         reason = detail;
@@ -375,11 +382,11 @@ impl RestClient {
                     }
                 }
             }
-            if Instant::now() + backoff >= deadline {
+            if Instant::now() + pause >= deadline {
                 let error = unknown.map_or(RestError::Unavailable(reason), RestError::Unknown);
                 return (Err(error), None);
             }
-            sleep(backoff).await;
+            sleep(pause).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
@@ -389,7 +396,13 @@ impl RestClient {
         let result = self.http.request(method, node, &request.path, request.bearer, body).await;
         match result {
             Ok(response) => match response.status {
-                429 | 503 => AttemptOutcome::NotExecuted(response::error_summary(&response)),
+                429 | 503 => {
+                    let detail = response::error_summary(&response);
+                    match response::overload_delay(&response) {
+                        Some(retry_after) => AttemptOutcome::Overloaded(detail, retry_after),
+                        None => AttemptOutcome::NotExecuted(detail),
+                    }
+                }
                 504 => AttemptOutcome::Unknown(response::error_summary(&response)),
                 _ => AttemptOutcome::Final(response),
             },

@@ -1,5 +1,7 @@
 //! Parses REST response bodies and problem documents (RFC 9457).
 
+use std::time::Duration;
+
 use api_types::groups;
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId, GroupId, Timestamp, UserId};
@@ -46,6 +48,13 @@ pub(super) fn success_body(response: Response) -> Result<Bytes, RestError> {
 pub(super) fn error_summary(response: &Response) -> String {
     let problem = parse_problem(response);
     format!("{} ({})", problem.detail, problem.code)
+}
+
+/// Returns the retry delay of an `overloaded` problem, and `None` for any other response.
+pub(super) fn overload_delay(response: &Response) -> Option<Duration> {
+    let problem = parse_problem(response);
+    let is_overloaded = problem.code == proto::ProblemCode::Overloaded.as_str();
+    is_overloaded.then_some(Duration::from_millis(problem.retry_after_ms))
 }
 
 fn parse_problem(response: &Response) -> Problem {
@@ -143,6 +152,15 @@ mod tests {
         assert_eq!(next, expected);
         assert!(parse_credentials(br#"{"accessToken":"b","refreshToken":"s"}"#, None).is_err());
         assert!(!format!("{next:?}").contains("refresh"), "Debug output must not contain tokens");
+    }
+
+    #[test]
+    fn only_an_overloaded_response_has_an_overload_delay() {
+        let overloaded = http_response(503, r#"{"code":"overloaded","retry_after_ms":500}"#);
+        assert_eq!(overload_delay(&overloaded), Some(Duration::from_millis(500)));
+        let limited = http_response(429, r#"{"code":"rate_limited","retry_after_ms":500}"#);
+        assert_eq!(overload_delay(&limited), None);
+        assert_eq!(overload_delay(&http_response(503, "<html>")), None);
     }
 
     #[test]
