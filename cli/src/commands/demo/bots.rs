@@ -38,6 +38,9 @@ const IN_FLIGHT_MAX: usize = 3;
 /// How long a send is retried. It exceeds the duration of any fault, so a fault alone never fails a
 /// send.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a registration or login is retried. All users sign in at once, and on a busy machine
+/// their password hashes queue for a long time.
+const SIGN_IN_TIMEOUT: Duration = Duration::from_secs(60);
 /// Minimum interval between displayed bot messages, to keep the screen readable.
 const DISPLAY_INTERVAL: Duration = Duration::from_millis(400);
 
@@ -275,8 +278,9 @@ pub(crate) async fn register(
     user: &UserId,
     password: &str,
 ) -> Result<(), Failure> {
+    let config = client::Config { request_timeout: SIGN_IN_TIMEOUT, ..config.clone() };
     loop {
-        match client::register(config, user, password).await {
+        match Box::pin(client::register(&config, user, password)).await {
             Ok(()) => return Ok(()),
             Err(error) if is_conflict(&error) => return Ok(()),
             Err(error) if error.certainty() == Certainty::Unknown => sleep(RETRY_DELAY).await,
@@ -334,7 +338,8 @@ pub(crate) async fn login(
     password: &str,
     device: &str,
 ) -> Result<Credentials, Failure> {
-    client::login(config, user, password, device)
+    let config = client::Config { request_timeout: SIGN_IN_TIMEOUT, ..config.clone() };
+    Box::pin(client::login(&config, user, password, device))
         .await
         .map_err(|e| Failure::unavailable(format!("user {user} cannot log in: {e}")))
 }
