@@ -273,7 +273,7 @@ fn search_finds_words_in_every_script() {
 async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
     let config = Config::new(vec![cluster.nodes[0].client], ca);
-    let session = client::login(&config, &user(name), "correct horse battery", "raw").await;
+    let session = crate::load::login(&config, &user(name), "correct horse battery", "raw").await;
     let (client, mut inbox) = Client::connect(config, session.expect("signed in")).expect("valid");
     tokio::spawn(async move { while inbox.next().await.is_some() {} });
     client

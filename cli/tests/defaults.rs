@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use client::{Client, Config, Recipient, login, register};
+use client::{Client, Config, Recipient};
 use parking_lot::Mutex;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING as P256, EcdsaKeyPair, KeyPair as _};
@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::api::RestClient;
 use crate::incidents::build_clock_library;
-use crate::load::{SentMessages, assert_history, user};
+use crate::load::{SentMessages, assert_history, login, register, user};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually};

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use chat::{Body, Seq};
-use client::{Client, Config, OutgoingMessage, Recipient, login};
+use client::{Client, Config, OutgoingMessage, Recipient};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use crate::api::{as_user, create_api_key, start_default_cluster};
-use crate::load::user;
+use crate::load::{login, user};
 use crate::synod::{TestHome, eventually, http_request, http_request_with_token, stdout};
 
 const PASSWORD: &str = "correct horse battery";

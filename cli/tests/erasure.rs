@@ -7,12 +7,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use chat::{Body, Chain, Salt, Seq};
-use client::{
-    Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient, login, register,
-};
+use client::{Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient};
 use serde_json::Value;
 
-use crate::load::user;
+use crate::load::{login, register, user};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually};

@@ -4,11 +4,11 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use chat::{AssetId, Attachment, Body, Seq};
-use client::{Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient, login};
+use client::{Client, Config, Consistency, HistoryQuery, OutgoingMessage, Recipient};
 use serde_json::json;
 
 use crate::api::{RestClient, start_default_cluster};
-use crate::load::user;
+use crate::load::{login, user};
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
 
 const PASSWORD: &str = "a long password";

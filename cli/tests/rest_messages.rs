@@ -148,7 +148,7 @@ fn messages_by_rest_are_stored_once_and_reach_connections() {
         // A backend streams an answer to a JSON connection and to the Rust client.
         let bot = as_user(&key, "ann");
         let config = config(&cluster, 1);
-        let credentials = client::login(&config, &user("ben"), PASSWORD, "test").await;
+        let credentials = crate::load::login(&config, &user("ben"), PASSWORD, "test").await;
         let (_client, mut inbox) =
             Client::connect(config, credentials.expect("a session")).expect("valid");
         while inbox.next().await.expect("an event") != ClientEvent::CaughtUp {}

@@ -5,12 +5,12 @@
 use std::collections::VecDeque;
 
 use chat::{Fingerprint, MessageId};
-use client::{Client, Config, Credentials, Recipient, login, register};
+use client::{Client, Config, Credentials, Recipient};
 use proto::frame::{ClientFrame, ServerFrame, VERSION, decode_server_frame, encode_client_frame};
 use proto::frames::{self, sent};
 use transport::FramedConnection;
 
-use crate::load::{SentMessages, read_history, user};
+use crate::load::{SentMessages, login, read_history, register, user};
 use crate::node_clients::TestCluster;
 use crate::synod::{TEST_TIMEOUT, TestHome};
 

@@ -3,10 +3,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
-use crate::load::{BackgroundLoad, PAIRS, SentMessages, assert_history, slot_of, user};
+use crate::load::{
+    BackgroundLoad, PAIRS, SentMessages, assert_history, login, register, slot_of, user,
+};
 use crate::node_clients::TestCluster;
 use crate::synod::{TestHome, eventually, stderr, stdout};
-use client::{Client, Config, Recipient, login, register};
+use client::{Client, Config, Recipient};
 use serde_json::Value;
 
 /// Returns each shard's id, first slot and exclusive end slot.

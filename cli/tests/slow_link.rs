@@ -160,7 +160,7 @@ fn text() -> String {
 
 async fn slow_client(config: &Config, user: &str, transport: Transport) -> (Client, Inbox) {
     let user = UserId::parse(user).expect("a name");
-    let credentials = Box::pin(client::login(config, &user, PASSWORD, "phone")).await;
+    let credentials = crate::load::login(config, &user, PASSWORD, "phone").await;
     let link = match transport {
         Transport::Quic => slow_udp_link(config.nodes[0]).await,
         _ => slow_tcp_link(config.nodes[0]).await,

@@ -3,11 +3,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
-use crate::load::user;
+use crate::load::{login, register, user};
 use crate::node_clients::TestCluster;
 use crate::synod::{TestHome, eventually, stdout};
 use chat::{CanonicalId, Seq};
-use client::{Client, ClientEvent, Config, Recipient, login, register};
+use client::{Client, ClientEvent, Config, Recipient};
 use serde_json::Value;
 
 const PASSWORD: &str = "correct horse battery";

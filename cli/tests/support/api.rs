@@ -105,7 +105,16 @@ impl RestClient {
     }
 
     pub(crate) async fn register(self, user: &str, password: &str) -> u16 {
-        self.call("POST /v1/users", "", json!({ "userId": user, "password": password })).await.0
+        let body = json!({ "userId": user, "password": password }).to_string();
+        let first = timeout(TEST_TIMEOUT, self.try_call("POST /v1/users", "", &body)).await;
+        let may_exist = match first.expect("the node responds") {
+            Some((503, _)) | None => false,
+            Some((504, _)) => true,
+            Some((status, _)) => return status,
+        };
+        let (status, _) = self.call_raw("POST /v1/users", "", &body).await;
+        // A retry may find the name taken by the first attempt.
+        if may_exist && status == 409 { 201 } else { status }
     }
 
     pub(crate) async fn sign_in(self, user: &str, password: &str) -> (u16, Value) {

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use chat::{ConversationId, Seq, UserId};
 use client::{
-    Client, Config, Consistency, Credentials, HistoryQuery, Recipient, RequestError, SendReceipt,
-    login, register,
+    Client, Config, Consistency, Credentials, HistoryQuery, Recipient, RequestError, RestError,
+    SendReceipt,
 };
 
-use crate::synod::eventually;
+use crate::synod::{TEST_TIMEOUT, eventually};
 
 const PASSWORD: &str = "correct horse battery";
 /// The number of sender and receiver pairs.
@@ -32,6 +32,32 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub fn user(name: &str) -> UserId {
     UserId::parse(name).expect("a valid user id")
+}
+
+/// Like [`client::register`], for a busy machine: retries for [`TEST_TIMEOUT`], and repeats a request
+/// whose outcome is unknown.
+pub async fn register(config: &Config, name: &UserId, password: &str) -> Result<(), RestError> {
+    let config = Config { request_timeout: TEST_TIMEOUT, ..config.clone() };
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    let mut may_exist = false;
+    loop {
+        match Box::pin(client::register(&config, name, password)).await {
+            Err(RestError::Unknown(_)) if Instant::now() < deadline => may_exist = true,
+            Err(RestError::Refused { status: 409, .. }) if may_exist => return Ok(()),
+            result => return result,
+        }
+    }
+}
+
+/// Like [`client::login`], for a busy machine: retries for [`TEST_TIMEOUT`].
+pub async fn login(
+    config: &Config,
+    name: &UserId,
+    password: &str,
+    device_name: &str,
+) -> Result<Credentials, RestError> {
+    let config = Config { request_timeout: TEST_TIMEOUT, ..config.clone() };
+    Box::pin(client::login(&config, name, password, device_name)).await
 }
 
 /// The messages that one sender sent, with their receipts.
@@ -63,6 +89,7 @@ pub struct BackgroundLoad {
 }
 
 impl BackgroundLoad {
+    /// Creates all accounts, one after another, and then starts the senders.
     pub fn start(config: &Config) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
@@ -70,9 +97,11 @@ impl BackgroundLoad {
             .build()
             .expect("a runtime");
         let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::default());
-        let senders = (0..PAIRS).map(|pair| {
+        let sessions: Vec<Credentials> =
+            (0..PAIRS).map(|pair| runtime.block_on(sign_up_pair(config, pair))).collect();
+        let senders = sessions.into_iter().enumerate().map(|(pair, sender)| {
             let (config, stop) = (config.clone(), Arc::clone(&stop));
-            runtime.spawn(run_sender(config, pair, stop, Arc::clone(&count)))
+            runtime.spawn(run_sender(config, pair, sender, stop, Arc::clone(&count)))
         });
         let senders = senders.collect();
         Self { stop, count, runtime, senders }
@@ -99,17 +128,23 @@ impl BackgroundLoad {
     }
 }
 
+/// Registers a pair's users, and returns a session of the sender.
+async fn sign_up_pair(config: &Config, pair: usize) -> Credentials {
+    let (from, to) = (user(&format!("sender-{pair}")), user(&format!("receiver-{pair}")));
+    for name in [&from, &to] {
+        register(config, name, PASSWORD).await.expect("a new name");
+    }
+    login(config, &from, PASSWORD, "test").await.expect("the user exists")
+}
+
 async fn run_sender(
     config: Config,
     pair: usize,
+    sender: Credentials,
     stop: Arc<AtomicBool>,
     count: Arc<AckCounter>,
 ) -> SentMessages {
-    let (from, to) = (user(&format!("sender-{pair}")), user(&format!("receiver-{pair}")));
-    for name in [&from, &to] {
-        register(&config, name, PASSWORD).await.expect("a new name");
-    }
-    let sender = login(&config, &from, PASSWORD, "test").await.expect("the user exists");
+    let to = user(&format!("receiver-{pair}"));
     let (client, mut inbox) = Client::connect(config, sender.clone()).expect("a valid config");
     // Drain the inbox, so that it does not fill up.
     tokio::spawn(async move { while inbox.next().await.is_some() {} });
@@ -199,7 +234,7 @@ pub fn assert_history(
 pub struct Receivers(Vec<mpsc::Receiver<u64>>);
 
 impl Receivers {
-    /// Starts the receivers, once the senders have registered their accounts.
+    /// Starts the receivers, once the first messages are acknowledged.
     pub fn start(load: &BackgroundLoad, config: &Config) -> Self {
         load.wait_for_acks(PAIRS * 2);
         let spawn_receiver = |pair| {
