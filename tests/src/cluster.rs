@@ -377,13 +377,14 @@ impl Cluster {
         let (secret, signed) = signed.expect("a node that was started has a key");
         let open_request = serde_json::to_value(signed).expect("plain values");
         let address = self.operations_address(1);
-        let (status, response) =
-            http::json(address, "POST", "/claim", None, Some(&open_request)).await;
+        let (status, response, _) =
+            http::json_until_available(address, "POST", "/claim", None, Some(&open_request)).await;
         assert_eq!(status, 201, "opening the claim failed: {response}");
         let token = format!("{name:x>48}");
         let claim = serde_json::json!({ "secret": secret, "name": name, "token": token });
         let (address, path) = (self.plain_address(1), "/v1/cluster/claim");
-        let (status, response) = http::json(address, "POST", path, None, Some(&claim)).await;
+        let (status, response, _) =
+            http::json_until_available(address, "POST", path, None, Some(&claim)).await;
         assert_eq!(status, 201, "redeeming the claim failed: {response}");
         token
     }

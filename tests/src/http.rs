@@ -153,36 +153,15 @@ pub async fn json(
     (response.status, response.json())
 }
 
-/// Like [`json`], but retries once after a retryable 503 or 504, which every node returns while the
-/// test machine is stalled.
-///
-/// The third value tells whether the request was retried, in which case the first attempt may have
-/// taken effect.
-///
-/// # Panics
-/// As for [`json`].
-pub async fn json_with_retry(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    bearer: Option<&str>,
-    body: Option<&Value>,
-) -> (u16, Value, bool) {
-    let (status, response) = json(address, method, path, bearer, body).await;
-    let is_retryable = matches!(status, 503 | 504) && response["retryable"] == true;
-    // A list or a search that could not read a shard is incomplete.
-    if !is_retryable && response["unavailable"].is_null() {
-        return (status, response, false);
-    }
-    let (status, response) = json(address, method, path, bearer, body).await;
-    (status, response, true)
-}
-
 /// How often a request that must succeed is repeated. A busy machine can stall a cluster for seconds.
-pub(crate) const RETRIES_MAX: usize = 5;
+pub(crate) const RETRIES_MAX: usize = 50;
 pub(crate) const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(200);
 
-/// Like [`json_with_retry`], but for a request that must succeed: retries more often.
+/// Like [`json`], for a request that must succeed: retries after a retryable 503 or 504, which every
+/// node returns while the test machine is stalled.
+///
+/// The third value tells whether the request was retried, in which case an earlier attempt may have
+/// taken effect.
 ///
 /// # Panics
 /// As for [`json`].
@@ -195,12 +174,18 @@ pub async fn json_until_available(
 ) -> (u16, Value, bool) {
     let (mut status, mut response) = json(address, method, path, bearer, body).await;
     let mut retries = 0;
-    while matches!(status, 503 | 504) && response["retryable"] == true && retries < RETRIES_MAX {
+    while is_transient(status, &response) && retries < RETRIES_MAX {
         tokio::time::sleep(RETRY_PAUSE).await;
         (status, response) = json(address, method, path, bearer, body).await;
         retries += 1;
     }
     (status, response, retries > 0)
+}
+
+fn is_transient(status: u16, response: &Value) -> bool {
+    // A list or a search that could not read a shard is incomplete.
+    let is_incomplete = !response["unavailable"].is_null();
+    is_incomplete || (matches!(status, 503 | 504) && response["retryable"] == true)
 }
 
 /// Percent-encodes `text` as a path segment or query value: everything except unreserved characters

@@ -131,19 +131,26 @@ impl ExternalClient {
     /// # Panics
     /// If the upload is refused.
     pub async fn upload(&self, media_type: &str, body: &[u8]) -> String {
-        let response = self.try_upload(media_type, body).await;
+        let mut response = self.try_upload(media_type, body).await;
+        for _ in 0..http::RETRIES_MAX {
+            if response.status != 503 {
+                break;
+            }
+            tokio::time::sleep(http::RETRY_PAUSE).await;
+            response = self.try_upload(media_type, body).await;
+        }
         assert_eq!(response.status, 201, "{}", response.json());
         response.json()["uri"].as_str().expect("a URI").to_owned()
     }
 
-    /// Sends an authenticated request that must succeed, retrying once after a retryable error.
+    /// Sends an authenticated request that must succeed, retrying after a retryable error.
     /// Returns the JSON body.
     ///
     /// # Panics
     /// If the request fails.
     pub async fn request_ok(&self, method: &str, path: &str, body: Option<&Value>) -> Value {
         let token = Some(self.token.as_str());
-        let result = http::json_with_retry(self.node, method, path, token, body).await;
+        let result = http::json_until_available(self.node, method, path, token, body).await;
         let (mut status, mut response, was_retried) = result;
         // The first attempt may have created the group, so that the retry finds its name taken.
         // Fetching it confirms this, because only members can.
@@ -152,7 +159,8 @@ impl ExternalClient {
             && let Some(group) = body.and_then(|body| body["groupId"].as_str())
         {
             let path = format!("/v1/groups/{}", percent_encode(group));
-            (status, response) = self.request_json("GET", &path, None).await;
+            (status, response, _) =
+                http::json_until_available(self.node, "GET", &path, token, None).await;
         }
         assert_eq!(status / 100, 2, "{method} {path}: {status} {response}");
         response

@@ -17,6 +17,8 @@ use tokio_util::sync::CancellationToken;
 /// backup begins.
 const THROTTLED_BACKUP_CONFIG: &str =
     "[backup]\nlog_every_seconds = 3600\nkeep = 2\nbytes_per_second = 150000\n";
+/// How long a throttled backup may take on a busy machine.
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(90);
 /// The number of direct conversations; more than there are shards.
 const PAIRS: usize = 6;
 /// The pause between a client's operations during a backup. At full speed the clients would starve
@@ -42,7 +44,7 @@ async fn start_backup(cluster: &Cluster, node: u64) -> String {
 }
 
 async fn wait_for_backup(cluster: &Cluster, node: u64, id: &str) -> Value {
-    with_timeout(async {
+    tokio::time::timeout(BACKUP_TIMEOUT, async {
         loop {
             let (status, response) =
                 cluster.operations_request(node, "GET", "/backups", None).await;
@@ -61,6 +63,7 @@ async fn wait_for_backup(cluster: &Cluster, node: u64, id: &str) -> Value {
         }
     })
     .await
+    .expect("the backup finishes")
 }
 
 /// Returns the directory and the key of a node's backups.
@@ -180,8 +183,7 @@ fn spawn_group_creation(cluster: &Cluster, stop: Arc<AtomicBool>) -> JoinHandle<
             ExternalClient::register(node, &name("guest")).await;
             let group =
                 json!({ "groupId": name("group"), "name": "G", "members": [name("guest")] });
-            let (status, response) = owner.request_json("POST", "/v1/groups", Some(&group)).await;
-            assert_eq!(status, 201, "{response}");
+            owner.request_ok("POST", "/v1/groups", Some(&group)).await;
             number += 1;
             tokio::time::sleep(WORKLOAD_PAUSE).await;
         }
@@ -203,7 +205,7 @@ async fn acknowledged_data_is_restored_into_a_cluster_of_any_size() {
     let uri = owner.upload("application/octet-stream", &file).await;
     owner.upload("text/plain", b"").await;
     let group = json!({ "groupId": "crew", "name": "The crew", "members": ["one-1", "one-2"] });
-    assert_eq!(owner.request_json("POST", "/v1/groups", Some(&group)).await.0, 201);
+    owner.request_ok("POST", "/v1/groups", Some(&group)).await;
     let mut chat = owner.open_chat().await;
     let mut item = chat.group_message("crew", "g1", "hello");
     (item["attachment"], item["attachmentURI"]) = (json!(true), json!(uri));
@@ -296,7 +298,8 @@ async fn assert_conversation_lists_complete(new: &Cluster, groups_created: u64) 
         let name = |role: &str| format!("late-{role}-{number}");
         let login =
             json!({ "userId": name("owner"), "password": tests::PASSWORD, "deviceName": "d" });
-        let (status, session) = http::json(node, "POST", "/v1/sessions", None, Some(&login)).await;
+        let (status, session, _) =
+            http::json_until_available(node, "POST", "/v1/sessions", None, Some(&login)).await;
         if status != 201 {
             continue;
         }

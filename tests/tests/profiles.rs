@@ -64,7 +64,8 @@ async fn users_are_found_by_name_on_every_node_once_the_setting_allows_it() {
     // No other test of the shared cluster depends on this setting.
     let (operator, on) = (cluster.create_operator("people").await, json!({ "user_search": true }));
     let (address, path) = (cluster.plain_address(1), "/v1/cluster/settings");
-    let changed = http::json_with_retry(address, "PATCH", path, Some(&operator), Some(&on)).await;
+    let changed =
+        http::json_until_available(address, "PATCH", path, Some(&operator), Some(&on)).await;
     assert_eq!(changed.0, 200, "{}", changed.1);
     for node in cluster.node_ids() {
         let anna = anna.via(cluster.plain_address(node));
