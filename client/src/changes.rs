@@ -51,7 +51,7 @@ impl Client {
     ///
     /// In an encrypted conversation, an edit or reaction is a message with the id `change_id`. It
     /// goes through the outbox, so after [`RestError::Unknown`] the client keeps trying. Its change
-    /// number is 0.
+    /// number is 0. If its target is deleted before it is sent, it fails with `message_deleted`.
     ///
     /// # Errors
     /// A [`RestError`], with a code such as `not_allowed` or `message_deleted`. After
@@ -72,6 +72,12 @@ impl Client {
                 return self.send_relation(message, edit_or_reaction, change_id).await;
             }
             return result;
+        }
+        #[cfg(feature = "mls")]
+        if matches!(op, MessageOp::Delete) {
+            let applied = self.request_change(message, op, change_id).await?;
+            self.drop_relations(message).await;
+            return Ok(applied);
         }
         self.request_change(message, op, change_id).await
     }

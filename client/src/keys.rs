@@ -305,6 +305,12 @@ impl Keyring {
         Ok(encrypted)
     }
 
+    /// Whether a message was encrypted for an attempt that the cluster may have stored.
+    pub(crate) fn has_ciphertext(&self, id: ConversationId, ticket: u64) -> bool {
+        let name = ciphertext_entry_name(ticket);
+        self.groups.get(&id).is_some_and(|group| group.entry(&name).is_some())
+    }
+
     /// Drops the ciphertext of a refused message, so that the next attempt is encrypted again.
     pub(crate) fn discard_ciphertext(&mut self, id: ConversationId, ticket: u64) {
         self.finish_send(id, ticket);

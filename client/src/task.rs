@@ -372,7 +372,7 @@ impl ClientTask {
     /// Writes this iteration's records to the store. This precedes all actions, so nothing leaves
     /// the client that the store does not reflect.
     async fn persist(&mut self) {
-        // Handling a conflict produces more records, which cannot conflict again.
+        // Handling a conflict or dropping a relation produces more records, which cannot conflict.
         loop {
             for event in self.core.unrecorded_incoming() {
                 self.store_writer.record_event(event);
@@ -380,7 +380,9 @@ impl ClientTask {
             let (records, durable) = self.core.take_records();
             match self.store_writer.write(WriteBatch { records, durable }).await {
                 Ok(conflicts) if conflicts.is_empty() => {
-                    return self.restore_decrypted_events().await;
+                    if !self.drop_obsolete_relations().await {
+                        return self.restore_decrypted_events().await;
+                    }
                 }
                 Ok(conflicts) => {
                     let now = self.now();

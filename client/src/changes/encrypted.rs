@@ -9,6 +9,7 @@ use chat::{CanonicalId, ConversationId, MessageId, MessageOp, Seq, Timestamp};
 use proto::ProblemCode;
 use proto::frames::{self, Problem, Relation, RelationKind};
 
+use crate::task::{Command, KeysCommand};
 use crate::{
     Client, Consistency, EncryptionStatus, HistoryQuery, OutgoingMessage, Recipient, RequestError,
     RestError, SendError, encryption_status, relations, timeline,
@@ -92,6 +93,13 @@ impl Client {
             }
             Err(error) => Err(RestError::Unavailable(error.to_string())),
         }
+    }
+
+    /// Drops the unsent edits and reactions of a message that this device has deleted, without
+    /// waiting for a node to deliver the deletion.
+    pub(super) async fn drop_relations(&self, deleted: CanonicalId) {
+        // If the client has stopped, its next run drops them when it receives the deletion.
+        let _ = self.commands.send(Command::Keys(KeysCommand::DropRelations(deleted))).await;
     }
 
     /// Returns when an earlier call with this id was stored. Encrypting the change again would give

@@ -4,7 +4,7 @@
 //! incoming ones are decrypted before they are delivered. The REST requests that key management
 //! needs become actions, and its handshakes go to the front of the conversation's send queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chat::{CanonicalId, ConversationId, Seq, Timestamp, UserId};
@@ -344,6 +344,38 @@ impl Core {
         let completion = self.outbox.on_problem(now, ticket, problem, &mut self.jitter);
         self.complete_all(completion.into_iter().collect());
         None
+    }
+
+    /// Returns the messages that queued edits and reactions apply to. The driver passes the deleted
+    /// ones to [`Core::drop_relations`].
+    pub(crate) fn relation_targets(&self) -> BTreeSet<CanonicalId> {
+        self.outbox.relation_targets().values().copied().collect()
+    }
+
+    /// Fails the unsent edits and reactions of a deleted message, and returns whether there were
+    /// any. The cluster cannot refuse them, and an edit would give the members deleted text.
+    pub(crate) fn drop_relations(&mut self, now: Duration, deleted: CanonicalId) -> bool {
+        let keys = self.encryption.keys.as_ref();
+        let mut tickets = Vec::new();
+        for (&ticket, &target) in self.outbox.relation_targets() {
+            // One that has a ciphertext may already be stored, so it is retried until it is answered.
+            if target == deleted
+                && keys.is_none_or(|keys| !keys.has_ciphertext(deleted.conversation, ticket))
+            {
+                tickets.push(ticket);
+            }
+        }
+        let mut has_dropped = false;
+        for ticket in tickets {
+            let problem = Problem::from(proto::Problem::from_code(ProblemCode::MessageDeleted));
+            let completion = self.outbox.refuse(ticket, problem);
+            has_dropped |= completion.is_some();
+            self.finish_send(now, completion);
+        }
+        if has_dropped {
+            self.flush(now);
+        }
+        has_dropped
     }
 
     /// Updates the keys after a refused send. If the keys were the cause, returns a retryable

@@ -369,7 +369,7 @@ impl Core {
         }
     }
 
-    fn finish_send(&mut self, now: Duration, completion: Option<Completion>) {
+    pub(super) fn finish_send(&mut self, now: Duration, completion: Option<Completion>) {
         if completion
             .as_ref()
             .is_some_and(|completion| self.try_complete_handshake(now, completion))

@@ -24,7 +24,7 @@ mod queue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chat::{ConversationId, Fingerprint, Order, Seq, Timestamp};
+use chat::{CanonicalId, ConversationId, Fingerprint, Order, Seq, Timestamp};
 use proto::ProblemCode;
 use proto::frame::SendRequest;
 use proto::frames::{Problem, Stored};
@@ -33,7 +33,7 @@ use super::action::{Completion, Ticket};
 use super::backoff::Jitter;
 use super::limits::OUTBOX_MAX;
 use crate::store::{ConversationProgress, OutboxMessage, Record};
-use crate::{SendError, SendReceipt};
+use crate::{SendError, SendReceipt, relations};
 
 use queue::{PendingSend, SendQueue, SendState};
 
@@ -55,6 +55,8 @@ pub(super) struct Outbox {
     renumbered: BTreeSet<ConversationId>,
     /// Queues that cannot send until the conversation's encryption state allows it.
     awaiting_keys: BTreeSet<ConversationId>,
+    /// The target of each encrypted edit or reaction.
+    relation_targets: BTreeMap<Ticket, CanonicalId>,
 }
 
 impl Outbox {
@@ -76,6 +78,7 @@ impl Outbox {
             restored.restore_numbering(queue.next_order, queue.highest_order);
         }
         for OutboxMessage { ticket, conversation, mut request } in sends {
+            self.index_relation(ticket, conversation, &request);
             let queue = self.queues.entry(conversation).or_default();
             let order = request.order.take();
             let mut send = PendingSend::new(ticket, request);
@@ -125,9 +128,17 @@ impl Outbox {
         let previous = self.tickets.insert(ticket, (conversation, deadline));
         assert!(previous.is_none(), "tickets are unique");
         self.deadlines.extend(deadline.map(|deadline| (deadline, ticket)));
+        self.index_relation(ticket, conversation, &request);
         let queue = self.queues.entry(conversation).or_default();
         queue.sends.push_back(PendingSend::new(ticket, request));
         self.dirty.insert(conversation);
+    }
+
+    fn index_relation(&mut self, ticket: Ticket, conversation: ConversationId, send: &SendRequest) {
+        if let Some(relation) = relations::outgoing_relation(&send.body) {
+            let target = CanonicalId { conversation, seq: Seq(relation.seq) };
+            self.relation_targets.insert(ticket, target);
+        }
     }
 
     /// Returns the conversation of a message that is still in the outbox.
@@ -335,6 +346,7 @@ impl Outbox {
     /// Removes a ticket and its deadline, and returns its conversation.
     fn remove_ticket(&mut self, ticket: Ticket) -> Option<ConversationId> {
         let (conversation, deadline) = self.tickets.remove(&ticket)?;
+        self.relation_targets.remove(&ticket);
         if let Some(deadline) = deadline {
             let removed = self.deadlines.remove(&(deadline, ticket));
             assert!(removed, "a ticket's deadline is indexed");

@@ -7,6 +7,8 @@ mod delivery;
 mod outbox;
 mod persistence;
 mod properties;
+#[cfg(feature = "mls")]
+mod relations;
 mod restarts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

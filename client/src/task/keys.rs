@@ -12,7 +12,7 @@ use proto::frames;
 use tokio::sync::oneshot;
 
 use super::{ClientTask, PendingReply};
-use crate::encryption_status::EncryptionStatus;
+use crate::encryption_status::{EncryptionStatus, is_deleted};
 use crate::keys::{KeyRequest, KeyResponse, Keyring};
 use crate::rest::RestClient;
 use crate::store::Record;
@@ -37,6 +37,8 @@ pub(crate) enum KeysCommand {
         to: SendTarget,
         reply: oneshot::Sender<Option<bool>>,
     },
+    /// Drops the unsent edits and reactions of a message that this device has just deleted.
+    DropRelations(CanonicalId),
     /// Reads or changes the device's keys.
     Access(KeysAccess),
     /// Makes `records` and all changes to the keys durable, signals `durable` and emits `events`.
@@ -108,12 +110,29 @@ impl ClientTask {
                 // A send error means that the caller has stopped waiting.
                 let _ = reply.send(self.core.is_encrypted(now, conversation, &to));
             }
+            KeysCommand::DropRelations(deleted) => {
+                self.core.drop_relations(now, deleted);
+            }
             KeysCommand::Access(access) => access.0(self.core.keys_mut()),
             KeysCommand::Commit { records, events, durable } => {
                 self.core.commit(now, records, events);
                 self.store_writer.notify_when_durable(durable);
             }
         }
+    }
+
+    /// Drops the unsent edits and reactions whose stored target is deleted. Returns whether there
+    /// were any.
+    pub(super) async fn drop_obsolete_relations(&mut self) -> bool {
+        let mut has_dropped = false;
+        for id in self.core.relation_targets() {
+            let target = self.store_writer.message(id).await;
+            if target.as_ref().is_some_and(is_deleted) {
+                let now = self.now();
+                has_dropped |= self.core.drop_relations(now, id);
+            }
+        }
+        has_dropped
     }
 
     /// Completes the events that are about to go to the application: restores the stored plaintext

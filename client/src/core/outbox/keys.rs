@@ -1,13 +1,15 @@
-//! Outbox operations for end-to-end encryption: sending a handshake ahead of other messages, and
-//! resuming queues that were waiting for keys.
+//! Outbox operations for end-to-end encryption: sending a handshake ahead of other messages,
+//! resuming queues that were waiting for keys, and dropping edits and reactions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use chat::ConversationId;
+use chat::{CanonicalId, ConversationId};
 use proto::frame::{SendRequest, SendTarget};
+use proto::frames::Problem;
 
-use super::queue::{PendingSend, SendQueue};
-use super::{Outbox, Ticket};
+use super::queue::{PendingSend, SendQueue, SendState};
+use super::{Completion, Outbox, Ticket};
+use crate::SendError;
 
 impl Outbox {
     /// Queues a handshake ahead of all application messages of the conversation.
@@ -35,6 +37,24 @@ impl Outbox {
     /// Returns the conversations whose messages are waiting for keys.
     pub(in crate::core) fn awaiting_keys(&self) -> &BTreeSet<ConversationId> {
         &self.awaiting_keys
+    }
+
+    /// Returns the target of each queued edit or reaction.
+    pub(in crate::core) fn relation_targets(&self) -> &BTreeMap<Ticket, CanonicalId> {
+        &self.relation_targets
+    }
+
+    /// Fails a message as if the cluster had refused it, unless it is in flight.
+    pub(in crate::core) fn refuse(
+        &mut self,
+        ticket: Ticket,
+        problem: Problem,
+    ) -> Option<Completion> {
+        let conversation = self.conversation_of(ticket)?;
+        if self.queues.get_mut(&conversation)?.find_mut(ticket)?.state == SendState::InFlight {
+            return None;
+        }
+        self.give_up(ticket, |_| SendError::Refused(problem))
     }
 
     /// Resumes the queues that can send again.

@@ -24,6 +24,11 @@ impl ClientTask {
     }
 
     #[expect(clippy::unused_async, reason = "reads the store with the `mls` feature")]
+    pub(super) async fn drop_obsolete_relations(&mut self) -> bool {
+        false
+    }
+
+    #[expect(clippy::unused_async, reason = "reads the store with the `mls` feature")]
     pub(super) async fn restore_decrypted_events(&mut self) {}
 
     #[expect(clippy::unused_async, reason = "reads the store with the `mls` feature")]
