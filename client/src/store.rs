@@ -15,6 +15,8 @@
 //!    written but reported, so two histories are never mixed.
 //! 4. Once a message is deleted or has expired, the plaintext of its encrypted edits and reactions
 //!    is dropped.
+//! 5. Size limits never evict from a conversation that has a decrypted message, which no node can
+//!    supply again, and never remove the mark of a deletion or an expiry.
 
 pub(crate) mod index;
 mod memory;
@@ -35,10 +37,11 @@ pub use memory::MemoryStore;
 pub use sqlite::SqliteStore;
 
 /// How many of a conversation's latest seqs are stored: months of a busy conversation. Older
-/// messages must be read from the cluster.
+/// messages must be read from the cluster. A conversation with a decrypted message has no limit.
 pub const MESSAGES_PER_CONVERSATION_MAX: u64 = 10_000;
 /// Default limit on stored messages over all conversations, about 200 MB at typical sizes. Above
-/// it, the SQLite store evicts the oldest tenth.
+/// it, the SQLite store evicts the oldest tenth. Conversations with a decrypted message are neither
+/// counted nor evicted.
 pub const STORED_MESSAGES_MAX: u64 = 200_000;
 /// How many refused messages are retained for display. Above it, the oldest is evicted.
 pub const REFUSED_MESSAGES_MAX: usize = 256;

@@ -4,7 +4,7 @@
 use chat::{CanonicalId, ConversationId, Seq};
 use proto::frames::{self, change_kind::Kind};
 
-use super::{BackupMark, MESSAGES_PER_CONVERSATION_MAX, merge};
+use super::{BackupMark, merge};
 use crate::encryption_status::{self, is_deleted};
 use crate::{EncryptionStatus, UnreadableReason, relations};
 
@@ -126,10 +126,6 @@ pub(super) fn restore<T: MessageTable>(
 }
 
 fn mark_deleted<T: MessageTable>(table: &mut T, id: CanonicalId) -> Result<(), T::Error> {
-    // Without a backup, nothing else removes these rows.
-    if let Some(old) = id.seq.0.checked_sub(MESSAGES_PER_CONVERSATION_MAX) {
-        table.clear_rows(CanonicalId { seq: Seq(old), ..id })?;
-    }
     table.set_row(id, Some((BackupMark::Deleted, None)))
 }
 

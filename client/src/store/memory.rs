@@ -275,6 +275,12 @@ impl MemoryState {
         }
     }
 
+    fn has_decrypted(&self, conversation: ConversationId) -> bool {
+        let id = |seq| CanonicalId { conversation, seq: Seq(seq) };
+        let mut newest_first = self.rows.range(id(0)..=id(u64::MAX)).rev();
+        newest_first.any(|(_, row)| matches!(row.0, BackupMark::Due | BackupMark::Uploaded))
+    }
+
     fn delete_up_to(&mut self, conversation: ConversationId, seq: u64) {
         let old = self.messages.range((conversation, 0)..=(conversation, seq));
         let old: Vec<_> = old.map(|(key, _)| *key).collect();
@@ -311,7 +317,9 @@ impl MessageTable for MemoryState {
     fn put(&mut self, id: CanonicalId, message: frames::Message) -> Result<(), Infallible> {
         self.messages.insert((id.conversation, id.seq.0), message);
         self.progress_mut(id.conversation);
-        if let Some(old) = id.seq.0.checked_sub(MESSAGES_PER_CONVERSATION_MAX) {
+        if let Some(old) = id.seq.0.checked_sub(MESSAGES_PER_CONVERSATION_MAX)
+            && !self.has_decrypted(id.conversation)
+        {
             self.delete_up_to(id.conversation, old);
         }
         Ok(())

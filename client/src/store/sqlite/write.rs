@@ -13,6 +13,12 @@ use crate::store::{
     StoreOwner, merge,
 };
 
+/// Selects the conversations whose messages may be evicted: those without a decrypted message,
+/// which has the mark due (1) or uploaded (2).
+const EVICTABLE: &str = "SELECT conversation FROM lane WHERE NOT EXISTS
+    (SELECT 1 FROM message_index INDEXED BY message_index_mark
+     WHERE mark IN (1, 2) AND message_index.conversation = lane.conversation)";
+
 pub(super) fn insert_owner(connection: &Connection, owner: &StoreOwner) -> Result<()> {
     let device = owner.device.0.to_be_bytes();
     let sql = "INSERT INTO device VALUES (1, ?1, ?2, '', 0, 0)";
@@ -56,16 +62,18 @@ pub(super) fn build_index(connection: &Connection) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// If there are more than `messages_max` messages, evicts the oldest until 90 % of the limit
-/// remain.
+/// If there are more than `messages_max` evictable messages, evicts the oldest until 90 % of the
+/// limit remain.
 pub(super) fn evict_oldest(connection: &Connection, messages_max: u64) -> Result<()> {
-    let count: u64 = connection.query_row("SELECT COUNT(*) FROM message", [], |row| row.get(0))?;
+    let messages = format!("FROM message WHERE conversation IN ({EVICTABLE})");
+    let sql = format!("SELECT COUNT(*) {messages}");
+    let count: u64 = connection.query_row(&sql, [], |row| row.get(0))?;
     let Some(excess) = count.checked_sub(messages_max).filter(|excess| *excess > 0) else {
         return Ok(());
     };
-    let sql = "DELETE FROM message WHERE (conversation, seq) IN
-               (SELECT conversation, seq FROM message ORDER BY at_ms, seq LIMIT ?1)";
-    execute(connection, sql, [excess + messages_max / 10])
+    let oldest = format!("SELECT conversation, seq {messages} ORDER BY at_ms, seq LIMIT ?1");
+    let sql = format!("DELETE FROM message WHERE (conversation, seq) IN ({oldest})");
+    execute(connection, &sql, [excess + messages_max / 10])
 }
 
 /// Applies one record. Returns its conversation if it conflicts with a stored message.
@@ -326,11 +334,9 @@ fn write_message(
     let sql = "INSERT OR REPLACE INTO message VALUES (?1, ?2, ?3, ?4, ?5)";
     execute(connection, sql, params![id, seq, at_ms, chain, &bytes[..]])?;
     let Some(old) = seq.checked_sub(MESSAGES_PER_CONVERSATION_MAX) else { return Ok(()) };
-    execute(
-        connection,
-        "DELETE FROM message WHERE conversation = ?1 AND seq <= ?2",
-        params![id, old],
-    )
+    let evictable = format!("{EVICTABLE} AND conversation = ?1");
+    let sql = format!("DELETE FROM message WHERE conversation = ({evictable}) AND seq <= ?2");
+    execute(connection, &sql, params![id, old])
 }
 
 fn apply_change(connection: &Connection, received: &frames::Change) -> Result<(), StoreError> {

@@ -170,6 +170,46 @@ fn deleted_message_loses_its_relations_and_does_not_come_back() {
 }
 
 #[test]
+fn decrypted_message_is_not_evicted_even_after_its_upload() {
+    for_each_store(|store| {
+        let far = MESSAGES_PER_CONVERSATION_MAX + 1;
+        commit_durably(store, &[decrypted(1, "ben", "old", None), ciphertext(far, "ben")]);
+        assert_eq!(marked(store, BackupMark::Due), [1]);
+        let uploaded = Record::BackupSynced { id: id(1), mark: BackupMark::Due };
+        commit_durably(store, &[uploaded, ciphertext(far + 1, "ben")]);
+        assert!(holds_text(store, "old"));
+    });
+}
+
+#[cfg(feature = "sqlite")]
+#[test]
+fn total_limit_does_not_evict_decrypted_messages() {
+    let dir = tempfile::tempdir().expect("temporary directory is created");
+    let store = SqliteStore::open(&dir.path().join("a.db")).expect("a new store is created");
+    let mut store = store.with_messages_max(1);
+    store.load(&anna()).expect("a new store has no owner");
+    commit_durably(&mut store, &[1, 2, 3].map(|seq| decrypted(seq, "ben", "kept", None)));
+    assert_eq!(marked(&mut store, BackupMark::Due), [1, 2, 3]);
+}
+
+#[test]
+fn deletion_leaves_the_marks_of_much_older_messages() {
+    for_each_store(|store| {
+        let far = MESSAGES_PER_CONVERSATION_MAX + 2;
+        let records = [
+            decrypted(1, "ben", "deleted", None),
+            decrypted(2, "ben", "kept", None),
+            decrypted(far, "ben", "deleted later", None),
+            change_record(1, "ben", Kind::Deleted(1)),
+            change_record(2, "ben", Kind::Deleted(far)),
+        ];
+        commit_durably(store, &records);
+        assert_eq!(marked(store, BackupMark::Deleted), [1, far]);
+        assert_eq!(marked(store, BackupMark::Due), [2]);
+    });
+}
+
+#[test]
 fn expiry_erases_later_relations_and_is_marked_once() {
     for_each_store(|store| {
         let expired = [Record::Expired { conversation: direct_with("ben"), up_to: Seq(1) }];
