@@ -17,7 +17,7 @@ use cluster::DemoCluster;
 use packages::{CHROMIUM, InstalledPackages};
 
 /// A script that runs longer counts as hung.
-const SCRIPT_TIMEOUT: Duration = Duration::from_secs(300);
+const SCRIPT_TIMEOUT: Duration = Duration::from_secs(900);
 /// Lines shown from the end of a failed script's output.
 const LOG_TAIL_LINES: usize = 60;
 

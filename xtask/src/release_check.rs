@@ -29,8 +29,8 @@ const STEPS: [(&str, &str); 15] = [
     ("processes", "test --workspace --test integration"),
     // And again with more nodes than replicas.
     ("six-nodes", "SYNOD_TEST_NODES=6 test --workspace --test integration"),
-    ("seeds", "xtask sim sweep --from 1 --count 1000 --planted none"),
-    ("planted-bugs", "xtask sim planted-bugs"),
+    ("seeds", "xtask sim sweep --release --from 1 --count 1000 --planted none"),
+    ("planted-bugs", "xtask sim planted-bugs --release"),
     // Without `--seed`, each run tries new inputs.
     ("fuzz", "xtask fuzz --seconds 30 --jobs 2"),
     ("third-party-clients", "xtask external-clients --built target/release"),

@@ -1,9 +1,10 @@
-//! `cargo xtask sim`: builds the simulator with its own optimization settings and runs it.
+//! `cargo xtask sim`: builds the simulator with all assertions on, and runs it.
 //!
-//! Arguments are passed to the `sim` binary unchanged, except for `--planted`, which enables a
-//! planted bug, and `planted-bugs`, which checks that the planted bugs are caught.
+//! Arguments are passed to the `sim` binary unchanged, except for `--release`, which selects an
+//! optimised build, `--planted`, which enables a planted bug, and `planted-bugs`, which checks that
+//! the planted bugs are caught.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::{paths, subprocess};
@@ -14,35 +15,51 @@ const SEEDS_MAX: u64 = 200;
 /// The value of `--planted` that enables no bug.
 const NO_PLANTED_BUG: &str = "none";
 
+/// Turns on openraft's validation of its own state, which the tests leave off.
+const DEBUG_CONFIG: [&str; 1] = ["profile.dev.package.validit.debug-assertions=true"];
+
+/// Naming the packages of the release build resolves the same features, so that most of its
+/// dependencies are reused.
+const RELEASE_ARGUMENTS: [&str; 7] =
+    ["--release", "--package", "synod", "--package", "jepsen", "--package", "sim"];
+
+/// Keeps the assertions of the workspace and of openraft in the optimised build.
+const RELEASE_CONFIG: [&str; 4] = [
+    "profile.release.debug-assertions=true",
+    "profile.release.package.'*'.debug-assertions=false",
+    "profile.release.package.openraft.debug-assertions=true",
+    "profile.release.package.validit.debug-assertions=true",
+];
+
 /// Builds the simulator and runs it with `arguments`. Returns whether it passed.
 pub(crate) fn run(arguments: &[String]) -> bool {
-    if arguments.first().is_some_and(|first| first == "planted-bugs") {
-        return run_planted_bugs(&arguments[1..]);
-    }
+    let is_release = arguments.iter().any(|argument| argument == "--release");
     let mut arguments = arguments.to_vec();
-    let mut features = Vec::new();
+    arguments.retain(|argument| argument != "--release");
+    if arguments.first().is_some_and(|first| first == "planted-bugs") {
+        return build(is_release, true)
+            .is_some_and(|path| run_planted_bugs(&path, &arguments[1..]));
+    }
     let mut planted = None;
-    if let Some(at) = arguments.iter().position(|argument| argument == "--planted") {
-        features = vec!["--features", "sim/planted"];
+    let planted_at = arguments.iter().position(|argument| argument == "--planted");
+    if let Some(at) = planted_at {
         // With the feature on but no bug enabled, the code behaves like the product, so one build
         // serves both seed sweeps and planted bugs.
         planted = arguments.get(at + 1).filter(|name| *name != NO_PLANTED_BUG).cloned();
         arguments.drain(at..(at + 2).min(arguments.len()));
     }
-    build(&features) && run_simulator(&arguments, planted.as_deref())
+    build(is_release, planted_at.is_some())
+        .is_some_and(|path| run_simulator(&path, &arguments, planted.as_deref()))
 }
 
 /// Runs `--rotate N` planted bugs, starting at index `--from`. Returns whether all were caught.
-fn run_planted_bugs(arguments: &[String]) -> bool {
+fn run_planted_bugs(simulator: &Path, arguments: &[String]) -> bool {
     let value = |name: &str| {
         let at = arguments.iter().position(|argument| argument == name)?;
         arguments.get(at + 1)?.parse::<usize>().ok()
     };
     let (count, from) = (value("--rotate").unwrap_or(usize::MAX), value("--from").unwrap_or(0));
-    if !build(&["--features", "sim/planted"]) {
-        return false;
-    }
-    let listed = Command::new(simulator_path()).arg("planted").output();
+    let listed = Command::new(simulator).arg("planted").output();
     let Ok(listed) = listed else { return false };
     let listed = String::from_utf8_lossy(&listed.stdout);
     // Each line holds a bug's name and the failure signatures that count as catching it.
@@ -59,39 +76,32 @@ fn run_planted_bugs(arguments: &[String]) -> bool {
                 .iter()
                 .flat_map(|signature| ["--signature".to_owned(), (*signature).to_owned()]),
         );
-        let caught = run_simulator(&sweep, Some(name));
+        let caught = run_simulator(simulator, &sweep, Some(name));
         println!("{}: {name}", if caught { "caught" } else { "NOT CAUGHT" });
         all_caught &= caught;
     }
     all_caught
 }
 
-fn simulator_path() -> PathBuf {
-    paths::target_dir().join("debug/sim")
-}
-
-/// Optimizes the workspace crates enough for hundreds of seeds, with all assertions on.
-/// Dependencies use the same settings as in tests.
-const PROFILE: [&str; 3] = [
-    "profile.dev.opt-level=1",
-    "profile.dev.package.'*'.opt-level=0",
-    "profile.dev.package.validit.debug-assertions=true",
-];
-
-fn build(features: &[&str]) -> bool {
-    let built = subprocess::cargo()
+/// Builds the simulator and returns the path of its binary, or `None` if the build failed.
+fn build(is_release: bool, with_planted_bugs: bool) -> Option<PathBuf> {
+    let (arguments, config, dir): (&[&str], &[&str], _) = match is_release {
+        true => (&RELEASE_ARGUMENTS, &RELEASE_CONFIG, "release"),
         // `--workspace` resolves the same dependency features as the tests, so they are built once.
-        .args(["build", "--quiet", "--workspace", "--bin", "sim"])
-        .args(PROFILE.iter().flat_map(|value| ["--config", value]))
-        .args(features)
-        .current_dir(paths::workspace_root())
-        .stdin(Stdio::null())
-        .status();
-    built.is_ok_and(|status| status.success())
+        false => (&["--workspace"], &DEBUG_CONFIG, "debug"),
+    };
+    let mut command = subprocess::cargo();
+    command.args(["build", "--quiet", "--bin", "sim"]).args(arguments);
+    command.args(config.iter().flat_map(|value| ["--config", value]));
+    if with_planted_bugs {
+        command.args(["--features", "sim/planted"]);
+    }
+    command.current_dir(paths::workspace_root()).stdin(Stdio::null());
+    subprocess::succeeds(&mut command).then(|| paths::target_dir().join(dir).join("sim"))
 }
 
-fn run_simulator(arguments: &[String], planted: Option<&str>) -> bool {
-    let mut command = Command::new(simulator_path());
+fn run_simulator(simulator: &Path, arguments: &[String], planted: Option<&str>) -> bool {
+    let mut command = Command::new(simulator);
     command.args(arguments).stdin(Stdio::null());
     if let Some(name) = planted {
         command.env("SYNOD_PLANTED", name);
