@@ -34,7 +34,7 @@ pub(crate) fn print_event(incoming: ClientEvent, json: bool) -> Result<bool, Fai
         ClientEvent::SendingPaused { users, .. } => {
             eprintln!("synod: {}", sanitize(&encryption::paused_notice(&users)));
         }
-        ClientEvent::BackupStopped => eprintln!("synod: {}", encryption::BACKUP_STOPPED_NOTICE),
+        ClientEvent::KeyBackupStopped => eprintln!("synod: {}", encryption::BACKUP_STOPPED_NOTICE),
         ClientEvent::Connected { .. }
         | ClientEvent::MessagesRestored { .. }
         | ClientEvent::ChannelHead(_)

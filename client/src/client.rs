@@ -69,7 +69,7 @@ pub struct Client {
     pub(crate) has_store: bool,
     pub(crate) send_timeout: Duration,
     #[cfg(feature = "mls")]
-    pub(crate) backup: Arc<crate::backup::BackupSignals>,
+    pub(crate) backup: Arc<crate::key_backup::KeyBackupSignals>,
 }
 
 /// The result of a submitted message. Resolves when the cluster has stored the message or the
@@ -161,7 +161,7 @@ impl Client {
         tokio::spawn(task.run());
         #[cfg(feature = "mls")]
         if has_keys {
-            crate::backup::spawn_worker(&client);
+            crate::key_backup::spawn_worker(&client);
         }
         (client, inbox)
     }

@@ -96,7 +96,7 @@ impl EncryptionStatus {
 
     /// Whether the message is an edit or a reaction, which must not be displayed or counted as
     /// unread. If this device lacks its keys, only the sender's `silent` flag says so.
-    pub fn is_relation(message: &frames::Message) -> bool {
+    pub fn is_edit_or_reaction(message: &frames::Message) -> bool {
         let sealed = message.body.as_ref().and_then(|body| body.sealed.as_ref());
         match EncryptionStatus::of(message) {
             EncryptionStatus::Relation => true,

@@ -41,7 +41,7 @@ use chat::{
 use proto::frame::SendTarget;
 use proto::frames;
 
-use crate::backup::StoredBackup;
+use crate::key_backup::StoredBackup;
 use crate::{NewDevice, UnreadableReason, relations};
 use contacts::Contacts;
 use device::LocalDevice;

@@ -19,8 +19,6 @@
 //! performs the actions that it returns.
 
 mod admin;
-#[cfg(feature = "mls")]
-mod backup;
 mod changes;
 mod client;
 mod config;
@@ -34,6 +32,8 @@ mod error;
 #[cfg(all(feature = "fuzzing", feature = "mls"))]
 pub mod fuzzing;
 mod inbox;
+#[cfg(feature = "mls")]
+mod key_backup;
 #[cfg(feature = "mls")]
 mod keys;
 mod message;
@@ -49,8 +49,6 @@ mod token_callback;
 mod verification;
 
 pub use admin::AdminClient;
-#[cfg(feature = "mls")]
-pub use backup::{BackupError, BackupState, BackupStatus, RecoveryKey, RestoreReport, SignOutRisk};
 pub use client::{Client, SendFuture, login, register};
 pub use config::{Config, Credentials, DEFAULT_REQUEST_TIMEOUT, DEFAULT_SEND_TIMEOUT, Transport};
 pub use connector::{Connector, dial};
@@ -58,6 +56,10 @@ pub use encryption_status::{EncryptionStatus, NewDevice, UnreadableReason};
 pub use entropy::new_message_id;
 pub use error::{Certainty, EncryptError, RequestError, RestError, Retry, SendError};
 pub use inbox::Inbox;
+#[cfg(feature = "mls")]
+pub use key_backup::{
+    KeyBackupError, KeyBackupState, KeyBackupStatus, RecoveryKey, RestoreReport, SignOutRisk,
+};
 pub use message::{
     ChannelHead, ClientEvent, Consistency, Cursors, GroupIds, HistoryQuery, MessagePage,
     OutgoingMessage, Recipient, SendReceipt,

@@ -153,7 +153,7 @@ pub enum ClientEvent {
         conversation: ConversationId,
     },
     /// Another device replaced or deleted the key backup, so this device no longer uploads to it.
-    BackupStopped,
+    KeyBackupStopped,
     /// The whole text so far of a message that is still being written. It is not stored, and some
     /// may be skipped. The message with this sender and id replaces it. Drop it if that message has
     /// already arrived, or after 30 s without an update.

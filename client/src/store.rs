@@ -66,7 +66,7 @@ pub enum CommitMode {
 
 /// What the key backup has to do for an encrypted message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BackupMark {
+pub enum KeyBackupMark {
     /// The device cannot decrypt the message, so it looks for the message's entry.
     Missing = 0,
     /// The device has the plaintext and has not uploaded it.
@@ -79,10 +79,10 @@ pub enum BackupMark {
     Expired = 4,
 }
 
-impl BackupMark {
+impl KeyBackupMark {
     /// Whether the mark remains when the message is no longer stored.
     pub fn outlives_message(self) -> bool {
-        matches!(self, BackupMark::Deleted | BackupMark::Expired)
+        matches!(self, KeyBackupMark::Deleted | KeyBackupMark::Expired)
     }
 }
 
@@ -183,8 +183,8 @@ pub enum Record {
         /// The messages that a member could not decrypt.
         unreadable: UnreadableRanges,
     },
-    /// Fills a [missing](BackupMark::Missing) message from the key backup, if its sender and message
-    /// id match the entry. Never creates a message.
+    /// Fills a [missing](KeyBackupMark::Missing) message from the key backup, if its sender and
+    /// message id match the entry. Never creates a message.
     Restored {
         /// The message.
         id: CanonicalId,
@@ -193,14 +193,14 @@ pub enum Record {
     },
     /// Notes that the key backup has done what a mark asked for: a due message becomes uploaded, and
     /// the mark of a deletion or expiry is removed. Does nothing if the mark has changed since.
-    BackupSynced {
+    KeyBackupSynced {
         /// The message.
         id: CanonicalId,
         /// The mark that was handled.
-        mark: BackupMark,
+        mark: KeyBackupMark,
     },
     /// Makes all uploaded messages due again, because the key backup was replaced or deleted.
-    BackupReset,
+    KeyBackupReset,
     /// Sets the resume token for the next connection.
     ResumeToken(String),
     /// Replaces the node addresses that the cluster announced, most recent first.
@@ -439,7 +439,8 @@ pub trait Store: Send + 'static {
     ///
     /// # Errors
     /// [`StoreError`] if the store cannot be read.
-    fn marked(&mut self, mark: BackupMark, limit: usize) -> Result<Vec<CanonicalId>, StoreError>;
+    fn marked(&mut self, mark: KeyBackupMark, limit: usize)
+    -> Result<Vec<CanonicalId>, StoreError>;
 
     /// Returns all stored conversations, the one with the most recent message first.
     ///

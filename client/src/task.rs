@@ -149,7 +149,7 @@ impl ClientTask {
     pub(crate) fn with_encryption(
         mut self,
         rest: Option<Arc<crate::rest::RestClient>>,
-        backup: Arc<crate::backup::BackupSignals>,
+        backup: Arc<crate::key_backup::KeyBackupSignals>,
     ) -> ClientTask {
         self.store_writer.backup = backup;
         self.key_requests.rest = rest;

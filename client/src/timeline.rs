@@ -37,7 +37,7 @@ pub(crate) fn page(
             .messages
             .iter()
             .enumerate()
-            .filter(|(_, message)| !EncryptionStatus::is_relation(message));
+            .filter(|(_, message)| !EncryptionStatus::is_edit_or_reaction(message));
         let oldest = shown.map(|(index, _)| index).nth_back(limit.saturating_sub(1));
         match oldest {
             Some(index) if index > 0 => {
@@ -59,7 +59,7 @@ pub(crate) fn conversations(store: &mut dyn Store) -> Result<Vec<StoredConversat
     for stored in &mut all {
         let newest = page(store, stored.conversation, None, 1)?.messages;
         stored.last_message =
-            newest.into_iter().find(|message| !EncryptionStatus::is_relation(message));
+            newest.into_iter().find(|message| !EncryptionStatus::is_edit_or_reaction(message));
     }
     Ok(all)
 }

@@ -170,7 +170,7 @@ impl Store for FullDiskStore {
 
     fn marked(
         &mut self,
-        mark: client::store::BackupMark,
+        mark: client::store::KeyBackupMark,
         limit: usize,
     ) -> Result<Vec<chat::CanonicalId>, StoreError> {
         self.0.marked(mark, limit)

@@ -8,9 +8,9 @@ use std::time::Duration;
 use chat::{DeviceId, GroupId, Seq, UserId};
 use client::store::{SqliteStore, Store as _, StoreOwner};
 use client::{
-    BackupError, BackupState, ChannelHead, Client, ClientEvent, Config, Consistency, Credentials,
-    EncryptError, EncryptionStatus, HistoryQuery, Inbox, NewDevice, OutgoingMessage, Recipient,
-    RecoveryKey, Verification, VerifyError,
+    ChannelHead, Client, ClientEvent, Config, Consistency, Credentials, EncryptError,
+    EncryptionStatus, HistoryQuery, Inbox, KeyBackupError, KeyBackupState, NewDevice,
+    OutgoingMessage, Recipient, RecoveryKey, Verification, VerifyError,
 };
 use serde_json::json;
 use store::{DataCipher, FsDisk, Journal, JournalConfig, NodeKey, SystemEntropy, journal};
@@ -499,28 +499,28 @@ async fn recovery_key_restores_edits_and_reactions_but_no_deleted_message() {
     .await;
     let risk = phone.client.sign_out_risk().await.expect("known");
     assert!(risk.is_last_device && risk.loses_history(), "{risk:?}");
-    let key = phone.client.create_backup().await.expect("created");
-    assert_eq!(phone.client.create_backup().await, Err(BackupError::AlreadyExists));
-    phone.client.flush_backup().await.expect("uploaded");
+    let key = phone.client.create_key_backup().await.expect("created");
+    assert_eq!(phone.client.create_key_backup().await, Err(KeyBackupError::AlreadyExists));
+    phone.client.flush_key_backup().await.expect("uploaded");
     assert!(!phone.client.sign_out_risk().await.expect("known").loses_history());
     phone.client.stop().await;
 
     let mut laptop = open(&anna.new_device("laptop").await, "laptop.db");
     laptop.client.delete(regretted).await.expect("deleted");
     let wrong: RecoveryKey = "0".repeat(32).parse().expect("well formed");
-    assert_eq!(laptop.client.restore_backup(&wrong).await, Err(BackupError::WrongKey));
-    let report = with_timeout(laptop.client.restore_backup(&key)).await.expect("restored");
+    assert_eq!(laptop.client.restore_key_backup(&wrong).await, Err(KeyBackupError::WrongKey));
+    let report = with_timeout(laptop.client.restore_key_backup(&key)).await.expect("restored");
     assert_eq!((report.restored, report.damaged), (3, 0));
     assert_eq!(laptop.timeline(&to).await, ["hello+1"]);
     let found = laptop.client.search_messages("HELLO", None, 10).await.expect("searched");
     assert_eq!(found.hits.iter().map(|hit| hit.id).collect::<Vec<_>>(), [kept]);
-    let status = laptop.client.backup_status().await.expect("known");
-    assert_eq!((status.state, status.entries, status.pending), (BackupState::Active, 3, 0));
+    let status = laptop.client.key_backup_status().await.expect("known");
+    assert_eq!((status.state, status.entries, status.pending), (KeyBackupState::Active, 3, 0));
 
     let tablet = open(&anna.new_device("tablet").await, "tablet.db");
-    tablet.client.replace_backup().await.expect("replaced");
+    tablet.client.replace_key_backup().await.expect("replaced");
     laptop.send_text(to, "for the old backup").await;
-    laptop.wait_for_event(|event| *event == ClientEvent::BackupStopped).await;
+    laptop.wait_for_event(|event| *event == ClientEvent::KeyBackupStopped).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

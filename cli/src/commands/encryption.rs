@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use chat::UserId;
 use client::{
-    BackupError, Client, EncryptError, EncryptionStatus, NewDevice, Recipient, UnreadableReason,
+    Client, EncryptError, EncryptionStatus, KeyBackupError, NewDevice, Recipient, UnreadableReason,
     Verification,
 };
 use proto::frames::Message;
@@ -47,14 +47,14 @@ pub(crate) fn paused_notice(users: &[UserId]) -> String {
     )
 }
 
-pub(crate) fn backup_failure(error: BackupError) -> Failure {
+pub(crate) fn backup_failure(error: KeyBackupError) -> Failure {
     match &error {
-        BackupError::Rest(error) => call_failure(error),
-        BackupError::Request(error) => request_failure(error),
-        BackupError::InvalidKey => Failure::usage(error),
-        BackupError::NotFound => Failure::new(Exit::NotFound, error),
-        BackupError::WrongKey => Failure::new(Exit::NotAllowed, error),
-        BackupError::NoKeys | BackupError::AlreadyExists | BackupError::Replaced => {
+        KeyBackupError::Rest(error) => call_failure(error),
+        KeyBackupError::Request(error) => request_failure(error),
+        KeyBackupError::InvalidKey => Failure::usage(error),
+        KeyBackupError::NotFound => Failure::new(Exit::NotFound, error),
+        KeyBackupError::WrongKey => Failure::new(Exit::NotAllowed, error),
+        KeyBackupError::NoKeys | KeyBackupError::AlreadyExists | KeyBackupError::Replaced => {
             Failure::new(Exit::Rejected, error)
         }
     }
@@ -68,7 +68,7 @@ pub(crate) fn display_text(message: &Message, untried: &str) -> Option<String> {
             return Some(message.body.as_ref().map(|body| body.text.clone()).unwrap_or_default());
         }
         EncryptionStatus::Handshake | EncryptionStatus::Relation => return None,
-        _ if EncryptionStatus::is_relation(message) => return None,
+        _ if EncryptionStatus::is_edit_or_reaction(message) => return None,
         EncryptionStatus::Unreadable(UnreadableReason::NotAttempted) => untried,
         EncryptionStatus::Unreadable(UnreadableReason::BeforeJoining) => BEFORE_JOINING_PLACEHOLDER,
         EncryptionStatus::Unreadable(UnreadableReason::KeysUnavailable) => {

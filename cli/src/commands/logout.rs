@@ -31,7 +31,7 @@ pub(crate) async fn run(args: LogoutArgs) -> CommandResult {
 
 async fn check_nothing_is_lost(client: &Client) -> Result<(), Failure> {
     // If the upload fails, the messages count as not backed up.
-    let _ = client.flush_backup().await;
+    let _ = client.flush_key_backup().await;
     let risk = client.sign_out_risk().await.map_err(|error| {
         let failure = backup_failure(error);
         Failure::new(

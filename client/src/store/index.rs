@@ -4,12 +4,12 @@
 use chat::{CanonicalId, ConversationId, Seq};
 use proto::frames::{self, change_kind::Kind};
 
-use super::{BackupMark, merge};
+use super::{KeyBackupMark, merge};
 use crate::encryption_status::{self, is_deleted};
 use crate::{EncryptionStatus, UnreadableReason, relations};
 
 /// A store's messages and their index. Evicting a message also removes its index row, unless that
-/// row [outlives the message](BackupMark::outlives_message).
+/// row [outlives the message](KeyBackupMark::outlives_message).
 pub(super) trait MessageTable {
     type Error;
 
@@ -30,7 +30,7 @@ pub(super) trait MessageTable {
     fn set_row(
         &mut self,
         id: CanonicalId,
-        row: Option<(BackupMark, Option<Seq>)>,
+        row: Option<(KeyBackupMark, Option<Seq>)>,
     ) -> Result<(), Self::Error>;
 
     /// Removes the conversation's index rows up to and including `last`. Returns whether there were
@@ -39,16 +39,16 @@ pub(super) trait MessageTable {
 }
 
 /// Returns the mark that a message gets when it reaches its current state.
-pub(crate) fn initial_mark(message: &frames::Message) -> Option<BackupMark> {
+pub(crate) fn initial_mark(message: &frames::Message) -> Option<KeyBackupMark> {
     match EncryptionStatus::of(message) {
-        _ if is_deleted(message) || relations::is_erased(message) => Some(BackupMark::Deleted),
-        EncryptionStatus::Decrypted | EncryptionStatus::Relation => Some(BackupMark::Due),
+        _ if is_deleted(message) || relations::is_erased(message) => Some(KeyBackupMark::Deleted),
+        EncryptionStatus::Decrypted | EncryptionStatus::Relation => Some(KeyBackupMark::Due),
         EncryptionStatus::Plaintext
         | EncryptionStatus::Handshake
         | EncryptionStatus::Unreadable(
             UnreadableReason::UnexpectedPlaintext | UnreadableReason::InvalidHandshake,
         ) => None,
-        EncryptionStatus::Unreadable(_) => Some(BackupMark::Missing),
+        EncryptionStatus::Unreadable(_) => Some(KeyBackupMark::Missing),
     }
 }
 
@@ -73,8 +73,8 @@ pub(super) fn write<T: MessageTable>(
     match after {
         _ if before == after => return Ok(()),
         // A message that was never encrypted here has no entry that this device knows of.
-        Some(BackupMark::Deleted) if before.is_none() => {}
-        Some(BackupMark::Deleted) => mark_deleted(table, id)?,
+        Some(KeyBackupMark::Deleted) if before.is_none() => {}
+        Some(KeyBackupMark::Deleted) => mark_deleted(table, id)?,
         _ => table.set_row(id, after.map(|mark| (mark, target_seq)))?,
     }
     if deleted { erase_relations(table, id.seq, id) } else { Ok(()) }
@@ -103,7 +103,7 @@ pub(super) fn apply_change<T: MessageTable>(
 pub(super) fn expire<T: MessageTable>(table: &mut T, last: CanonicalId) -> Result<(), T::Error> {
     erase_relations(table, Seq(1), last)?;
     if table.clear_rows(last)? {
-        table.set_row(last, Some((BackupMark::Expired, None)))?;
+        table.set_row(last, Some((KeyBackupMark::Expired, None)))?;
     }
     Ok(())
 }
@@ -116,7 +116,7 @@ pub(super) fn restore<T: MessageTable>(
 ) -> Result<(), T::Error> {
     let Some(old) = table.message(id)? else { return Ok(()) };
     let is_same = old.sender == entry.sender && old.message_id == entry.message_id;
-    if !is_same || initial_mark(&old) != Some(BackupMark::Missing) {
+    if !is_same || initial_mark(&old) != Some(KeyBackupMark::Missing) {
         return Ok(());
     }
     let sealed = old.body.as_ref().and_then(|body| body.sealed.as_ref());
@@ -126,7 +126,7 @@ pub(super) fn restore<T: MessageTable>(
 }
 
 fn mark_deleted<T: MessageTable>(table: &mut T, id: CanonicalId) -> Result<(), T::Error> {
-    table.set_row(id, Some((BackupMark::Deleted, None)))
+    table.set_row(id, Some((KeyBackupMark::Deleted, None)))
 }
 
 /// Drops the plaintext of the relations to the messages from `first` to `last`.

@@ -10,7 +10,7 @@ use proto::frames::{self, Problem};
 
 use super::index::{self, MessageTable};
 use super::{
-    BackupMark, ChainHead, CommitMode, ConversationProgress, MESSAGES_PER_CONVERSATION_MAX,
+    ChainHead, CommitMode, ConversationProgress, KeyBackupMark, MESSAGES_PER_CONVERSATION_MAX,
     OutboxMessage, REFUSED_MESSAGES_MAX, Record, RefusedMessage, Store, StoreError, StoreOwner,
     StoredConversation, StoredPage, StoredState, merge,
 };
@@ -31,7 +31,7 @@ struct MemoryState {
     progress: BTreeMap<ConversationId, ConversationProgress>,
     messages: BTreeMap<(ConversationId, u64), frames::Message>,
     /// The backup mark of each encrypted message and, for a relation, its target.
-    rows: BTreeMap<CanonicalId, (BackupMark, Option<Seq>)>,
+    rows: BTreeMap<CanonicalId, (KeyBackupMark, Option<Seq>)>,
     /// The number of the last change applied in each conversation.
     last_change: BTreeMap<ConversationId, u64>,
     secrets: BTreeMap<(Option<ConversationId>, Vec<u8>), Vec<u8>>,
@@ -132,7 +132,11 @@ impl Store for MemoryStore {
         Ok(found)
     }
 
-    fn marked(&mut self, mark: BackupMark, limit: usize) -> Result<Vec<CanonicalId>, StoreError> {
+    fn marked(
+        &mut self,
+        mark: KeyBackupMark,
+        limit: usize,
+    ) -> Result<Vec<CanonicalId>, StoreError> {
         let state = self.state();
         let rows = state.rows.iter().filter(|(_, row)| row.0 == mark);
         Ok(rows.map(|(id, _)| *id).take(limit).collect())
@@ -220,8 +224,8 @@ impl MemoryState {
             Record::Restored { id, entry } => {
                 let Ok(()) = index::restore(self, *id, entry);
             }
-            Record::BackupSynced { id, mark } => self.on_backup_synced(*id, *mark),
-            Record::BackupReset => self.reset_backup(),
+            Record::KeyBackupSynced { id, mark } => self.on_backup_synced(*id, *mark),
+            Record::KeyBackupReset => self.reset_backup(),
             Record::ResumeToken(token) => self.resume_token.clone_from(token),
             Record::Nodes(nodes) => self.nodes.clone_from(nodes),
             Record::Secret { conversation: scope, name, value: Some(value) } => {
@@ -260,25 +264,25 @@ impl MemoryState {
         None
     }
 
-    fn on_backup_synced(&mut self, id: CanonicalId, mark: BackupMark) {
+    fn on_backup_synced(&mut self, id: CanonicalId, mark: KeyBackupMark) {
         let Some(row) = self.rows.get_mut(&id).filter(|row| row.0 == mark) else { return };
-        if mark == BackupMark::Due {
-            row.0 = BackupMark::Uploaded;
+        if mark == KeyBackupMark::Due {
+            row.0 = KeyBackupMark::Uploaded;
         } else if mark.outlives_message() {
             self.rows.remove(&id);
         }
     }
 
     fn reset_backup(&mut self) {
-        for row in self.rows.values_mut().filter(|row| row.0 == BackupMark::Uploaded) {
-            row.0 = BackupMark::Due;
+        for row in self.rows.values_mut().filter(|row| row.0 == KeyBackupMark::Uploaded) {
+            row.0 = KeyBackupMark::Due;
         }
     }
 
     fn has_decrypted(&self, conversation: ConversationId) -> bool {
         let id = |seq| CanonicalId { conversation, seq: Seq(seq) };
         let mut newest_first = self.rows.range(id(0)..=id(u64::MAX)).rev();
-        newest_first.any(|(_, row)| matches!(row.0, BackupMark::Due | BackupMark::Uploaded))
+        newest_first.any(|(_, row)| matches!(row.0, KeyBackupMark::Due | KeyBackupMark::Uploaded))
     }
 
     fn delete_up_to(&mut self, conversation: ConversationId, seq: u64) {
@@ -342,7 +346,7 @@ impl MessageTable for MemoryState {
     fn set_row(
         &mut self,
         id: CanonicalId,
-        row: Option<(BackupMark, Option<Seq>)>,
+        row: Option<(KeyBackupMark, Option<Seq>)>,
     ) -> Result<(), Infallible> {
         match row {
             Some(row) => self.rows.insert(id, row),

@@ -18,8 +18,9 @@ use proto::frames;
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 
 use super::{
-    BackupMark, ChainHead, CommitMode, OutboxMessage, Record, RefusedMessage, STORED_MESSAGES_MAX,
-    Store, StoreError, StoreOwner, StoredConversation, StoredPage, StoredState,
+    ChainHead, CommitMode, KeyBackupMark, OutboxMessage, Record, RefusedMessage,
+    STORED_MESSAGES_MAX, Store, StoreError, StoreOwner, StoredConversation, StoredPage,
+    StoredState,
 };
 
 /// The `application_id` that marks a file as a store of this client: "Synd".
@@ -128,7 +129,7 @@ impl SqliteStore {
                 requested: owner.user.clone(),
             });
         }
-        transaction.execute_batch(include_str!("sqlite/pass_on.sql")).map_err(store_error)?;
+        transaction.execute_batch(include_str!("sqlite/transfer.sql")).map_err(store_error)?;
         write::insert_owner(&transaction, owner).map_err(store_error)?;
         transaction.commit().map_err(store_error)?;
         self.owner = None;
@@ -251,7 +252,11 @@ impl Store for SqliteStore {
         read::relations(&self.connection, conversation, first, last)
     }
 
-    fn marked(&mut self, mark: BackupMark, limit: usize) -> Result<Vec<CanonicalId>, StoreError> {
+    fn marked(
+        &mut self,
+        mark: KeyBackupMark,
+        limit: usize,
+    ) -> Result<Vec<CanonicalId>, StoreError> {
         read::marked(&self.connection, mark, limit)
     }
 

@@ -457,7 +457,7 @@ mod file {
         let mut store = SqliteStore::open(&path).expect("the old schema is migrated");
         assert!(store.load(&anna()).expect("permitted").secrets.is_empty());
         assert_eq!(history(&mut store).messages.len(), 1);
-        assert_eq!(store.marked(BackupMark::Due, 10).expect("read succeeds").len(), 1);
+        assert_eq!(store.marked(KeyBackupMark::Due, 10).expect("read succeeds").len(), 1);
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(super) struct StoreWriter {
     /// Callers that wait for their message to become durable.
     durability_waiters: Vec<oneshot::Sender<()>>,
     #[cfg(feature = "mls")]
-    pub(super) backup: std::sync::Arc<crate::backup::BackupSignals>,
+    pub(super) backup: std::sync::Arc<crate::key_backup::KeyBackupSignals>,
 }
 
 impl StoreWriter {

@@ -217,7 +217,7 @@ impl NativeClient {
             | ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
             | ClientEvent::MessagesRestored { .. }
-            | ClientEvent::BackupStopped
+            | ClientEvent::KeyBackupStopped
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::HistoryRewritten { .. }

@@ -117,17 +117,17 @@ async fn run_line(client: &Client, peer: &UserId, line: &str) -> Result<Value, B
             json!({ "found": found.collect::<Vec<_>>() })
         }
         "/backup" => {
-            let key = client.replace_backup().await?;
-            client.flush_backup().await?;
+            let key = client.replace_key_backup().await?;
+            client.flush_key_backup().await?;
             json!({ "recoveryKey": key.to_string() })
         }
         "/flush" => {
-            client.flush_backup().await?;
+            client.flush_key_backup().await?;
             json!({ "flushed": true })
         }
         "/restore" => {
             let key: RecoveryKey = argument.parse()?;
-            let report = client.restore_backup(&key).await?;
+            let report = client.restore_key_backup(&key).await?;
             json!({ "restored": report.restored, "damaged": report.damaged })
         }
         "/timeline" => json!({ "timeline": timeline(client, to).await? }),
@@ -220,7 +220,7 @@ fn event_json(event: ClientEvent) -> Option<Value> {
         ClientEvent::DeliveryStatus { delivered, read, unreadable, .. } => Some(json!({
             "status": { "delivered": delivered.0, "read": read.0, "unreadable": unreadable },
         })),
-        ClientEvent::BackupStopped => Some(json!({ "backupStopped": true })),
+        ClientEvent::KeyBackupStopped => Some(json!({ "backupStopped": true })),
         _ => None,
     }
 }

@@ -2,7 +2,7 @@
 //! search, verification and the key backup. Each returns the lines to show, not sanitized.
 
 use chat::{CanonicalId, Seq, UserId};
-use client::{BackupState, BackupStatus, Client, EncryptionStatus, Recipient, RecoveryKey};
+use client::{Client, EncryptionStatus, KeyBackupState, KeyBackupStatus, Recipient, RecoveryKey};
 use proto::frames::Message;
 use proto::spec_json::rfc3339;
 
@@ -149,15 +149,15 @@ async fn search(
 
 async fn backup(client: &Client, argument: &str) -> Result<Vec<String>, Failure> {
     let output = match split_command(argument) {
-        ("", _) => status_text(&client.backup_status().await.map_err(backup_failure)?),
+        ("", _) => status_text(&client.key_backup_status().await.map_err(backup_failure)?),
         ("create", "") => {
-            return client.create_backup().await.map(key_lines).map_err(backup_failure);
+            return client.create_key_backup().await.map(key_lines).map_err(backup_failure);
         }
         ("replace", "confirm") => {
-            return client.replace_backup().await.map(key_lines).map_err(backup_failure);
+            return client.replace_key_backup().await.map(key_lines).map_err(backup_failure);
         }
         ("delete", "confirm") => {
-            client.delete_backup().await.map_err(backup_failure)?;
+            client.delete_key_backup().await.map_err(backup_failure)?;
             "the key backup is deleted".to_owned()
         }
         (action @ ("replace" | "delete"), _) => {
@@ -167,7 +167,7 @@ async fn backup(client: &Client, argument: &str) -> Result<Vec<String>, Failure>
         }
         ("restore", key) => {
             let key: RecoveryKey = key.parse().map_err(backup_failure)?;
-            let report = client.restore_backup(&key).await.map_err(backup_failure)?;
+            let report = client.restore_key_backup(&key).await.map_err(backup_failure)?;
             let (restored, damaged) = (report.restored, report.damaged);
             format!("restored {restored} messages and skipped {damaged} damaged entries")
         }
@@ -182,12 +182,12 @@ fn key_lines(key: RecoveryKey) -> Vec<String> {
     vec![key.to_string(), advice.to_owned()]
 }
 
-fn status_text(status: &BackupStatus) -> String {
+fn status_text(status: &KeyBackupStatus) -> String {
     let state = match status.state {
-        BackupState::Absent => "there is no key backup: create one with /backup create",
-        BackupState::Locked => "the key backup is locked: unlock it with /backup restore KEY",
-        BackupState::Stopped => encryption::BACKUP_STOPPED_NOTICE,
-        BackupState::Active => "the key backup is on",
+        KeyBackupState::Absent => "there is no key backup: create one with /backup create",
+        KeyBackupState::Locked => "the key backup is locked: unlock it with /backup restore KEY",
+        KeyBackupState::Stopped => encryption::BACKUP_STOPPED_NOTICE,
+        KeyBackupState::Active => "the key backup is on",
     };
     let error = status.last_error.as_ref().map(|error| format!("; last error: {error}"));
     format!(

@@ -319,7 +319,7 @@ impl<'a> ChatApp<'a> {
             // Send the read receipt again: in an encrypted conversation, only messages that arrived
             // in order were confirmed.
             ClientEvent::CaughtUp => self.confirmed_read = Seq(0),
-            ClientEvent::BackupStopped => {
+            ClientEvent::KeyBackupStopped => {
                 self.ui.notice.push(encryption::BACKUP_STOPPED_NOTICE.to_owned());
             }
             // The reload shows these.

@@ -134,7 +134,7 @@ fn created_at_ms(id: &MessageId) -> u64 {
 /// Returns a message's current text with its attachments, edit marker and reactions, or `None` if
 /// it has nothing to display.
 pub(super) fn display_text(message: &Message) -> Option<String> {
-    if EncryptionStatus::is_relation(message) {
+    if EncryptionStatus::is_edit_or_reaction(message) {
         return None;
     }
     if message.state.as_ref().is_some_and(|state| state.deleted) {

@@ -234,7 +234,7 @@ async fn receive_loop(shared: Arc<SharedBotState>, bot: BotIndex, mut inbox: Inb
             | ClientEvent::NewDevices { .. }
             | ClientEvent::SendingPaused { .. }
             | ClientEvent::MessagesRestored { .. }
-            | ClientEvent::BackupStopped
+            | ClientEvent::KeyBackupStopped
             | ClientEvent::Partial(_)
             | ClientEvent::WatchRefused { .. }
             | ClientEvent::HistoryRewritten { .. }

@@ -3,7 +3,7 @@
 CREATE TABLE message_index (
     conversation BLOB NOT NULL,
     seq INTEGER NOT NULL,
-    -- A `BackupMark`: 0 missing, 1 due, 2 uploaded, 3 deleted, 4 expired.
+    -- A `KeyBackupMark`: 0 missing, 1 due, 2 uploaded, 3 deleted, 4 expired.
     mark INTEGER NOT NULL,
     -- The seq of the message that this one edits or reacts to.
     target INTEGER,

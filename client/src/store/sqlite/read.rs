@@ -13,7 +13,7 @@ use rusqlite::{Connection, OptionalExtension as _, Params, Row, params};
 use super::store_error;
 use crate::Cursors;
 use crate::store::{
-    BackupMark, ChainHead, ConversationProgress, OutboxMessage, RefusedMessage, StoreError,
+    ChainHead, ConversationProgress, KeyBackupMark, OutboxMessage, RefusedMessage, StoreError,
     StoreOwner, StoredConversation, StoredSecret, StoredState,
 };
 
@@ -199,7 +199,7 @@ pub(super) fn relations(
 
 pub(super) fn marked(
     connection: &Connection,
-    mark: BackupMark,
+    mark: KeyBackupMark,
     limit: usize,
 ) -> Result<Vec<CanonicalId>, StoreError> {
     let sql = "SELECT conversation, seq FROM message_index WHERE mark = ?1

@@ -9,7 +9,7 @@ use super::{read, store_error};
 use crate::EncryptionStatus;
 use crate::store::index::{self, MessageTable};
 use crate::store::{
-    BackupMark, MESSAGES_PER_CONVERSATION_MAX, REFUSED_MESSAGES_MAX, Record, StoreError,
+    KeyBackupMark, MESSAGES_PER_CONVERSATION_MAX, REFUSED_MESSAGES_MAX, Record, StoreError,
     StoreOwner, merge,
 };
 
@@ -125,10 +125,10 @@ fn apply_simple_record(connection: &Connection, record: &Record) -> Result<()> {
         Record::ChannelHead { conversation, last_change } => {
             apply_channel_head(connection, *conversation, *last_change)
         }
-        Record::BackupSynced { id, mark } => on_backup_synced(connection, *id, *mark),
-        Record::BackupReset => {
+        Record::KeyBackupSynced { id, mark } => on_backup_synced(connection, *id, *mark),
+        Record::KeyBackupReset => {
             let sql = "UPDATE message_index SET mark = ?1 WHERE mark = ?2";
-            execute(connection, sql, [BackupMark::Due as i64, BackupMark::Uploaded as i64])
+            execute(connection, sql, [KeyBackupMark::Due as i64, KeyBackupMark::Uploaded as i64])
         }
         Record::ResumeToken(token) => execute(connection, "UPDATE device SET resume = ?1", [token]),
         Record::Nodes(nodes) => {
@@ -199,17 +199,17 @@ fn apply_progress_record(connection: &Connection, record: &Record) -> Result<()>
 }
 
 /// Settles `mark`, unless the message got another mark while the request was in flight.
-fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: BackupMark) -> Result<()> {
+fn on_backup_synced(connection: &Connection, id: CanonicalId, mark: KeyBackupMark) -> Result<()> {
     let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
     match mark {
-        BackupMark::Missing | BackupMark::Uploaded => Ok(()),
-        BackupMark::Due => {
+        KeyBackupMark::Missing | KeyBackupMark::Uploaded => Ok(()),
+        KeyBackupMark::Due => {
             let sql = "UPDATE message_index SET mark = ?4
                        WHERE conversation = ?1 AND seq = ?2 AND mark = ?3";
-            let uploaded = BackupMark::Uploaded as i64;
+            let uploaded = KeyBackupMark::Uploaded as i64;
             execute(connection, sql, params![conversation, seq, mark as i64, uploaded])
         }
-        BackupMark::Deleted | BackupMark::Expired => {
+        KeyBackupMark::Deleted | KeyBackupMark::Expired => {
             let sql =
                 "DELETE FROM message_index WHERE conversation = ?1 AND seq = ?2 AND mark = ?3";
             execute(connection, sql, params![conversation, seq, mark as i64])
@@ -301,7 +301,7 @@ impl MessageTable for Tables<'_> {
     fn set_row(
         &mut self,
         id: CanonicalId,
-        row: Option<(BackupMark, Option<Seq>)>,
+        row: Option<(KeyBackupMark, Option<Seq>)>,
     ) -> Result<(), StoreError> {
         let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
         let Some((mark, target)) = row else {

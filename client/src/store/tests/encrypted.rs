@@ -71,7 +71,7 @@ fn displayed(store: &mut dyn Store, limit: usize) -> Vec<String> {
     texts
 }
 
-fn marked(store: &mut dyn Store, mark: BackupMark) -> Vec<u64> {
+fn marked(store: &mut dyn Store, mark: KeyBackupMark) -> Vec<u64> {
     store.marked(mark, usize::MAX).expect("read succeeds").iter().map(|id| id.seq.0).collect()
 }
 
@@ -156,16 +156,19 @@ fn hostile_relations_and_forged_reactions_are_ignored() {
 fn deleted_message_loses_its_relations_and_does_not_come_back() {
     for_each_store(|store| {
         commit_durably(store, &[decrypted(1, "ben", "secret", None), edit(2, "ben", 1, "early")]);
-        assert_eq!(marked(store, BackupMark::Due), [1, 2]);
+        assert_eq!(marked(store, KeyBackupMark::Due), [1, 2]);
         commit_durably(store, &[change_record(1, "ben", Kind::Deleted(1))]);
         // The upload that was in flight completes, and a later edit arrives.
-        let uploaded = Record::BackupSynced { id: id(1), mark: BackupMark::Due };
+        let uploaded = Record::KeyBackupSynced { id: id(1), mark: KeyBackupMark::Due };
         commit_durably(store, &[uploaded, edit(3, "ben", 1, "late"), restored(1, "ben", "secret")]);
         assert!(!["secret", "early", "late"].iter().any(|text| holds_text(store, text)));
         assert_eq!(displayed(store, 100), [""]);
-        assert_eq!(marked(store, BackupMark::Deleted), [1, 2]);
-        commit_durably(store, &[Record::BackupSynced { id: id(1), mark: BackupMark::Deleted }]);
-        assert_eq!(marked(store, BackupMark::Deleted), [2]);
+        assert_eq!(marked(store, KeyBackupMark::Deleted), [1, 2]);
+        commit_durably(
+            store,
+            &[Record::KeyBackupSynced { id: id(1), mark: KeyBackupMark::Deleted }],
+        );
+        assert_eq!(marked(store, KeyBackupMark::Deleted), [2]);
     });
 }
 
@@ -174,8 +177,8 @@ fn decrypted_message_is_not_evicted_even_after_its_upload() {
     for_each_store(|store| {
         let far = MESSAGES_PER_CONVERSATION_MAX + 1;
         commit_durably(store, &[decrypted(1, "ben", "old", None), ciphertext(far, "ben")]);
-        assert_eq!(marked(store, BackupMark::Due), [1]);
-        let uploaded = Record::BackupSynced { id: id(1), mark: BackupMark::Due };
+        assert_eq!(marked(store, KeyBackupMark::Due), [1]);
+        let uploaded = Record::KeyBackupSynced { id: id(1), mark: KeyBackupMark::Due };
         commit_durably(store, &[uploaded, ciphertext(far + 1, "ben")]);
         assert!(holds_text(store, "old"));
     });
@@ -189,7 +192,7 @@ fn total_limit_does_not_evict_decrypted_messages() {
     let mut store = store.with_messages_max(1);
     store.load(&anna()).expect("a new store has no owner");
     commit_durably(&mut store, &[1, 2, 3].map(|seq| decrypted(seq, "ben", "kept", None)));
-    assert_eq!(marked(&mut store, BackupMark::Due), [1, 2, 3]);
+    assert_eq!(marked(&mut store, KeyBackupMark::Due), [1, 2, 3]);
 }
 
 #[test]
@@ -204,8 +207,8 @@ fn deletion_leaves_the_marks_of_much_older_messages() {
             change_record(2, "ben", Kind::Deleted(far)),
         ];
         commit_durably(store, &records);
-        assert_eq!(marked(store, BackupMark::Deleted), [1, far]);
-        assert_eq!(marked(store, BackupMark::Due), [2]);
+        assert_eq!(marked(store, KeyBackupMark::Deleted), [1, far]);
+        assert_eq!(marked(store, KeyBackupMark::Due), [2]);
     });
 }
 
@@ -217,11 +220,14 @@ fn expiry_erases_later_relations_and_is_marked_once() {
         commit_durably(store, &expired);
         commit_durably(store, &[restored(1, "ben", "old")]);
         assert!(!holds_text(store, "old") && !holds_text(store, "newer"));
-        assert_eq!(marked(store, BackupMark::Expired), [1]);
-        assert_eq!(marked(store, BackupMark::Deleted), [2]);
-        commit_durably(store, &[Record::BackupSynced { id: id(1), mark: BackupMark::Expired }]);
+        assert_eq!(marked(store, KeyBackupMark::Expired), [1]);
+        assert_eq!(marked(store, KeyBackupMark::Deleted), [2]);
+        commit_durably(
+            store,
+            &[Record::KeyBackupSynced { id: id(1), mark: KeyBackupMark::Expired }],
+        );
         commit_durably(store, &expired);
-        assert!(marked(store, BackupMark::Expired).is_empty());
+        assert!(marked(store, KeyBackupMark::Expired).is_empty());
     });
 }
 
@@ -229,17 +235,17 @@ fn expiry_erases_later_relations_and_is_marked_once() {
 fn entry_fills_only_an_unreadable_message_of_the_same_sender() {
     for_each_store(|store| {
         commit_durably(store, &[message_record(1), ciphertext(2, "ben"), ciphertext(3, "ben")]);
-        assert_eq!(marked(store, BackupMark::Missing), [2, 3]);
+        assert_eq!(marked(store, KeyBackupMark::Missing), [2, 3]);
         let entries = [(1, "ben"), (2, "ben"), (3, "anna"), (4, "ben")];
         commit_durably(store, &entries.map(|(seq, sender)| restored(seq, sender, "filled")));
-        let uploaded = Record::BackupSynced { id: id(2), mark: BackupMark::Due };
+        let uploaded = Record::KeyBackupSynced { id: id(2), mark: KeyBackupMark::Due };
         commit_durably(store, &[uploaded, ciphertext(2, "ben")]);
         assert_eq!(displayed(store, 100), ["text 1", "filled", ""]);
-        assert_eq!(marked(store, BackupMark::Uploaded), [2]);
-        commit_durably(store, &[Record::BackupReset]);
-        assert_eq!(marked(store, BackupMark::Due), [2]);
+        assert_eq!(marked(store, KeyBackupMark::Uploaded), [2]);
+        commit_durably(store, &[Record::KeyBackupReset]);
+        assert_eq!(marked(store, KeyBackupMark::Due), [2]);
         commit_durably(store, &[Record::ResetConversation(direct_with("ben"))]);
-        assert!(marked(store, BackupMark::Due).is_empty());
+        assert!(marked(store, KeyBackupMark::Due).is_empty());
     });
 }
 

@@ -6,7 +6,7 @@ use chat::{CanonicalId, ConversationId, Seq, UserId};
 use proto::frames::{self, BackedUpMessage};
 
 use super::entries::{self, RestorePlan, message_entry_id};
-use super::{BackupError, BackupKey, RecoveryKey};
+use super::{BackupKey, KeyBackupError, RecoveryKey};
 use crate::encryption_status::{decrypted_body, unreadable_body};
 use crate::store::{CommitMode, MemoryStore, Record, Store as _};
 use crate::{MessagePage, UnreadableReason};
@@ -51,7 +51,7 @@ fn recovery_key_matches_the_test_vector() {
     }
     let (too_long, with_u) = (format!("{VECTOR}0"), VECTOR.replace('K', "U"));
     for invalid in ["", &VECTOR[1..], too_long.as_str(), with_u.as_str()] {
-        assert_eq!(invalid.parse::<RecoveryKey>(), Err(BackupError::InvalidKey), "{invalid}");
+        assert_eq!(invalid.parse::<RecoveryKey>(), Err(KeyBackupError::InvalidKey), "{invalid}");
     }
     assert_eq!(message_entry_id(id(26)), format!("m/{}/000000000000001a", id(26).conversation));
 }

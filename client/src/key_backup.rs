@@ -2,7 +2,7 @@
 //! stores but cannot read.
 //!
 //! The user keeps a [`RecoveryKey`], and a device keeps only the keys derived from it. The store
-//! marks what the backup has to do for each message ([`BackupMark`]), in the transaction that
+//! marks what the backup has to do for each message ([`KeyBackupMark`]), in the transaction that
 //! changes the message, and a background task works through the marks.
 //!
 //! The cluster's history stays authoritative: an entry only fills a message that the cluster still
@@ -22,13 +22,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use transport::http::Method;
 
-use crate::store::{BackupMark, Record};
+use crate::store::{KeyBackupMark, Record};
 use crate::{Client, ClientEvent, RequestError, RestError};
 use key::BackupKey;
 use sync::BackupSync;
 
 pub use key::RecoveryKey;
-pub(crate) use worker::{BackupSignals, spawn_worker};
+pub(crate) use worker::{KeyBackupSignals, spawn_worker};
 
 const BACKUP_PATH: &str = "/v1/users/me/key-backup";
 
@@ -44,7 +44,7 @@ pub(crate) struct StoredBackup {
 
 /// An operation on the key backup failed.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
-pub enum BackupError {
+pub enum KeyBackupError {
     /// The client was started without a store or with a custom connector.
     #[error("the key backup needs a client with a store and the default connector")]
     NoKeys,
@@ -73,7 +73,7 @@ pub enum BackupError {
 
 /// Whether the user has a backup, and whether this device can use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BackupState {
+pub enum KeyBackupState {
     /// The user has no backup.
     Absent,
     /// The user has a backup, but this device was not given its recovery key.
@@ -84,11 +84,11 @@ pub enum BackupState {
     Stopped,
 }
 
-/// The result of [`Client::backup_status`].
+/// The result of [`Client::key_backup_status`].
 #[derive(Debug, Clone, PartialEq)]
-pub struct BackupStatus {
+pub struct KeyBackupStatus {
     /// Whether this device uses the backup.
-    pub state: BackupState,
+    pub state: KeyBackupState,
     /// The number of entries that the cluster stores.
     pub entries: u64,
     /// The bytes that they take of the user's storage quota.
@@ -96,10 +96,10 @@ pub struct BackupStatus {
     /// The decrypted messages on this device that are not in the backup.
     pub pending: usize,
     /// Why the last background attempt failed, if it did. The client keeps trying.
-    pub last_error: Option<BackupError>,
+    pub last_error: Option<KeyBackupError>,
 }
 
-/// The result of [`Client::restore_backup`].
+/// The result of [`Client::restore_key_backup`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RestoreReport {
     /// Messages, edits and reactions that became readable.
@@ -132,18 +132,19 @@ impl Client {
     /// The device uploads its messages in the background.
     ///
     /// # Errors
-    /// [`BackupError::AlreadyExists`], or another [`BackupError`]. If the outcome is unknown, a
-    /// backup whose key nobody has may exist; [replace](Client::replace_backup) it.
-    pub async fn create_backup(&self) -> Result<RecoveryKey, BackupError> {
+    /// [`KeyBackupError::AlreadyExists`], or another [`KeyBackupError`]. If the outcome is unknown,
+    /// a backup whose key nobody has may exist; [replace](Client::replace_key_backup) it.
+    pub async fn create_key_backup(&self) -> Result<RecoveryKey, KeyBackupError> {
         self.start_backup(None).await
     }
 
-    /// Like [`Client::create_backup`], but first deletes an existing backup with all its entries.
-    /// Messages that no device has any more are lost. Other devices need the new recovery key.
+    /// Like [`Client::create_key_backup`], but first deletes an existing backup with all its
+    /// entries. Messages that no device has any more are lost. Other devices need the new recovery
+    /// key.
     ///
     /// # Errors
-    /// A [`BackupError`].
-    pub async fn replace_backup(&self) -> Result<RecoveryKey, BackupError> {
+    /// A [`KeyBackupError`].
+    pub async fn replace_key_backup(&self) -> Result<RecoveryKey, KeyBackupError> {
         let replaces = self.fetch_backup().await?.map(|backup| backup.key_id);
         self.start_backup(replaces).await
     }
@@ -151,7 +152,7 @@ impl Client {
     async fn start_backup(
         &self,
         replaces: Option<BackupKeyId>,
-    ) -> Result<RecoveryKey, BackupError> {
+    ) -> Result<RecoveryKey, KeyBackupError> {
         let _exclusive = self.backup.exclusive.lock().await;
         // Fails with `NoKeys` before the cluster gets a backup whose key this client cannot store.
         self.stored_backup().await?;
@@ -160,7 +161,7 @@ impl Client {
         let request = CreateKeyBackupRequest { key_id: key.id(), replaces };
         match self.backup_request(Method::PUT, BACKUP_PATH, Some(json!(request))).await {
             Err(error) if error.code() == Some(ProblemCode::Conflict) => {
-                return Err(BackupError::AlreadyExists);
+                return Err(KeyBackupError::AlreadyExists);
             }
             other => other?,
         }
@@ -172,17 +173,18 @@ impl Client {
     /// From then on the device also uploads its own. Keep reading the inbox during the call.
     ///
     /// # Errors
-    /// [`BackupError::WrongKey`], [`BackupError::NotFound`], or another [`BackupError`]. Once the key
-    /// is accepted, an interrupted restore continues in the background, even after a restart.
-    pub async fn restore_backup(
+    /// [`KeyBackupError::WrongKey`], [`KeyBackupError::NotFound`], or another [`KeyBackupError`].
+    /// Once the key is accepted, an interrupted restore continues in the background, even after a
+    /// restart.
+    pub async fn restore_key_backup(
         &self,
         recovery_key: &RecoveryKey,
-    ) -> Result<RestoreReport, BackupError> {
+    ) -> Result<RestoreReport, KeyBackupError> {
         let _exclusive = self.backup.exclusive.lock().await;
         self.stored_backup().await?;
         let key = BackupKey::derive(recovery_key);
-        if self.fetch_backup().await?.ok_or(BackupError::NotFound)?.key_id != key.id() {
-            return Err(BackupError::WrongKey);
+        if self.fetch_backup().await?.ok_or(KeyBackupError::NotFound)?.key_id != key.id() {
+            return Err(KeyBackupError::WrongKey);
         }
         let stored =
             StoredBackup { key: Some(key.clone()), needs_restore: true, was_stopped: false };
@@ -194,8 +196,8 @@ impl Client {
     /// Deletes the user's backup with all its entries. The devices keep their messages.
     ///
     /// # Errors
-    /// A [`BackupError`]. Repeating the call is safe.
-    pub async fn delete_backup(&self) -> Result<(), BackupError> {
+    /// A [`KeyBackupError`]. Repeating the call is safe.
+    pub async fn delete_key_backup(&self) -> Result<(), KeyBackupError> {
         let _exclusive = self.backup.exclusive.lock().await;
         self.stored_backup().await?;
         match self.backup_request(Method::DELETE, BACKUP_PATH, None).await {
@@ -208,52 +210,52 @@ impl Client {
     /// Uploads what is due now, instead of in the background. Does nothing without a backup key.
     ///
     /// # Errors
-    /// A [`BackupError`].
-    pub async fn flush_backup(&self) -> Result<(), BackupError> {
+    /// A [`KeyBackupError`].
+    pub async fn flush_key_backup(&self) -> Result<(), KeyBackupError> {
         self.sync_backup(false).await
     }
 
     /// Returns the state of the backup, as the cluster and this device see it.
     ///
     /// # Errors
-    /// A [`BackupError`] if the cluster cannot be asked.
-    pub async fn backup_status(&self) -> Result<BackupStatus, BackupError> {
+    /// A [`KeyBackupError`] if the cluster cannot be asked.
+    pub async fn key_backup_status(&self) -> Result<KeyBackupStatus, KeyBackupError> {
         let (stored, current) = (self.stored_backup().await?, self.fetch_backup().await?);
         let state = match (&stored.key, &current) {
-            (Some(key), Some(current)) if key.id() == current.key_id => BackupState::Active,
-            _ if stored.key.is_some() || stored.was_stopped => BackupState::Stopped,
-            (_, Some(_)) => BackupState::Locked,
-            (_, None) => BackupState::Absent,
+            (Some(key), Some(current)) if key.id() == current.key_id => KeyBackupState::Active,
+            _ if stored.key.is_some() || stored.was_stopped => KeyBackupState::Stopped,
+            (_, Some(_)) => KeyBackupState::Locked,
+            (_, None) => KeyBackupState::Absent,
         };
         let pending = self.query_store(move |store| {
-            let mut pending = store.marked(BackupMark::Due, usize::MAX)?.len();
-            if state != BackupState::Active {
-                pending += store.marked(BackupMark::Uploaded, usize::MAX)?.len();
+            let mut pending = store.marked(KeyBackupMark::Due, usize::MAX)?.len();
+            if state != KeyBackupState::Active {
+                pending += store.marked(KeyBackupMark::Uploaded, usize::MAX)?.len();
             }
             Ok(pending)
         });
         let pending = pending.await?;
         let (entries, bytes) = current.map_or((0, 0), |backup| (backup.entries, backup.bytes));
-        Ok(BackupStatus { state, entries, bytes, pending, last_error: self.backup.last_error() })
+        Ok(KeyBackupStatus { state, entries, bytes, pending, last_error: self.backup.last_error() })
     }
 
     /// Returns what [signing out](Client::logout) and deleting the store would lose. Call
-    /// [`Client::flush_backup`] first, so that the latest messages do not count.
+    /// [`Client::flush_key_backup`] first, so that the latest messages do not count.
     ///
     /// # Errors
-    /// A [`BackupError`] if the cluster cannot be asked.
-    pub async fn sign_out_risk(&self) -> Result<SignOutRisk, BackupError> {
-        let status = self.backup_status().await?;
+    /// A [`KeyBackupError`] if the cluster cannot be asked.
+    pub async fn sign_out_risk(&self) -> Result<SignOutRisk, KeyBackupError> {
+        let status = self.key_backup_status().await?;
         let list: SessionList = self.fetch_json("/v1/sessions").await?;
         Ok(SignOutRisk {
             is_last_device: list.sessions.iter().all(|session| session.current),
-            has_backup: status.state == BackupState::Active,
+            has_backup: status.state == KeyBackupState::Active,
             not_backed_up: status.pending,
         })
     }
 
     /// Brings the backup up to date. With `download`, also looks for what other devices uploaded.
-    async fn sync_backup(&self, download: bool) -> Result<(), BackupError> {
+    async fn sync_backup(&self, download: bool) -> Result<(), KeyBackupError> {
         let _exclusive = self.backup.exclusive.lock().await;
         let stored = self.stored_backup().await?;
         let Some(key) = stored.key else { return Ok(()) };
@@ -261,28 +263,33 @@ impl Client {
         self.stop_if_replaced(result).await
     }
 
-    async fn stop_if_replaced<T>(&self, result: Result<T, BackupError>) -> Result<T, BackupError> {
-        if matches!(result, Err(BackupError::Replaced)) {
+    async fn stop_if_replaced<T>(
+        &self,
+        result: Result<T, KeyBackupError>,
+    ) -> Result<T, KeyBackupError> {
+        if matches!(result, Err(KeyBackupError::Replaced)) {
             self.switch_backup(StoredBackup { was_stopped: true, ..StoredBackup::default() })
                 .await?;
-            self.commit(Vec::new(), vec![ClientEvent::BackupStopped]).await?;
+            self.commit(Vec::new(), vec![ClientEvent::KeyBackupStopped]).await?;
         }
         result
     }
 
-    async fn stored_backup(&self) -> Result<StoredBackup, BackupError> {
-        self.with_keys(|keys| keys.backup()).await?.ok_or(BackupError::NoKeys)
+    async fn stored_backup(&self) -> Result<StoredBackup, KeyBackupError> {
+        self.with_keys(|keys| keys.backup()).await?.ok_or(KeyBackupError::NoKeys)
     }
 
-    async fn store_backup(&self, stored: StoredBackup) -> Result<(), BackupError> {
-        self.with_keys(move |keys| keys.set_backup(&stored)).await?.ok_or(BackupError::NoKeys)?;
+    async fn store_backup(&self, stored: StoredBackup) -> Result<(), KeyBackupError> {
+        self.with_keys(move |keys| keys.set_backup(&stored))
+            .await?
+            .ok_or(KeyBackupError::NoKeys)?;
         Ok(self.commit(Vec::new(), Vec::new()).await?)
     }
 
     /// Changes the backup that the device uses. The marks are reset first, so that a crash in
     /// between cannot make a message count as uploaded to the new backup.
-    async fn switch_backup(&self, stored: StoredBackup) -> Result<(), BackupError> {
-        self.commit(vec![Record::BackupReset], Vec::new()).await?;
+    async fn switch_backup(&self, stored: StoredBackup) -> Result<(), KeyBackupError> {
+        self.commit(vec![Record::KeyBackupReset], Vec::new()).await?;
         self.store_backup(stored).await?;
         self.backup.request_download();
         Ok(())

@@ -11,7 +11,7 @@ use openmls::prelude::{AeadType, HashType, OpenMlsCrypto as _, OpenMlsProvider a
 use openmls_rust_crypto::OpenMlsRustCrypto;
 use serde::{Deserialize, Serialize};
 
-use super::BackupError;
+use super::KeyBackupError;
 use crate::entropy;
 
 /// Crockford's base32 alphabet.
@@ -55,9 +55,9 @@ impl fmt::Display for RecoveryKey {
 }
 
 impl FromStr for RecoveryKey {
-    type Err = BackupError;
+    type Err = KeyBackupError;
 
-    fn from_str(text: &str) -> Result<RecoveryKey, BackupError> {
+    fn from_str(text: &str) -> Result<RecoveryKey, KeyBackupError> {
         let characters = text.chars().filter(|c| !c.is_whitespace() && *c != '-');
         let digits = characters.map(|c| match c.to_ascii_uppercase() {
             'O' => Some(0),
@@ -66,7 +66,7 @@ impl FromStr for RecoveryKey {
         });
         let digits: Option<Vec<usize>> = digits.collect();
         let digits = digits.filter(|digits| digits.len() == RECOVERY_KEY_CHARACTERS);
-        let digits = digits.ok_or(BackupError::InvalidKey)?;
+        let digits = digits.ok_or(KeyBackupError::InvalidKey)?;
         let bit = |index: usize| u8::from((digits[index / 5] >> (4 - index % 5)) & 1 == 1);
         let byte = |at: usize| (0..8).fold(0_u8, |sum, offset| (sum << 1) | bit(8 * at + offset));
         Ok(RecoveryKey(std::array::from_fn(byte)))

@@ -9,9 +9,9 @@ use proto::frames;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::BackupError;
+use super::KeyBackupError;
 use crate::store::index::initial_mark;
-use crate::store::{BackupMark, Record};
+use crate::store::{KeyBackupMark, Record};
 use crate::task::Command;
 use crate::{Client, RequestError};
 
@@ -24,15 +24,15 @@ const INTERVAL_MAX: Duration = Duration::from_secs(300);
 
 /// State shared by the client's handles, its task and the backup's task.
 #[derive(Debug, Default)]
-pub(crate) struct BackupSignals {
+pub(crate) struct KeyBackupSignals {
     /// Held during every operation on the backup, so that none uses a key that another replaces.
     pub(super) exclusive: tokio::sync::Mutex<()>,
     changed: Notify,
     wants_download: AtomicBool,
-    error: Mutex<Option<BackupError>>,
+    error: Mutex<Option<KeyBackupError>>,
 }
 
-impl BackupSignals {
+impl KeyBackupSignals {
     /// Signals that there may be something to upload or delete.
     pub(crate) fn wake(&self) {
         self.changed.notify_one();
@@ -56,7 +56,7 @@ impl BackupSignals {
 
     /// Schedules a download if the backup may have one of these messages that the device lacks.
     pub(crate) fn on_messages_read(&self, messages: &[frames::Message]) {
-        if messages.iter().any(|message| initial_mark(message) == Some(BackupMark::Missing)) {
+        if messages.iter().any(|message| initial_mark(message) == Some(KeyBackupMark::Missing)) {
             self.request_download();
         }
     }
@@ -66,11 +66,11 @@ impl BackupSignals {
         self.wake();
     }
 
-    pub(super) fn last_error(&self) -> Option<BackupError> {
+    pub(super) fn last_error(&self) -> Option<KeyBackupError> {
         self.error().clone()
     }
 
-    fn error(&self) -> MutexGuard<'_, Option<BackupError>> {
+    fn error(&self) -> MutexGuard<'_, Option<KeyBackupError>> {
         self.error.lock().expect("lock is not poisoned")
     }
 }
@@ -109,7 +109,7 @@ async fn run(detached: Client, commands: mpsc::WeakSender<Command>) {
         };
         *signals.error() = result.clone().err();
         match result {
-            Err(BackupError::Request(RequestError::Stopped)) => return,
+            Err(KeyBackupError::Request(RequestError::Stopped)) => return,
             Err(error) => {
                 tracing::warn!(%error, "key backup: cannot synchronise with the cluster");
                 sleep(retry_delay).await;

@@ -10,7 +10,7 @@ use proto::frames::{self, BackedUpContact, BackedUpMessage};
 
 use super::key::BackupKey;
 use crate::store::index::initial_mark;
-use crate::store::{BackupMark, Record, Store, StoreError};
+use crate::store::{KeyBackupMark, Record, Store, StoreError};
 use crate::{MessagePage, encryption_status, entropy, timeline};
 
 /// The cluster's limit on the entries of one request or page.
@@ -79,7 +79,7 @@ pub(super) fn decrypt_contact(
 
 /// Returns the first due messages that fit in one request, and whether more may be due.
 pub(super) fn next_upload(store: &mut dyn Store) -> Result<(Vec<MessageEntry>, bool), StoreError> {
-    let due = store.marked(BackupMark::Due, BATCH_ENTRIES_MAX)?;
+    let due = store.marked(KeyBackupMark::Due, BATCH_ENTRIES_MAX)?;
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for id in due {
         let Some(message) = timeline::message(store, id)? else { continue };
@@ -125,11 +125,11 @@ impl RestorePlan {
             let relation = Some(frames::Relation::default());
             content.body = Some(frames::MessageBody { relation, ..frames::MessageBody::default() });
         }
-        if initial_mark(message) == Some(BackupMark::Missing) {
+        if initial_mark(message) == Some(KeyBackupMark::Missing) {
             self.restored += 1;
             self.records.push(Record::Restored { id, entry: Box::new(content) });
         }
         // The backup has this entry, so the message need not be uploaded.
-        self.records.push(Record::BackupSynced { id, mark: BackupMark::Due });
+        self.records.push(Record::KeyBackupSynced { id, mark: KeyBackupMark::Due });
     }
 }

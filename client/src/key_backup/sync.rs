@@ -15,9 +15,9 @@ use super::entries::{
     self, BATCH_ENTRIES_MAX, CONTACT_PREFIX, ENTRY_ID_BYTES_MAX, MESSAGE_PREFIX, MessageEntry,
     RestorePlan, message_entry_id, parse_message_entry_id,
 };
-use super::{BackupError, BackupKey, RestoreReport, StoredBackup};
+use super::{BackupKey, KeyBackupError, RestoreReport, StoredBackup};
 use crate::rest::encode_segment;
-use crate::store::{BackupMark, Record};
+use crate::store::{KeyBackupMark, Record};
 use crate::{
     Client, ClientEvent, Consistency, HistoryQuery, MessagePage, Recipient, RequestError, RestError,
 };
@@ -34,7 +34,11 @@ pub(super) struct BackupSync<'a> {
 
 impl BackupSync<'_> {
     /// Handles all marks. Deletions go first, because they work even when the quota is exceeded.
-    pub(super) async fn run(&self, download: bool, needs_restore: bool) -> Result<(), BackupError> {
+    pub(super) async fn run(
+        &self,
+        download: bool,
+        needs_restore: bool,
+    ) -> Result<(), KeyBackupError> {
         self.delete_obsolete().await?;
         if download && needs_restore {
             self.restore().await?;
@@ -47,7 +51,7 @@ impl BackupSync<'_> {
     }
 
     /// Reads every entry.
-    pub(super) async fn restore(&self) -> Result<RestoreReport, BackupError> {
+    pub(super) async fn restore(&self) -> Result<RestoreReport, KeyBackupError> {
         let mut report = RestoreReport { restored: 0, damaged: self.download_contacts().await? };
         let mut after = Some(String::new());
         while let Some(position) = after {
@@ -61,9 +65,9 @@ impl BackupSync<'_> {
     }
 
     /// Reads the entries of the stored messages that this device cannot decrypt.
-    async fn fill_missing(&self) -> Result<(), BackupError> {
+    async fn fill_missing(&self) -> Result<(), KeyBackupError> {
         let mut missing: BTreeSet<CanonicalId> =
-            self.marked(BackupMark::Missing).await?.into_iter().collect();
+            self.marked(KeyBackupMark::Missing).await?.into_iter().collect();
         let mut report = RestoreReport::default();
         while let Some(first) = missing.first().copied() {
             let last = CanonicalId { seq: Seq(u64::MAX), ..first };
@@ -89,7 +93,7 @@ impl BackupSync<'_> {
         &self,
         encrypted: &[KeyBackupEntry],
         report: &mut RestoreReport,
-    ) -> Result<(), BackupError> {
+    ) -> Result<(), KeyBackupError> {
         let mut remaining: VecDeque<MessageEntry> = VecDeque::new();
         for entry in encrypted {
             match entries::decrypt_message(&self.key, &self.client.user, entry) {
@@ -139,7 +143,7 @@ impl BackupSync<'_> {
     }
 
     /// Merges the backup's contacts into the device's. Returns the number of damaged entries.
-    async fn download_contacts(&self) -> Result<usize, BackupError> {
+    async fn download_contacts(&self) -> Result<usize, KeyBackupError> {
         let (mut after, mut damaged) = (Some(String::new()), 0);
         while let Some(position) = after {
             let page = self.list(CONTACT_PREFIX, &position, BATCH_ENTRIES_MAX).await?;
@@ -161,7 +165,7 @@ impl BackupSync<'_> {
         Ok(damaged)
     }
 
-    async fn upload_contacts(&self) -> Result<(), BackupError> {
+    async fn upload_contacts(&self) -> Result<(), KeyBackupError> {
         let due = self.client.with_keys(|keys| keys.contacts_to_upload()).await?;
         if due.is_none_or(|due| due.is_empty()) {
             return Ok(());
@@ -183,7 +187,7 @@ impl BackupSync<'_> {
         Ok(())
     }
 
-    async fn upload_messages(&self) -> Result<(), BackupError> {
+    async fn upload_messages(&self) -> Result<(), KeyBackupError> {
         loop {
             let (batch, has_more) = self.client.query_store(entries::next_upload).await?;
             let (mut put, mut ids) = (Vec::new(), Vec::new());
@@ -193,7 +197,7 @@ impl BackupSync<'_> {
                 ids.push(id);
             }
             self.update(put, Vec::new()).await?;
-            self.clear_marks(&ids, BackupMark::Due).await?;
+            self.clear_marks(&ids, KeyBackupMark::Due).await?;
             if !has_more {
                 return Ok(());
             }
@@ -201,14 +205,14 @@ impl BackupSync<'_> {
     }
 
     /// Deletes the entries of deleted and expired messages.
-    async fn delete_obsolete(&self) -> Result<(), BackupError> {
-        let deleted = self.marked(BackupMark::Deleted).await?;
+    async fn delete_obsolete(&self) -> Result<(), KeyBackupError> {
+        let deleted = self.marked(KeyBackupMark::Deleted).await?;
         for ids in deleted.chunks(BATCH_ENTRIES_MAX) {
             let delete: Vec<String> = ids.iter().copied().map(message_entry_id).collect();
             self.update(Vec::new(), delete).await?;
-            self.clear_marks(ids, BackupMark::Deleted).await?;
+            self.clear_marks(ids, KeyBackupMark::Deleted).await?;
         }
-        for last in self.marked(BackupMark::Expired).await? {
+        for last in self.marked(KeyBackupMark::Expired).await? {
             let (prefix, end) = (conversation_prefix(last.conversation), message_entry_id(last));
             let mut after = Some(String::new());
             while let Some(position) = after {
@@ -218,22 +222,26 @@ impl BackupSync<'_> {
                 self.update(Vec::new(), delete).await?;
                 after = page.next.filter(|next| *next < end);
             }
-            self.clear_marks(&[last], BackupMark::Expired).await?;
+            self.clear_marks(&[last], KeyBackupMark::Expired).await?;
         }
         Ok(())
     }
 
-    async fn marked(&self, mark: BackupMark) -> Result<Vec<CanonicalId>, RequestError> {
+    async fn marked(&self, mark: KeyBackupMark) -> Result<Vec<CanonicalId>, RequestError> {
         self.client.query_store(move |store| store.marked(mark, usize::MAX)).await
     }
 
     /// Records that the cluster has done what `mark` asked for. `Due` becomes `Uploaded`.
-    async fn clear_marks(&self, ids: &[CanonicalId], mark: BackupMark) -> Result<(), RequestError> {
+    async fn clear_marks(
+        &self,
+        ids: &[CanonicalId],
+        mark: KeyBackupMark,
+    ) -> Result<(), RequestError> {
         if ids.is_empty() {
             return Ok(());
         }
         let records: Vec<Record> =
-            ids.iter().map(|&id| Record::BackupSynced { id, mark }).collect();
+            ids.iter().map(|&id| Record::KeyBackupSynced { id, mark }).collect();
         self.client.commit(records, Vec::new()).await
     }
 
@@ -243,14 +251,14 @@ impl BackupSync<'_> {
         prefix: &str,
         after: &str,
         limit: usize,
-    ) -> Result<KeyBackupPage, BackupError> {
+    ) -> Result<KeyBackupPage, KeyBackupError> {
         let mut path = format!("{ENTRIES_PATH}?prefix={}&limit={limit}", encode_segment(prefix));
         if !after.is_empty() {
             path = format!("{path}&after={}", encode_segment(after));
         }
         let page: KeyBackupPage = self.client.fetch_json(&path).await.map_err(entries_error)?;
         if page.key_id != self.key.id() {
-            return Err(BackupError::Replaced);
+            return Err(KeyBackupError::Replaced);
         }
         if page.next.as_deref().is_some_and(|next| next <= after) {
             let reason = "the pages of the key backup do not advance".to_owned();
@@ -263,7 +271,7 @@ impl BackupSync<'_> {
         &self,
         put: Vec<KeyBackupEntry>,
         delete: Vec<String>,
-    ) -> Result<(), BackupError> {
+    ) -> Result<(), KeyBackupError> {
         if put.is_empty() && delete.is_empty() {
             return Ok(());
         }
@@ -277,9 +285,9 @@ fn conversation_prefix(conversation: ConversationId) -> String {
     format!("{MESSAGE_PREFIX}{conversation}/")
 }
 
-fn entries_error(error: RestError) -> BackupError {
+fn entries_error(error: RestError) -> KeyBackupError {
     match error.code() {
-        Some(ProblemCode::Conflict | ProblemCode::NotFound) => BackupError::Replaced,
-        _ => BackupError::Rest(error),
+        Some(ProblemCode::Conflict | ProblemCode::NotFound) => KeyBackupError::Replaced,
+        _ => KeyBackupError::Rest(error),
     }
 }
