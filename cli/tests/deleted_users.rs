@@ -239,8 +239,23 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     // `DELETE /v1/users/me` does not hide the user with that id.
     send(&bob_client, text(&to_me, "goodbye", &[])).expect("sent");
     assert_eq!(bob.get("/v1/users/me")["userId"], "me");
+    // The erasure also reaches a channel that the user owns and one that the user only reads.
+    let channel = |owner: &Caller, member: &str| {
+        let created =
+            owner.ok("POST /v1/groups", json!({ "kind": "channel", "members": [member] }));
+        created["groupId"].as_str().expect("an id").to_owned()
+    };
+    let (owned, followed) = (channel(&me, "bob"), channel(&bob, "me"));
+    let to_owned = Recipient::Group(owned.parse().expect("an id"));
+    send(&me_client, text(&to_owned, "secret post", &[])).expect("sent");
     assert_eq!(cluster.run_ok(&["user", "delete", "me", "--erase"])["state"], "deleted");
     wait_for("me", "erase");
+    // The list entry through which the erasure finds a channel may arrive after the first pass.
+    eventually("the post is erased", || bob.history(&owned)[0]["deleted"] == true);
+    for id in [owned, followed] {
+        let members = || bob.get(&format!("/v1/groups/{id}"))["memberCount"].clone();
+        eventually("the user has left the channel", || members() == 1);
+    }
     assert!(me.text("GET /v1/conversations", &json!({})).0 >= 400);
 
     // A key that deletes an account through the user route is audited too.
