@@ -48,10 +48,9 @@ use crate::runtime::pool::{FairPool, PoolPermit};
 use crate::shard::query::{HeldShard, Shards};
 
 pub(crate) use coordinator::{OtherReplicas, SearchCoordinator, SearchRequest};
-pub(crate) use folding::fold;
 pub(crate) use index::{IndexError, SearchHit};
 pub(crate) use queries::{SearchMatch, register_queries};
-pub(crate) use tokenizer::SearchQuery;
+pub(crate) use tokenizer::{SearchQuery, name_matches, name_prefixes};
 
 /// Time within which an applied message becomes searchable on this node, unless indexing is
 /// overloaded.

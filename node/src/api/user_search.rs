@@ -26,7 +26,7 @@ use super::extract::{ApiQuery, invalid_field};
 use super::problems::ApiError;
 use super::users::ReadAccounts;
 use crate::runtime::pool::FairPool;
-use crate::search::fold;
+use crate::search::{name_matches, name_prefixes};
 use crate::shard::history::batch::read_available;
 use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
 
@@ -100,8 +100,7 @@ struct NamePattern {
 
 impl NamePattern {
     fn new(text: &str) -> Self {
-        let words = fold(text).split_whitespace().map(str::to_owned).collect();
-        Self { id_prefix: text.to_ascii_lowercase(), words }
+        Self { id_prefix: text.to_ascii_lowercase(), words: name_prefixes(text) }
     }
 
     /// Returns whether the id starts with the query, or each of its words starts one of the name.
@@ -109,10 +108,7 @@ impl NamePattern {
         if id.as_str().to_ascii_lowercase().starts_with(&self.id_prefix) {
             return true;
         }
-        let name = fold(display_name);
-        let starts_a_word =
-            |prefix: &String| name.split_whitespace().any(|word| word.starts_with(prefix.as_str()));
-        !self.words.is_empty() && self.words.iter().all(starts_a_word)
+        !self.words.is_empty() && name_matches(display_name, &self.words)
     }
 }
 

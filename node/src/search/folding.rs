@@ -21,7 +21,7 @@ pub(super) const TOKEN_BOUNDARY: char = '-';
 const TATWEEL: char = '\u{640}';
 
 /// Folds `text`. The result has a space in place of each character that separates words.
-pub(crate) fn fold(text: &str) -> String {
+pub(super) fn fold(text: &str) -> String {
     if text.is_ascii() {
         return text.chars().map(fold_ascii).collect();
     }

@@ -62,6 +62,26 @@ impl SearchQuery {
     }
 }
 
+/// Returns the folded words of a query for [`name_matches`].
+pub(crate) fn name_prefixes(query: &str) -> BTreeSet<String> {
+    let folded = fold(query);
+    folded.split([' ', TOKEN_BOUNDARY]).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+}
+
+/// Whether each of `prefixes` starts a word of a person's name. In scripts without spaces, a word
+/// may start at any character, and the space between family name and given name is optional.
+pub(crate) fn name_matches(name: &str, prefixes: &BTreeSet<String>) -> bool {
+    let name = fold_message(name);
+    let ends_word = |ch: char| ch == ' ' || ch == TOKEN_BOUNDARY || is_unspaced(ch);
+    prefixes.iter().all(|prefix| {
+        if prefix.starts_with(is_unspaced) {
+            return name.replace(' ', "").contains(prefix.as_str());
+        }
+        name.match_indices(prefix.as_str())
+            .any(|(at, _)| at == 0 || name[..at].ends_with(ends_word))
+    })
+}
+
 /// Returns the terms of a message, each followed by a space: the input format of the index.
 pub(super) fn index_terms(text: &str) -> String {
     if text.is_ascii() { ascii_terms(text) } else { join_terms(&fold_message(text)) }
@@ -170,6 +190,24 @@ mod tests {
             && query.prefix.iter().all(|prefix| terms.iter().any(|term| term.starts_with(prefix)));
         assert!(is_candidate || !query.matches(text), "{query:?} is not in {terms:?}");
         query.matches(text)
+    }
+
+    #[test]
+    fn name_is_found_by_any_of_its_words_in_every_script() {
+        let found = [
+            ("小明", "王小明"),
+            ("민수", "김민수"),
+            ("山田花子", "山田 花子"),
+            ("山田 太郎", "山田太郎"),
+            ("bo", "王Bob"),
+            ("luna", "✨Luna✨"),
+        ];
+        for (query, name) in found {
+            assert!(name_matches(name, &name_prefixes(query)), "{query} in {name}");
+        }
+        for (query, name) in [("明小", "王小明"), ("una", "✨Luna✨")] {
+            assert!(!name_matches(name, &name_prefixes(query)), "{query} in {name}");
+        }
     }
 
     #[test]
