@@ -8,10 +8,16 @@ function fold(text: string): string {
   return text.normalize('NFKD').replace(/\p{Script=Inherited}/gu, '').toUpperCase()
 }
 
+function hasPrefix(folded: string, prefix: string): boolean {
+  // U+FFFF sorts last, so this range holds the strings that start with the prefix (UTS #35, part 5).
+  return compare(prefix, folded) <= 0 && compare(folded, `${prefix}\uffff`) < 0
+}
+
+/** Whether `text` starts with `query`, ignoring case, accents and Unicode form. */
+export function startsWithText(text: string, query: string): boolean { return hasPrefix(fold(text), fold(query)) }
+
 /** Whether `text` contains `query`, ignoring case, accents and Unicode form. */
 export function containsText(text: string, query: string): boolean {
   const [folded, prefix] = [fold(text), fold(query)]
-  // U+FFFF sorts last, so this range holds the strings that start with the prefix (UTS #35, part 5).
-  const hasPrefix = (rest: string) => compare(prefix, rest) <= 0 && compare(rest, `${prefix}\uffff`) < 0
-  return folded.includes(prefix) || [...folded].some((_, at, chars) => hasPrefix(chars.slice(at).join('')))
+  return folded.includes(prefix) || [...folded].some((_, at, chars) => hasPrefix(chars.slice(at).join(''), prefix))
 }
