@@ -6,6 +6,11 @@ use std::collections::BTreeSet;
 
 use api_types::messages::SearchPage;
 use chat::{CanonicalId, ConversationId, Seq, Timestamp};
+use icu_normalizer::properties::CanonicalCombiningClassMap;
+use icu_normalizer::{ComposingNormalizer, DecomposingNormalizer};
+use icu_properties::props::{
+    BinaryProperty as _, DefaultIgnorableCodePoint, EnumeratedProperty as _, LineBreak,
+};
 use proto::frames;
 use proto::spec_json::parse_rfc3339;
 
@@ -37,7 +42,8 @@ pub struct SearchResults {
 
 impl Client {
     /// Like [`Client::search`], but also searches the encrypted conversations in the device's store.
-    /// There, every word of `query` must occur somewhere in the text, in any case.
+    /// There, every word of `query` must occur somewhere in the text, ignoring case, accents and
+    /// Unicode form.
     ///
     /// The query is sent to the cluster, unless `scope` is a conversation that this device knows to
     /// be encrypted.
@@ -61,7 +67,7 @@ impl Client {
                 conversations.extend(stored.iter().map(|stored| stored.conversation));
             }
         }
-        let words: Vec<String> = query.split_whitespace().map(str::to_lowercase).collect();
+        let words: Vec<String> = fold_text(query).split_whitespace().map(str::to_owned).collect();
         let mut hits = Vec::new();
         // One query per conversation, so that a large store does not hold up sending.
         for conversation in conversations {
@@ -95,6 +101,25 @@ impl Client {
     }
 }
 
+/// Removes the differences of case, accents and Unicode form.
+pub(crate) fn fold_text(text: &str) -> String {
+    let caseless: String = DecomposingNormalizer::new_nfkd()
+        .normalize_iter(text.chars())
+        .filter(|ch| !is_ignored(*ch))
+        // Upper case unifies ß with ss, and the two forms of sigma.
+        .flat_map(char::to_uppercase)
+        .flat_map(char::to_lowercase)
+        .collect();
+    ComposingNormalizer::new_nfc().normalize(&caseless).into_owned()
+}
+
+/// Whether `ch` is invisible, or an accent by the rule in `node/src/search/folding.rs`.
+fn is_ignored(ch: char) -> bool {
+    let is_accent = matches!(CanonicalCombiningClassMap::new().get_u8(ch), 1 | 7 | 10..=36 | 200..)
+        && LineBreak::for_char(ch) != LineBreak::ComplexContext;
+    is_accent || DefaultIgnorableCodePoint::for_char(ch)
+}
+
 fn retain_newest(hits: &mut Vec<SearchHit>, limit: u32) {
     let mut seen = BTreeSet::new();
     hits.retain(|hit| seen.insert(hit.id));
@@ -126,4 +151,19 @@ fn cluster_hits(page: &SearchPage) -> Vec<SearchHit> {
         })
     });
     hits.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::fold_text;
+
+    #[test]
+    fn folding_ignores_case_accents_and_unicode_form() {
+        assert_eq!(
+            fold_text("Café re\u{301}sume\u{301} Straße İzmir"),
+            "cafe resume strasse izmir"
+        );
+        assert_eq!(fold_text("ΟΔΟΣ"), fold_text("οδός"));
+        assert!(!fold_text("が").contains('か'), "a voicing mark spells another word");
+    }
 }

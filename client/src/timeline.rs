@@ -4,6 +4,7 @@
 use chat::{ConversationId, Seq, UnreadableRanges, UserId};
 use proto::frames;
 
+use crate::search::fold_text;
 use crate::store::{Store, StoreError, StoredConversation, StoredPage};
 use crate::{EncryptionStatus, encryption_status, relations};
 
@@ -123,7 +124,7 @@ pub(crate) fn unreadable(
     Ok(UnreadableRanges::covering(ranges))
 }
 
-/// Returns the stored messages whose current text contains all `words`, which are in lower case.
+/// Returns the stored messages whose current text contains all `words`, after [`fold_text`].
 /// Returns none unless the conversation is encrypted, because the cluster searches the others.
 pub(crate) fn search(
     store: &mut dyn Store,
@@ -142,7 +143,7 @@ pub(crate) fn search(
         return Ok(Vec::new());
     }
     messages.retain(|message| {
-        let text = message.body.as_ref().map(|body| body.text.to_lowercase()).unwrap_or_default();
+        let text = message.body.as_ref().map(|body| fold_text(&body.text)).unwrap_or_default();
         words.iter().all(|word| text.contains(word.as_str()))
     });
     Ok(messages)
