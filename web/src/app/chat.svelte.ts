@@ -146,7 +146,7 @@ export class Chat {
     if (message.conversation !== this.open?.id || !this.atEnd || this.#incoming.push(message) > 1) return
     queueMicrotask(() => {
       const lines = this.#incoming.splice(0).slice(0, ANNOUNCED_MAX)
-        .map((one) => t('log.announcement', { sender: this.nameOf(one.sender), text: messageSummary(one) }))
+        .map((one) => t('log.announcement', { sender: this.nameOf(one.sender), text: messageSummary(one, this) }))
       this.announcement = lines.join('. ')
     })
   }

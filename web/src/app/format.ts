@@ -2,7 +2,7 @@
 
 import { assetId, mediaInfo, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
 import { isTextKey, t } from './i18n'
-import { plainText } from './message/markup'
+import { plainText, type UserNames } from './message/markup'
 
 const clock = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit' })
 const weekday = new Intl.DateTimeFormat(undefined, { weekday: 'short' })
@@ -65,12 +65,12 @@ export function formatProblem({ code, detail, field, expected }: Problem): strin
 }
 
 /** Returns a one-line summary, for previews and quotes. */
-export function messageSummary({ deleted, encryption, text, mentions, uris, attachments }: Message): string {
+export function messageSummary({ deleted, encryption, text, mentions, uris, attachments }: Message, names: UserNames): string {
   if (deleted) return t('preview.deleted')
   if (encryption === 'invalid') return t('preview.invalidHandshake')
   if (encryption && encryption !== 'opened') return t('preview.encrypted')
   if (!text && uris[0] && mediaInfo(uris[0]).voice) return t('voice.note')
-  return plainText(text, mentions) || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
+  return plainText({ text, mentions }, names) || (uris[0] ? fileMetadata(uris[0], attachments).name : '')
 }
 
 /** Returns the first character of a name as a reader sees it, such as a whole flag, in upper case. */

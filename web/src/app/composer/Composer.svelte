@@ -128,7 +128,7 @@
   {#if peer.kind === 'group'}<MentionSuggestions bind:this={suggestions} {chat} {conversation} {area} {text} disabled={editing !== undefined} />{/if}
   {#if replying || editing}
     <p class="about small">
-      <MessagePreview who={editing ? t('composer.editing') : t('composer.replyingTo', { name: replying ? chat.nameOf(replying.sender) : '' })} what={messageSummary((editing ?? replying)!)} />
+      <MessagePreview who={editing ? t('composer.editing') : t('composer.replyingTo', { name: replying ? chat.nameOf(replying.sender) : '' })} what={messageSummary((editing ?? replying)!, chat)} />
       <button type="button" class="icon" onclick={cancel} aria-label={t('ui.cancel')}><Icon name="close" size={16} /></button>
     </p>
   {/if}

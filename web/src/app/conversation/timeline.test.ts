@@ -7,6 +7,7 @@ import { formatShortDate, formatDay, fileMetadata, messageSummary } from '../for
 import { splitLinks } from '../message/links'
 
 const peer = { kind: 'direct' as const, name: 'bob' }
+const names = { nameOf: (userId: string) => (userId === 'alice' ? 'Alice Adams' : userId) }
 const NOON = new Date(2026, 5, 10, 12).getTime()
 function message(seq: number, sender: string, over: Partial<Message> = {}): Message {
   return {
@@ -78,10 +79,20 @@ test('only http(s) URLs become links, and file metadata is parsed as text', () =
   expect(fileMetadata('/v1.0/asset/1')).toEqual({ name: 'File', type: '', size: 0 })
 })
 
+test('only the last of consecutive unreadable messages offers recovery', () => {
+  const statuses = ['before', 'gone', 'before', 'opened', 'gone', 'forged'] as const
+  const messages = statuses.map((encryption, at) => message(at + 1, at % 2 ? 'alice' : 'bob', { encryption }))
+  expect(timeline(input({ messages })).flatMap((item) => (item.kind === 'message' && item.offersRecovery ? item.message.seq : []))).toEqual([3, 5])
+})
+
+test('a summary shows mentioned users by name', () => {
+  expect(messageSummary(message(1, 'bob', { text: '> *@alice* `@alice` @carol', mentions: ['alice'] }), names)).toBe('> @Alice Adams @alice @carol')
+})
+
 test('a summary shows the text, the file name or a placeholder', () => {
   const uris = ['/v1.0/asset/1#name=a.png']
   const lines = [{}, { text: '', uris }, { deleted: true, text: '' }, { encryption: 'before' as const, text: '' }, { encryption: 'opened' as const }]
-  expect(lines.map((over) => messageSummary(message(1, 'bob', over)))).toEqual(['1', 'a.png', 'Message deleted', 'Encrypted message', '1'])
+  expect(lines.map((over) => messageSummary(message(1, 'bob', over), names))).toEqual(['1', 'a.png', 'Message deleted', 'Encrypted message', '1'])
 })
 
 test('recent days are formatted relatively', () => {

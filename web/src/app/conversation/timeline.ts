@@ -11,7 +11,11 @@ export type TimelineItem =
   | { kind: 'day'; key: string; at: number }
   | { kind: 'unread'; key: string }
   | { kind: 'note'; key: string; text: string; seq?: number }
-  | { kind: 'message'; key: string; message: Message; own: boolean; state: DeliveryState | undefined; follows: boolean; repliedTo: Message | undefined }
+  | {
+    kind: 'message'; key: string; message: Message; own: boolean; state: DeliveryState | undefined; follows: boolean; repliedTo: Message | undefined
+    /** It ends a run of messages that a backup may restore. The end is in view when a conversation opens at its newest message. */
+    offersRecovery: boolean
+  }
   | { kind: 'partial'; key: string; message: PartialMessage }
   | { kind: 'waiting'; key: string; message: PendingMessage; state: DeliveryState; repliedTo: Message | undefined }
 
@@ -39,6 +43,7 @@ export function timeline(input: TimelineInput): TimelineItem[] {
   let before: Message | undefined
   /** The changes before this message are shown. */
   let notedSeq: number | undefined
+  let lastItem: Extract<TimelineItem, { kind: 'message' }> | undefined
   for (const message of messages) {
     if (message.deleted && wasSetToDisappear(message, input)) continue
     if (message.encryption === 'beginning') {
@@ -71,7 +76,10 @@ export function timeline(input: TimelineInput): TimelineItem[] {
     // Keying own messages by id keeps the element stable when a queued message is stored.
     const key = own && !keys.has(keyOf(message.messageId)) ? keyOf(message.messageId) : `at ${message.seq}`
     keys.add(key)
-    items.push({ kind: 'message', key, message, own, state, follows, repliedTo: bySeq.get(message.replyTo) })
+    const offersRecovery = !message.deleted && (message.encryption === 'before' || message.encryption === 'gone')
+    if (offersRecovery && lastItem) lastItem.offersRecovery = false
+    lastItem = { kind: 'message', key, message, own, state, follows, repliedTo: bySeq.get(message.replyTo), offersRecovery }
+    items.push(lastItem)
     before = message
   }
   if (input.hasNewer) return items

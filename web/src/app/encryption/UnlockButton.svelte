@@ -1,4 +1,4 @@
-<!-- Offers the recovery key from a message that this browser cannot decrypt, if there is a backup to unlock. -->
+<!-- Offers the recovery key after messages that this browser cannot decrypt, if there is a backup to unlock. -->
 <script lang="ts">
   import type { Chat } from '../chat.svelte'
   import { t } from '../i18n'

@@ -40,14 +40,14 @@
     {#if isForwarded(item.message)}<p class="forwarded small soft"><Icon name="forward" size={14} /> {t('bubble.forwarded')}</p>{/if}
     {#if item.message.replyTo > 0 && !deleted}
       <button class="quote small" onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}>
-        {#if item.repliedTo}<MessagePreview who={chat.nameOf(item.repliedTo.sender)} what={messageSummary(item.repliedTo)} />{:else}{t('bubble.earlierMessage')}{/if}
+        {#if item.repliedTo}<MessagePreview who={chat.nameOf(item.repliedTo.sender)} what={messageSummary(item.repliedTo, chat)} />{:else}{t('bubble.earlierMessage')}{/if}
       </button>
     {/if}
     {#if deleted}
       <p class="soft">{stored?.deletedBy ? t('deletion.byAdmin') : t('bubble.deleted')}</p>
     {:else if unreadable}
       <p class="soft sealed"><Icon name="lock" size={16} /> {t(`bubble.unreadable.${unreadable}`)}</p>
-      {#if unreadable === 'before' || unreadable === 'gone'}<UnlockButton {chat} />{/if}
+      {#if item.kind === 'message' && item.offersRecovery}<UnlockButton {chat} />{/if}
     {:else}
       {#if stored?.uris.length}<Attachments {chat} message={stored} />{/if}
       {#if outgoing?.files.length}<PendingFiles {chat} message={outgoing} />{/if}

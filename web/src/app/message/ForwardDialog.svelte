@@ -39,7 +39,7 @@
 </script>
 
 <Confirm title={t('forward.title')} action={isBusy ? t('forward.busy') : t('forward.action')} confirm={forward} {close} disabled={!chosen} harmless>
-  <p class="original small soft"><MessagePreview what={messageSummary(message)} /></p>
+  <p class="original small soft"><MessagePreview what={messageSummary(message, chat)} /></p>
   <input type="search" bind:value={query} dir="auto" placeholder={t('forward.search')} aria-label={t('forward.search')} />
   <div class="targets" role="radiogroup" aria-label={t('forward.targets')}>
     {#each targets as row (row.id)}

@@ -43,7 +43,7 @@
 {/snippet}
 
 <Sheet title={t('receipts.title')} {close}>
-  <p class="quote soft"><MessagePreview what={messageSummary(message)} /></p>
+  <p class="quote soft"><MessagePreview what={messageSummary(message, chat)} /></p>
   {#if readBy.size > 0}{@render list(t('receipts.read', { count: readBy.size }), [...readBy])}{/if}
   {#if received.length > 0}{@render list(t('receipts.received', { count: received.length }), received)}{/if}
   {#if receipts && readBy.size + received.length === 0}<p>{t('receipts.nobody')}</p>{/if}

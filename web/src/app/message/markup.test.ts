@@ -66,7 +66,7 @@ test.each([
 })
 
 test('a preview has no markup, and shows the target of a link', () => {
-  expect(plainText('**a** `b` [c](https://d.org)\n- e\n- f\n```\ng\n```')).toBe('a b c (https://d.org)\n• e\n• f\ng')
+  expect(plainText({ text: '**a** `b` [c](https://d.org)\n- e\n- f\n```\ng\n```' }, { nameOf: String })).toBe('a b c (https://d.org)\n• e\n• f\ng')
 })
 
 test('members are mentioned in any block, but not in code', () => {

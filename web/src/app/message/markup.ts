@@ -119,19 +119,24 @@ function append(nodes: Inline[], more: Inline[]): Inline[] {
 /** Parses a message's text. `@id` is a mention only for the users in `mentions`. */
 export function parseMarkup(text: string, mentions: readonly string[] = []): Block[] { return new Parser(mentions).blocks(text.split('\n'), 0) }
 
-function toText(node: Block | Inline): string {
+export interface UserNames { nameOf(userId: string): string }
+
+function toText(node: Block | Inline, names: UserNames): string {
+  const join = (nodes: (Block | Inline)[], separator: string) => nodes.map((child) => toText(child, names)).join(separator)
   switch (node.kind) {
     case 'text': case 'code': case 'pre': return node.text
     case 'link': return node.text === node.href ? node.href : `${node.text} (${node.href})`
-    case 'mention': return `@${node.user}`
-    case 'quote': return `> ${node.children.map(toText).join('\n')}`
-    case 'list': return node.items.map(({ number, children }) => `${number ? `${number}.` : '•'} ${children.map(toText).join('\n')}`).join('\n')
-    default: return node.children.map(toText).join('')
+    case 'mention': return `@${names.nameOf(node.user)}`
+    case 'quote': return `> ${join(node.children, '\n')}`
+    case 'list': return node.items.map(({ number, children }) => `${number ? `${number}.` : '•'} ${join(children, '\n')}`).join('\n')
+    default: return join(node.children, '')
   }
 }
 
-/** Returns a message's text without its formatting, for previews. */
-export function plainText(text: string, mentions?: readonly string[]): string { return parseMarkup(text, mentions).map(toText).join('\n') }
+/** Returns a message's text without its formatting and with the names of mentioned users, for previews. */
+export function plainText({ text, mentions }: { text: string; mentions?: readonly string[] | undefined }, names: UserNames): string {
+  return parseMarkup(text, mentions).map((block) => toText(block, names)).join('\n')
+}
 
 /** Returns those of `members` whom the text mentions outside code, in order. */
 export function mentionedIn(text: string, members: readonly string[]): string[] {

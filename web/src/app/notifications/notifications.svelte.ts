@@ -62,7 +62,7 @@ export class Notifications {
   }
 
   #describe(message: Message, conversation: Conversation) {
-    const text = messageSummary(message).slice(0, BODY_LENGTH_MAX)
+    const text = messageSummary(message, this.chat).slice(0, BODY_LENGTH_MAX)
     const isNamed = conversation.kind === 'group' && !message.system
     const body = !this.chat.preferences.values.notifyWithText ? t('notifications.count', { count: Math.max(1, conversation.unread) })
       : isNamed ? t('log.announcement', { sender: this.chat.nameOf(message.sender), text }) : text

@@ -45,10 +45,10 @@
 
   function preview({ id, lastMessage, peer }: Conversation): { who?: string; what: string } {
     const next = chat.waiting.findLast((message) => message.conversation === id)
-    if (next) return { who: t('sidebar.you'), what: plainText(next.text, next.mentions) || next.files[0]?.name || '' }
+    if (next) return { who: t('sidebar.you'), what: plainText(next, chat) || next.files[0]?.name || '' }
     if (!lastMessage) return { what: t('sidebar.noMessages') }
     const who = lastMessage.system ? '' : lastMessage.sender === chat.me ? t('sidebar.you') : peer.kind === 'group' ? chat.nameOf(lastMessage.sender) : ''
-    return { who, what: messageSummary(lastMessage) }
+    return { who, what: messageSummary(lastMessage, chat) }
   }
 
   function titleOf(message: Message): string {
@@ -106,7 +106,7 @@
             <Boundary what="message">
               <button class="found" onclick={() => chat.seek(message)} title={formatDateTime(message.at)}>
                 <span class="cut"><bdi>{titleOf(message)}</bdi> <span class="small soft">{formatShortDate(message.at)}</span></span>
-                <span class="small soft"><MessagePreview who={message.sender === chat.me ? t('sidebar.you') : chat.nameOf(message.sender)} what={plainText(message.text, message.mentions)} /></span>
+                <span class="small soft"><MessagePreview who={message.sender === chat.me ? t('sidebar.you') : chat.nameOf(message.sender)} what={plainText(message, chat)} /></span>
               </button>
             </Boundary>
           </li>

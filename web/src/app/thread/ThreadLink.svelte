@@ -16,7 +16,7 @@
 {#if thread}
   <button class="small" onclick={() => { chat.threadRoot = thread }}>
     <Icon name="thread" size={16} />
-    {#if root}<span>{t('thread.inThreadOf')}</span> <bdi class="cut">{messageSummary(root)}</bdi>{:else}<span>{t('thread.inThread')}</span>{/if}
+    {#if root}<span>{t('thread.inThreadOf')}</span> <bdi class="cut">{messageSummary(root, chat)}</bdi>{:else}<span>{t('thread.inThread')}</span>{/if}
   </button>
 {/if}
 {#if count > 0}

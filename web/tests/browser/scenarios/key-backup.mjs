@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict'
 import { inspect } from '../support/browser.mjs'
 import { waitForKeyPackages } from '../support/encryption.mjs'
-import { account, fetchAs, join, newDevice, passwordOf, peer, rustDevice, scenario } from '../support/harness.mjs'
+import { account, fetchAs, join, newDevice, passwordOf, peer, rustDevice, scenario, until } from '../support/harness.mjs'
 
 /** Returns the text, the edit mark and the reactions of each message that a Rust device has. */
 async function timelineOf(device) {
@@ -62,9 +62,12 @@ scenario('signing out warns without a backup; with one, a browser and a Rust dev
 
   // Signing out erased everything, so this is a new device.
   await berit.signIn()
-  await berit.message('Encrypted before this browser had the keys').getByRole('button', { name: 'Enter the recovery key' }).first().waitFor()
+  const unlock = berit.message('Encrypted before this browser had the keys').getByRole('button', { name: 'Enter the recovery key' })
+  await until('several unreadable messages share one prompt', async () => (
+    await berit.message('Encrypted before this browser had the keys').count() > 1 && await unlock.count() === 1
+  ))
   await inspect(page, 'backup-locked')
-  await page.getByRole('article').getByRole('button', { name: 'Enter the recovery key' }).first().click()
+  await unlock.click()
   const enter = async (text, outcome) => {
     await page.getByLabel('Recovery key').fill(text)
     await button('Restore my messages').click()
