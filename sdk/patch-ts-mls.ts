@@ -1,4 +1,4 @@
-// Vite plugin that patches bugs in ts-mls 1.6.4 at build time. Each edit must match exactly once,
+// Vite plugin that patches bugs and omissions in ts-mls 1.6.4 at build time. Each edit must match exactly once,
 // so another version of the library fails the build and has to be reviewed.
 
 import type { Plugin } from 'vite'
@@ -12,6 +12,11 @@ const EDITS: Record<string, [found: string, wanted: string][]> = {
     ["if (tree[nodeIndex]?.nodeType !== \"leaf\" && !dp.includes(toNodeIndex(i)))", "if (tree[nodeIndex]?.nodeType !== \"leaf\" || !dp.includes(toNodeIndex(i)))"],
     ['for (const parentIdx of dp) {', 'for (const parentIdx of dp.slice(0, dp.indexOf(toNodeIndex(i)))) {'],
     ['if (!arraysEqual(dpNode.parent.unmergedLeaves, n.parent.unmergedLeaves))', 'if (!dpNode.parent.unmergedLeaves.includes(unmergedLeaf))'],
+  ],
+  // Reports the sender whose signature was verified. Otherwise the sender data must be decrypted twice.
+  'ts-mls/dist/src/processMessages.js': [
+    ['applicationData,\n                    newState,', 'applicationData, sender: result.content.content.sender, newState,'],
+    ['applicationData,\n            newState: updatedState,', 'applicationData, sender: result.content.content.sender, newState: updatedState,'],
   ],
 }
 

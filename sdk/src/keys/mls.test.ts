@@ -1,7 +1,9 @@
 // Tests of the ts-mls wrapper alone. The browser tests cover interoperability with Rust devices.
 
 import { expect, test } from 'vitest'
+import { toHex } from '../ids.js'
 import * as mls from './mls.js'
+import { suite } from './suite.js'
 
 const ID = '0a'.repeat(16)
 const NOW = Date.now()
@@ -31,4 +33,24 @@ test('a new member accepts a tree with a leaf unmerged at only some ancestors', 
     if (followed) expect(followed.keySchedule.epochAuthenticator).toEqual(next.keySchedule.epochAuthenticator)
   }
   expect(groups.map((group) => group !== undefined)).toEqual([true, true, true, false, true, true])
+})
+
+test('key derivation matches test case 1 of RFC 5869', async () => {
+  const counting = (first: number, length: number) => Uint8Array.from({ length }, (_, at) => first + at)
+  const secret = await suite.kdf.extract(counting(0, 13), new Uint8Array(22).fill(0x0b))
+  expect(toHex(await suite.kdf.expand(secret, counting(0xf0, 10), 42)))
+    .toBe('3cb25f25faacd57a90434f64d0362f2a2d2d0a90cf1a5a4c5db02d56ecc4c5bf34007208d5b887185865')
+})
+
+test('a message names its signer in present and past epochs, and one signed with another key is rejected', async () => {
+  const [anna, ben] = [{ user: 'anna', device: '1'.repeat(16) }, { user: 'ben', device: '2'.repeat(16) }]
+  const [annas, bens] = [await mls.newPackage(anna, await mls.newSigner(), NOW), await mls.newPackage(ben, await mls.newSigner(), NOW)]
+  const { next: reader, commit } = await mls.prepareCommit(await mls.create(ID, annas), [], [(await mls.verifyPackage(bens.bytes, NOW))!])
+  const writer = (await mls.join(ID, commit.welcome, [bens]))!
+  const encrypt = async (group: mls.Group) => (await mls.encrypt(group, Uint8Array.of(1), Uint8Array.of(2))).bytes
+  const forged = await encrypt({ ...writer, signaturePrivateKey: reader.signaturePrivateKey })
+  for (const group of [reader, (await mls.prepareCommit(reader, [1], [])).next]) {
+    expect((await mls.open(group, await encrypt(writer))).sender).toEqual(ben)
+    await expect(mls.open(group, forged)).rejects.toThrow('Signature invalid')
+  }
 })

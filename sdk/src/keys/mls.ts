@@ -13,7 +13,7 @@ import { verifyGroupInfoSignature, type GroupInfo } from 'ts-mls/groupInfo.js'
 import { defaultKeyPackageEqualityConfig } from 'ts-mls/keyPackageEqualityConfig.js'
 import { makeKeyPackageRef, verifyKeyPackage } from 'ts-mls/keyPackage.js'
 import { verifyLeafNodeSignatureKeyPackage } from 'ts-mls/leafNode.js'
-import { decryptSenderData } from 'ts-mls/privateMessage.js'
+import type { SenderMember } from 'ts-mls/sender.js'
 import { baseOf, groupIdOf } from './epoch.js'
 import { encodeIdentity, parseIdentity, type DeviceKey, type DeviceIdentity } from './identity.js'
 import { externalJoinSuite, bytesEqual, suite, CIPHER_SUITE, groupInfoSuite } from './suite.js'
@@ -207,14 +207,12 @@ export async function open(group: Group, bytes: Uint8Array): Promise<{ next: Gro
   const { privateMessage } = parse(bytes, 'mls_private_message')
   const { epoch } = privateMessage
   if (!bytesEqual(privateMessage.groupId, group.groupContext.groupId)) throw new Error('message belongs to another conversation')
-  const past = group.historicalReceiverData.get(epoch)
-  const isPresent = epoch === group.groupContext.epoch
-  const secret = isPresent ? group.keySchedule.senderDataSecret : past?.senderDataSecret
-  const sender = secret && await decryptSenderData(privateMessage, secret, suite)
-  if (!sender) throw new Error('no keys for this epoch')
+  const tree = epoch === group.groupContext.epoch ? group.ratchetTree : group.historicalReceiverData.get(epoch)?.ratchetTree
+  if (!tree) throw new Error('no keys for this epoch')
   const result = await processPrivateMessage(withConfig(group), privateMessage, emptyPskIndex, suite)
   if (result.kind !== 'applicationMessage') throw new Error('not an application message')
-  const leaf = (isPresent ? group.ratchetTree : past!.ratchetTree)[sender.leafIndex * 2]
+  const { sender } = result as typeof result & { sender: SenderMember } // The patch adds it.
+  const leaf = tree[sender.leafIndex * 2]
   return {
     next: withoutConfig(result.newState), sender: leaf?.nodeType === 'leaf' ? credentialIdentity(leaf.leaf.credential) : undefined,
     authenticated: privateMessage.authenticatedData, content: result.message,

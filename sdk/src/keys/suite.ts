@@ -2,6 +2,7 @@
 // own factory would bundle all other suites.
 
 import { Aes128Gcm, CipherSuite, DhkemX25519HkdfSha256, HkdfSha256 } from '@hpke/core'
+import { expand, extract } from '@noble/hashes/hkdf.js'
 import { hmac } from '@noble/hashes/hmac.js'
 import { sha256 } from '@noble/hashes/sha2.js'
 import type { CiphersuiteImpl } from 'ts-mls'
@@ -23,7 +24,15 @@ async function aes(key: Uint8Array, nonce: Uint8Array, aad: Uint8Array, bytes: U
   return new Uint8Array(await subtle[operation]({ name: 'AES-GCM', iv: copy(nonce), additionalData: copy(aad) }, cryptoKey, copy(bytes)))
 }
 
-const hkdf = new HkdfSha256()
+/** Imported public keys. A leaf keeps the same unchanged array from one group state to the next. */
+const verifyKeys = new WeakMap<Uint8Array, CryptoKey>()
+
+async function importVerifyKey(key: Uint8Array): Promise<CryptoKey> {
+  const imported = verifyKeys.get(key) ?? await subtle.importKey('raw', copy(key), 'Ed25519', false, ['verify'])
+  verifyKeys.set(key, imported)
+  return imported
+}
+
 // The patch makes this function synchronous: many bundlers reject a top-level `await`.
 const hpke = makeGenericHpke(
   { kem: 'DHKEM-X25519-HKDF-SHA256', kdf: 'HKDF-SHA256', aead: 'AES128GCM' },
@@ -36,7 +45,7 @@ const hpke = makeGenericHpke(
 
 export const suite: CiphersuiteImpl = {
   name: CIPHER_SUITE, hpke,
-  // Tree validation hashes many small inputs, for which WebCrypto's call overhead dominates.
+  // Tree validation and key derivation hash many small inputs, for which WebCrypto's call overhead dominates.
   hash: {
     digest: async (data) => sha256(data),
     mac: async (key, data) => hmac(sha256, key, data),
@@ -44,12 +53,12 @@ export const suite: CiphersuiteImpl = {
   },
   kdf: {
     size: HASH_BYTES,
-    extract: async (salt, secret) => new Uint8Array(await hkdf.extract(copy(salt).buffer, copy(secret).buffer)),
-    expand: async (secret, info, length) => new Uint8Array(await hkdf.expand(copy(secret).buffer, copy(info).buffer, length)),
+    extract: async (salt, secret) => extract(sha256, secret, salt),
+    expand: async (secret, info, length) => expand(sha256, secret, info, length),
   },
   signature: {
     sign: async (key, message) => new Uint8Array(await subtle.sign('Ed25519', await subtle.importKey('pkcs8', copy(key), 'Ed25519', false, ['sign']), copy(message))),
-    verify: async (key, message, signature) => subtle.verify('Ed25519', await subtle.importKey('raw', copy(key), 'Ed25519', false, ['verify']), copy(signature), copy(message)),
+    verify: async (key, message, signature) => subtle.verify('Ed25519', await importVerifyKey(key), copy(signature), copy(message)),
     async keygen() {
       const pair = (await subtle.generateKey('Ed25519', true, ['sign', 'verify'])) as CryptoKeyPair
       const [publicKey, signKey] = await Promise.all([subtle.exportKey('raw', pair.publicKey), subtle.exportKey('pkcs8', pair.privateKey)])
