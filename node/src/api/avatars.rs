@@ -10,7 +10,7 @@ use api_types::reads::ConsistencyQuery;
 use api_types::scalars;
 use api_types::users::{StoredAvatar, avatar_version};
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -19,10 +19,9 @@ use chat::{UserCommand, UserId, avatar_digest};
 use headers::HeaderMapExt as _;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
-use transport::client_listener::REQUEST_BODY_BYTES_MAX;
 
 use super::ApiState;
-use super::assets::{is_not_modified, set_user_content_headers, strong_etag};
+use super::assets::{UploadBody, is_not_modified, set_user_content_headers, strong_etag};
 use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam};
 use super::problems::ApiError;
@@ -49,12 +48,11 @@ pub(super) async fn set(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     PathParam(user): PathParam,
+    headers: HeaderMap,
     body: Body,
 ) -> Result<Json<StoredAvatar>, ApiError> {
     require_me(&user)?;
-    // Reads beyond the limit, because a client that is still sending may miss the response.
-    let image = to_bytes(body, REQUEST_BODY_BYTES_MAX).await.ok();
-    let Some(image) = image.filter(|image| image.len() <= AVATAR_BYTES_MAX) else {
+    let Some(image) = UploadBody::new(&headers, body).read_to_end(AVATAR_BYTES_MAX).await else {
         let detail = format!("an avatar must be at most {AVATAR_BYTES_MAX} bytes; scale it down");
         let problem = Problem::new(ProblemCode::TooLarge, detail);
         return Err(problem.with_expected(AVATAR_BYTES_MAX as u64).into());

@@ -3,7 +3,6 @@
 //! Bodies and query strings are deserialized into the types of `api_types`. An error names the
 //! invalid field.
 
-use axum::body::to_bytes;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts as RequestParts;
 use chat::{GroupId, UserId};
@@ -14,6 +13,7 @@ use serde_json::{Map, Value};
 use serde_path_to_error::Segment;
 use transport::client_listener::REQUEST_BODY_BYTES_MAX as BODY_BYTES_MAX;
 
+use super::assets::UploadBody;
 use super::problems::ApiError;
 
 const _: () = assert!(
@@ -59,7 +59,9 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _state: &S) -> Result<Self, ApiError> {
-        let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(|_| {
+        let (parts, body) = request.into_parts();
+        let body = UploadBody::new(&parts.headers, body).read_to_end(BODY_BYTES_MAX).await;
+        let body = body.ok_or_else(|| {
             let detail = format!("the request body must be at most {BODY_BYTES_MAX} bytes");
             Problem::new(ProblemCode::TooLarge, detail).with_expected(BODY_BYTES_MAX as u64)
         })?;

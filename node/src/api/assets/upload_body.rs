@@ -1,4 +1,4 @@
-//! Streaming request body of an upload, which can be drained after the upload is rejected.
+//! A streaming request body, which can be drained after the request is rejected.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -28,6 +28,22 @@ impl UploadBody {
         let awaits_continue = expected
             .is_some_and(|expected| expected.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         Self { body: body.into_data_stream(), awaits_continue }
+    }
+
+    /// Reads the whole body. Returns `None` if it is incomplete or longer than `bytes_max`, in which
+    /// case the rest is drained.
+    pub(in crate::api) async fn read_to_end(mut self, bytes_max: usize) -> Option<Bytes> {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = self.next().await {
+            let chunk = chunk.ok()?;
+            if bytes.len() + chunk.len() > bytes_max {
+                drop(bytes);
+                self.drain().await;
+                return None;
+            }
+            bytes.extend_from_slice(&chunk);
+        }
+        Some(bytes.into())
     }
 
     /// Reads and discards a bounded part of the body after a rejection. On HTTP/1.1, closing the
@@ -86,6 +102,20 @@ mod tests {
         }
         body.drain().await;
         3 - counted.len()
+    }
+
+    #[tokio::test]
+    async fn oversized_body_is_refused_and_drained() {
+        for (bytes_max, expected) in [(15, Some(15)), (14, None), (1, None)] {
+            let (taken, counted) = tokio::sync::mpsc::unbounded_channel();
+            let chunks = futures::stream::iter(0..3).map(move |chunk| {
+                taken.send(chunk).expect("the receiver is alive");
+                Ok::<_, std::io::Error>(Bytes::from_static(b"piece"))
+            });
+            let body = UploadBody::new(&HeaderMap::new(), Body::from_stream(chunks));
+            assert_eq!(body.read_to_end(bytes_max).await.map(|bytes| bytes.len()), expected);
+            assert_eq!(counted.len(), 3, "every chunk is read");
+        }
     }
 
     #[tokio::test]
