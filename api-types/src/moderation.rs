@@ -32,6 +32,7 @@ pub struct BlockList {
 pub struct AfterQuery {
     /// The `next` of the previous page.
     #[serde(default, deserialize_with = "crate::query::cursor")]
+    #[param(pattern = "^(?![.][.]?$)[!-~]{0,255}$")]
     pub after: Option<String>,
 }
 

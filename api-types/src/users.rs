@@ -57,6 +57,7 @@ pub struct StoredAvatar {
 #[into_params(parameter_in = Query)]
 pub struct FindUsersQuery {
     /// The start of a user id, or of words of a display name. 1 to 256 bytes; case is ignored.
+    #[param(min_length = 1)]
     pub query: String,
     /// The most users to return; defaults to 20.
     #[serde(default, deserialize_with = "crate::query::limit")]
