@@ -172,8 +172,13 @@ async fn every_node_serves_the_page_on_both_ports() {
         assert_eq!(plain.header("x-content-type-options"), Some("nosniff"));
         let policy = plain.header("content-security-policy").expect("a policy");
         assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
-        for address in cluster.client_addresses() {
-            assert!(policy.contains(&format!(" https://{address} wss://{address}")), "{policy}");
+        for (name, scheme) in
+            [("connect-src", "https"), ("connect-src", "wss"), ("media-src", "https")]
+        {
+            let directive = policy.split("; ").find(|it| it.starts_with(name)).expect(name);
+            for address in cluster.client_addresses() {
+                assert!(directive.contains(&format!(" {scheme}://{address}")), "{policy}");
+            }
         }
         let address = cluster.client_address(node);
         let over_tls =
