@@ -15,8 +15,9 @@ use crate::latency::PhaseLatencies;
 use crate::scenario::Workload;
 
 /// A shard with a quorum must acknowledge sends again within this time. It is generous because the
-/// nodes share a small machine.
-const RECOVERY_NS: u64 = 20_000_000_000;
+/// nodes share a small machine. A debug build of the harness runs the debug build of the node, which
+/// needs 20 s just to replay 10,000 messages from its log after a kill.
+const RECOVERY_NS: u64 = if cfg!(debug_assertions) { 60 } else { 20 } * 1_000_000_000;
 /// Maximum number of violations per checker in the JSON output.
 const SHOWN_VIOLATIONS_MAX: usize = 20;
 
