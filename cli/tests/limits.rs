@@ -125,6 +125,21 @@ fn shares_uploads(plain: SocketAddr) {
     assert_eq!(read_status(&mut start_post(plain, "/asset", &bob, 1)), 100);
 }
 
+/// The body is larger than the socket buffers, and is sent before the response is read.
+fn answers_refused_requests_with_large_bodies(plain: SocketAddr) {
+    let body = vec![b' '; 16 << 20];
+    for (path, headers, status) in [
+        ("/asset", "Authorization: Bearer expired", 401),
+        ("/v1/uploads", "Tus-Resumable: 1.0.0", 401),
+        ("/v1/unknown", "Content-Type: application/json", 404),
+        ("/v1/sessions", "Content-Type: application/json", 413),
+    ] {
+        let mut stream = start_post(plain, path, headers, body.len());
+        stream.write_all(&body).expect("the node reads the whole body");
+        assert_eq!(read_status(&mut stream), status, "{path}");
+    }
+}
+
 fn limits_the_forwarded_address(plain: SocketAddr) {
     let mut attempts = 0;
     eventually("the attacker has to wait", || {
@@ -152,6 +167,7 @@ fn constrained_node_serves_others_while_one_client_attacks() {
     drops_log_lines(&cluster.nodes[0]);
     survives_idle_connections(&cluster);
     shares_uploads(plain);
+    answers_refused_requests_with_large_bodies(plain);
     limits_the_forwarded_address(plain);
 
     let node = &mut cluster.nodes[0];

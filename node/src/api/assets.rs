@@ -5,7 +5,6 @@
 mod conditional;
 pub(super) mod file_name;
 mod multipart;
-mod upload_body;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +22,11 @@ use proto::{Problem, ProblemCode};
 use transport::client_listener::BODY_CHUNK_BYTES_MAX;
 
 pub(super) use self::conditional::{is_not_modified, strong_etag};
-pub(super) use self::upload_body::UploadBody;
 
 use self::conditional::RequestedRange;
 use super::ApiState;
 use super::caller::Caller;
-use super::extract::{ApiQuery, PathParam};
+use super::extract::{ApiQuery, BodyChunks, PathParam, body_chunks};
 use super::messages::parse_consistency;
 use super::problems::ApiError;
 use crate::assets::{
@@ -77,19 +75,15 @@ pub(super) async fn upload(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (head, body) = request.into_parts();
-    let mut body = UploadBody::new(&head.headers, body);
-    let uploaded = store_upload(&state, caller, &head.headers, &mut body).await;
-    if uploaded.is_err() {
-        body.drain().await;
-    }
-    Ok(created_response(&uploaded?))
+    let uploaded = store_upload(&state, caller, &head.headers, body_chunks(body)).await?;
+    Ok(created_response(&uploaded))
 }
 
 async fn store_upload(
     state: &ApiState,
     caller: Identity,
     headers: &HeaderMap,
-    body: &mut UploadBody,
+    body: BodyChunks,
 ) -> Result<UploadedAsset, Problem> {
     let (quota_bytes, owner) = (state.pipeline.policies.quota_bytes(&caller), caller.user);
     let (media_type, size) = (media_type(headers)?, content_length(headers));

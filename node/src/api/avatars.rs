@@ -10,7 +10,7 @@ use api_types::reads::ConsistencyQuery;
 use api_types::scalars;
 use api_types::users::{StoredAvatar, avatar_version};
 use axum::Json;
-use axum::body::Body;
+use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -21,7 +21,7 @@ use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 
 use super::ApiState;
-use super::assets::{UploadBody, is_not_modified, set_user_content_headers, strong_etag};
+use super::assets::{is_not_modified, set_user_content_headers, strong_etag};
 use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam};
 use super::problems::ApiError;
@@ -48,11 +48,10 @@ pub(super) async fn set(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     PathParam(user): PathParam,
-    headers: HeaderMap,
     body: Body,
 ) -> Result<Json<StoredAvatar>, ApiError> {
     require_me(&user)?;
-    let Some(image) = UploadBody::new(&headers, body).read_to_end(AVATAR_BYTES_MAX).await else {
+    let Ok(image) = to_bytes(body, AVATAR_BYTES_MAX).await else {
         let detail = format!("an avatar must be at most {AVATAR_BYTES_MAX} bytes; scale it down");
         let problem = Problem::new(ProblemCode::TooLarge, detail);
         return Err(problem.with_expected(AVATAR_BYTES_MAX as u64).into());

@@ -10,6 +10,7 @@ use api_types::encryption::{EncryptionState, KeyPackage, KeyPackageBytes, KeyPac
 use api_types::reads::ConsistencyQuery;
 use api_types::scalars;
 use axum::Json;
+use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use base64::Engine as _;
@@ -21,7 +22,6 @@ use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 
 use super::ApiState;
-use super::assets::UploadBody;
 use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam, invalid_field};
 use super::messages::parse_consistency;
@@ -50,9 +50,8 @@ pub(super) async fn upload_key_package(
 ) -> Result<StatusCode, ApiError> {
     require_encryption_support((state.feature_level)())?;
     let limit = KEY_PACKAGE_BYTES_MAX as u64;
-    let (parts, body) = request.into_parts();
-    let package = UploadBody::new(&parts.headers, body).read_to_end(KEY_PACKAGE_BYTES_MAX).await;
-    let package = package.ok_or_else(|| Problem::from(Refusal::TooLarge { limit }))?;
+    let too_large = |_| Problem::from(Refusal::TooLarge { limit });
+    let package = to_bytes(request.into_body(), KEY_PACKAGE_BYTES_MAX).await.map_err(too_large)?;
     if package.is_empty() {
         return Err(invalid_field("body", "must contain a key package").into());
     }

@@ -3,9 +3,12 @@
 //! Bodies and query strings are deserialized into the types of `api_types`. An error names the
 //! invalid field.
 
+use axum::body::{Body, to_bytes};
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts as RequestParts;
+use bytes::Bytes;
 use chat::{GroupId, UserId};
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use proto::spec_json::whole_number;
 use proto::{Problem, ProblemCode};
 use serde::de::DeserializeOwned;
@@ -13,7 +16,6 @@ use serde_json::{Map, Value};
 use serde_path_to_error::Segment;
 use transport::client_listener::REQUEST_BODY_BYTES_MAX as BODY_BYTES_MAX;
 
-use super::assets::UploadBody;
 use super::problems::ApiError;
 
 const _: () = assert!(
@@ -39,6 +41,18 @@ pub(crate) fn parse_group_id(field: &str, text: &str) -> Result<GroupId, Problem
     GroupId::parse(text).map_err(|error| invalid_field(field, error))
 }
 
+/// A request body as a stream of chunks.
+pub(super) type BodyChunks = BoxStream<'static, Result<Bytes, Problem>>;
+
+/// Streams `body`. A body that breaks off or stalls ends with an `invalid_request` problem.
+pub(super) fn body_chunks(body: Body) -> BodyChunks {
+    let to_problem = |error: axum::Error| {
+        let detail = format!("the request body is incomplete: {error}");
+        Problem::new(ProblemCode::InvalidRequest, detail)
+    };
+    body.into_data_stream().map_err(to_problem).boxed()
+}
+
 /// A JSON object body whose type depends on one of its fields. Otherwise use [`ApiJson`].
 #[derive(Debug)]
 pub(crate) struct JsonObject(Map<String, Value>);
@@ -59,9 +73,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _state: &S) -> Result<Self, ApiError> {
-        let (parts, body) = request.into_parts();
-        let body = UploadBody::new(&parts.headers, body).read_to_end(BODY_BYTES_MAX).await;
-        let body = body.ok_or_else(|| {
+        let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(|_| {
             let detail = format!("the request body must be at most {BODY_BYTES_MAX} bytes");
             Problem::new(ProblemCode::TooLarge, detail).with_expected(BODY_BYTES_MAX as u64)
         })?;

@@ -16,14 +16,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use chat::{AssetId, Timestamp, UserId};
-use futures::stream::{self, BoxStream, StreamExt as _};
+use futures::stream::{self, StreamExt as _};
 use proto::{Problem, ProblemCode};
 use time::OffsetDateTime;
 
 use super::ApiState;
-use super::assets::{UploadBody, file_name};
+use super::assets::file_name;
 use super::caller::Caller;
-use super::extract::{PathParam, invalid_field};
+use super::extract::{BodyChunks, PathParam, body_chunks, invalid_field};
 use super::problems::ApiError;
 use crate::assets::{
     CHUNK_BYTES, CHUNK_BYTES_MAX, DEFAULT_MEDIA_TYPE, UploadProgress, UploadRequest, UploadStep,
@@ -106,17 +106,17 @@ pub(super) async fn create(
     request: Request,
 ) -> Response {
     let (head, body) = request.into_parts();
-    let mut body = UploadBody::new(&head.headers, body);
+    let body = body_chunks(body);
     let quota_bytes = state.pipeline.policies.quota_bytes(&caller);
-    let created = create_upload(&state, (caller.user, quota_bytes), &head.headers, &mut body).await;
-    finish_request(created, body).await
+    let created = create_upload(&state, (caller.user, quota_bytes), &head.headers, body).await;
+    tus_response(created)
 }
 
 async fn create_upload(
     state: &ApiState,
     (owner, quota_bytes): (UserId, u64),
     headers: &HeaderMap,
-    body: &mut UploadBody,
+    body: BodyChunks,
 ) -> Result<Response, Problem> {
     check_version(headers)?;
     let size = integer_header(headers, "upload-length")?;
@@ -225,7 +225,7 @@ pub(super) async fn append(
     request: Request,
 ) -> Response {
     let (head, body) = request.into_parts();
-    let mut body = UploadBody::new(&head.headers, body);
+    let body = body_chunks(body);
     let appended = async {
         let upload_id = parse_upload_id(&upload)?;
         check_version(&head.headers)?;
@@ -236,14 +236,13 @@ pub(super) async fn append(
         }
         let offset = integer_header(&head.headers, "upload-offset")?;
         let offset = offset.ok_or_else(|| invalid_field("Upload-Offset", "is required"))?;
-        let body = AppendBody::read(&state, &caller.user, &head.headers, &mut body).await?;
+        let body = AppendBody::read(&state, &caller.user, &head.headers, body).await?;
         let progress = append_body(&state, &caller.user, upload_id, offset, body).await?;
         let mut response = StatusCode::NO_CONTENT.into_response();
         set_progress_headers(&mut response, progress);
         Ok(response)
     };
-    let appended = appended.await;
-    finish_request(appended, body).await
+    tus_response(appended.await)
 }
 
 /// Cancel an unfinished upload.
@@ -293,21 +292,21 @@ fn parse_upload_id(text: &str) -> Result<UploadId, Problem> {
 }
 
 /// The data of a creation or append request.
-enum AppendBody<'a> {
+enum AppendBody {
     /// Streamed as it arrives. If the request is interrupted, the received part is stored.
-    Streamed(&'a mut UploadBody),
+    Streamed(BodyChunks),
     /// Buffered completely and verified against its checksum.
     Verified(Bytes, PoolPermit),
 }
 
-impl<'a> AppendBody<'a> {
+impl AppendBody {
     /// Buffers and verifies the body if the request has a checksum; otherwise leaves it as a
     /// stream.
     async fn read(
         state: &ApiState,
         user: &UserId,
         headers: &HeaderMap,
-        body: &'a mut UploadBody,
+        body: BodyChunks,
     ) -> Result<Self, Problem> {
         match checksum::from_headers(headers)? {
             None => Ok(Self::Streamed(body)),
@@ -319,9 +318,9 @@ impl<'a> AppendBody<'a> {
         }
     }
 
-    fn into_chunks(self) -> BoxStream<'a, Result<Bytes, Problem>> {
+    fn into_chunks(self) -> BodyChunks {
         match self {
-            Self::Streamed(body) => body.boxed(),
+            Self::Streamed(body) => body,
             // Hold the memory permit until the buffer has been consumed.
             Self::Verified(bytes, permit) => {
                 stream::unfold((Some(bytes), permit), async |(bytes, permit)| {
@@ -339,7 +338,7 @@ async fn append_body(
     user: &UserId,
     UploadId { node, id }: UploadId,
     offset: u64,
-    body: AppendBody<'_>,
+    body: AppendBody,
 ) -> Result<UploadProgress, Problem> {
     // Forwarded chunks share a lane with proposals, so they are small. Local chunks are large to
     // save fsyncs.
@@ -431,16 +430,9 @@ fn http_date(at: Timestamp) -> Option<HeaderValue> {
     HeaderValue::from_str(&text).ok()
 }
 
-/// Converts `result` into a tus response, draining the request body after an error.
-async fn finish_request(result: Result<Response, Problem>, body: UploadBody) -> Response {
-    let response = match result {
-        Ok(response) => response,
-        Err(problem) => {
-            body.drain().await;
-            ApiError(problem).into_response()
-        }
-    };
-    with_tus_headers(response)
+/// Converts `result` into a tus response.
+fn tus_response(result: Result<Response, Problem>) -> Response {
+    with_tus_headers(result.map_err(ApiError).into_response())
 }
 
 /// Adds `Tus-Resumable`, which every response needs, and `Tus-Version` if the client's version was

@@ -134,8 +134,7 @@ pub(crate) async fn sends_oversized_input(node: &NodeProcess) {
 
     let body = format!("{{\"userId\":\"{}\"}}", "x".repeat(4 << 20));
     let response = http::request(node.plain_address(), "POST", "/v1/users", None, &body).await;
-    // The node may close the connection instead of reading the body.
-    assert!(response.is_none_or(|response| response.status == 413), "a 4 MiB body is refused");
+    assert_eq!(response.map(|response| response.status), Some(413), "a 4 MiB body is refused");
     let huge_body_head = "POST /v1/users HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n\
                    Content-Length: 1099511627776\r\n\r\n";
     let received = send_until_closed(
@@ -143,10 +142,7 @@ pub(crate) async fn sends_oversized_input(node: &NodeProcess) {
         &[huge_body_head.as_bytes(), &vec![b' '; 1 << 20]].concat(),
     )
     .await;
-    assert!(
-        received.is_empty() || received.starts_with(b"HTTP/1.1 413"),
-        "a 1 TiB body is refused"
-    );
+    assert!(received.starts_with(b"HTTP/1.1 413"), "a 1 TiB body is refused");
 }
 
 /// Sends compressed bodies, which the node must not decompress, and deeply nested JSON.

@@ -31,8 +31,10 @@ use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
 use super::{
-    Error, ListenerState, count_refusal, requests, responses,
-    timeouts::{TimeoutBody, WriteTimeoutStream},
+    Error, ListenerState, count_refusal,
+    requests::{self, DrainOnDrop},
+    responses,
+    timeouts::WriteTimeoutStream,
 };
 use crate::{
     ConnectionPermit, ServerIdentity, TlsError, public_certificates::ALPN_ACME, tls::ALPN_H2,
@@ -343,8 +345,9 @@ async fn handle_request(
     router: Router,
     state: Arc<ListenerState>,
     connection: Arc<TcpConnection>,
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
 ) -> Response {
+    let mut request = DrainOnDrop::wrap(request, state.limits.body_stall_timeout);
     connection.saw_request.store(true, Ordering::Relaxed);
     connection.is_http2.store(request.version() == Version::HTTP_2, Ordering::Relaxed);
     let client = state.proxies.request_client(connection.peer, request.headers());
@@ -352,16 +355,13 @@ async fn handle_request(
         state.memory_budget.reservation_for(client.ip()),
         state.memory_budget.reservation_for(client.ip()),
     );
-    if !requests::try_reserve(&request, &mut request_reservation) {
-        return requests::reject_overloaded(request).await;
+    if !requests::try_reserve(request.body(), &mut request_reservation) {
+        return requests::reject_overloaded();
     }
     request.extensions_mut().insert(ConnectInfo(client));
     request.extensions_mut().insert(connection.permit.clone());
     request.extensions_mut().insert(connection);
     let method = request.method().clone();
-    let stall_timeout = state.limits.body_stall_timeout;
-    let response =
-        router.oneshot(request.map(|body| Body::new(TimeoutBody::new(body, stall_timeout))));
-    let Ok(response) = response.await;
+    let Ok(response) = router.oneshot(request.map(Body::new)).await;
     responses::charge_response(&method, response, response_reservation)
 }

@@ -179,6 +179,64 @@ async fn large_requests_in_flight_hold_the_per_address_memory_budget() {
     wait_for("the budget to be released", retry_until(201)).await;
 }
 
+/// Sends a request whose body is larger than all socket buffers, and only then reads the response.
+#[tokio::test]
+async fn early_response_reaches_a_client_that_sends_the_whole_body_first() {
+    const LENGTH: usize = 32 << 20;
+    let server = start_with(Limits::default(), router()).await;
+    let mebibyte = vec![b' '; 1 << 20];
+    let chunk = [b"100000\r\n", &mebibyte[..], b"\r\n"].concat();
+    let framings: [(String, &[u8], &[u8]); 2] = [
+        (format!("Content-Length: {LENGTH}"), &mebibyte, b""),
+        ("Transfer-Encoding: chunked".to_owned(), &chunk, b"0\r\n\r\n"),
+    ];
+    // The last route reads the start of the body; the others read none of it.
+    for (path, status) in [("/unknown", 404), ("/port", 405), ("/mirror", 413)] {
+        for (framing, part, end) in &framings {
+            let mut stream = TcpStream::connect(server.plain).await.unwrap();
+            let head = format!(
+                "POST {path} HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n\
+                 Connection: close\r\n{framing}\r\n\r\n"
+            );
+            let request = [head.as_bytes(), &part.repeat(LENGTH >> 20), end].concat();
+            wait_for("the body to be read", stream.write_all(&request)).await.unwrap();
+            let mut response = String::new();
+            wait_for("a response", stream.read_to_string(&mut response)).await.unwrap();
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{framing}: {response}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn early_response_does_not_wait_for_the_body_and_keeps_the_connection() {
+    let server = start_with(Limits::default(), router()).await;
+    let mut stream = TcpStream::connect(server.plain).await.unwrap();
+    let head = b"POST /unknown HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n\r\n";
+    stream.write_all(head).await.unwrap();
+    wait_for("a response", read_head(&mut stream)).await;
+
+    let next = b"bodyGET /port HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+    stream.write_all(next).await.unwrap();
+    let mut response = String::new();
+    wait_for("a response", stream.read_to_string(&mut response)).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+#[tokio::test]
+async fn connection_closes_if_the_body_of_a_rejected_request_never_comes() {
+    let body_stall_timeout = std::time::Duration::from_millis(100);
+    let server = start_with(Limits { body_stall_timeout, ..Limits::default() }, router()).await;
+    for expect in ["", "Expect: 100-Continue\r\n"] {
+        let mut stream = TcpStream::connect(server.plain).await.unwrap();
+        let head =
+            format!("POST /unknown HTTP/1.1\r\nHost: x\r\nContent-Length: 4\r\n{expect}\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        let mut response = String::new();
+        wait_for("the end of the connection", stream.read_to_string(&mut response)).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 404"), "no `100 Continue` is sent: {response}");
+    }
+}
+
 #[tokio::test]
 async fn connections_are_reused_between_requests() {
     let server = start_with(Limits::default(), router()).await;
@@ -211,8 +269,8 @@ async fn closed_idle_connection_is_replaced() {
     .await;
 }
 
-/// Reads one request without a body.
-async fn read_request(stream: &mut (impl AsyncReadExt + Unpin)) {
+/// Reads the headers of one request or response.
+async fn read_head(stream: &mut (impl AsyncReadExt + Unpin)) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
@@ -239,10 +297,10 @@ async fn write_lost_on_a_pooled_connection_has_unknown_outcome() {
     tokio::spawn(async move {
         let (stream, _) = listener.accept().await.unwrap();
         let mut stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await.unwrap();
-        read_request(&mut stream).await;
+        read_head(&mut stream).await;
         stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
         stream.flush().await.unwrap();
-        read_request(&mut stream).await;
+        read_head(&mut stream).await;
         drop(listener);
     });
     let tls = ClientTls::from_ca_pem(ca.certificate_pem().as_bytes()).unwrap();
@@ -260,7 +318,7 @@ async fn plain_request_accepts_a_scoped_ipv6_host() {
     let url = format!("http://[fe80::1%2]:{}/", addresses[0].port());
     let serve = async {
         let (mut stream, _) = listener.accept().await.unwrap();
-        read_request(&mut stream).await;
+        read_head(&mut stream).await;
         stream.write_all(b"HTTP/1.0 204 X\r\n\r\n").await.unwrap();
     };
     let request = plain_request(Method::GET, &url, &addresses, None, "");
@@ -275,7 +333,7 @@ async fn plain_request_reads_a_complete_response_and_rejects_garbage() {
     let exchange = async |response: &[u8]| {
         let serve = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            read_request(&mut stream).await;
+            read_head(&mut stream).await;
             stream.write_all(response).await.unwrap();
         };
         let request = plain_request(Method::GET, &url, &addresses, None, "");
