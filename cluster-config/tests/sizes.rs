@@ -172,6 +172,18 @@ fn sizes_that_grow_at_the_same_rate_cause_no_move_however_their_reports_are_stag
     }
 }
 
+/// Two shards once moved back and forth forever, while four others kept a single replica.
+#[test]
+fn shards_get_their_missing_voters_before_others_are_balanced() {
+    let mut config = bootstrap(&[(NodeId(1), node(None, 2, NodeState::Ready))].into(), 7, 3);
+    let sizes =
+        [1_853_842_170, 100 * MIB, 307_985_193, 197_699_157, 439_473_872, 100 * MIB, 1_362_092_309];
+    report_all(&mut config, &sizes);
+    config.nodes.extend((2..=4).map(|id| (NodeId(id), node(None, 1, NodeState::Ready))));
+    let (config, _) = converge(config);
+    assert!(config.shards.values().all(|shard| shard.replicas.len() == 3), "{:?}", config.shards);
+}
+
 fn any_sizes() -> impl Strategy<Value = Vec<u64>> {
     let bytes = prop_oneof![3 => 100 * MIB..GIB, 1 => GIB..40 * GIB];
     proptest::collection::vec(bytes, 1..16)

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::to_set;
 use super::voters::{NodeLoads, SMALL_SHARD_LOAD, swapped};
 use crate::placement::balance_leaders;
 use crate::{ClusterConfig, GroupId, Node, NodeId, NodeState};
@@ -23,16 +24,24 @@ struct MoveRoles {
 /// Only some of a plan's moves start before the next plan is made. If sizes differ, no node
 /// therefore both gives and receives in one plan. Each move then lowers the list whichever of the
 /// others are made, so the series of plans terminates too.
+///
+/// While a shard waits for a required move, such as one that adds missing voters, only such shards
+/// are balanced. `loads` already includes their moves, so moving another shard could be undone by the
+/// next plan, and would use up the move budget that they wait for.
 pub(super) fn balance_voters(
     config: &ClusterConfig,
     loads: &mut NodeLoads<'_>,
     desired: &mut DesiredVoters,
 ) {
-    let movable = |group: &GroupId| {
+    let is_movable = |group: &GroupId| {
         let shard = config.shards.get(group);
         shard.is_some_and(|shard| shard.moving.is_none() && !shard.is_pinned())
     };
-    let movable: Vec<GroupId> = desired.keys().copied().filter(movable).collect();
+    let (required, optional): (Vec<GroupId>, Vec<GroupId>) = desired
+        .keys()
+        .filter(|group| is_movable(group))
+        .partition(|group| desired[*group] != to_set(config.replicas(**group)));
+    let movable = if required.is_empty() { optional } else { required };
     let (mut roles, sizes_differ) = (MoveRoles::default(), !loads.are_all_shards_small());
     for _ in 0..movable.len() * config.nodes.len() {
         let Some((group, out, id)) = find_balancing_move(config, loads, desired, &movable, &roles)
@@ -75,10 +84,7 @@ fn find_balancing_move(
             };
             // Prefer a group that is going to move anyway, then the largest, which leaves the fewest
             // moves to make, then one that the node does not lead.
-            let moves = |group: &GroupId| {
-                let current: BTreeSet<NodeId> = config.replicas(*group).iter().copied().collect();
-                current != desired[group]
-            };
+            let moves = |group: &GroupId| to_set(config.replicas(*group)) != desired[group];
             let leads = |group: &GroupId| config.replicas(*group).first() == Some(out);
             let best = movable
                 .iter()
