@@ -229,6 +229,20 @@ describe('the console', { timeout: 600_000 }, () => {
     await Promise.all([alice.close(), bob.close(), page.close()])
   })
 
+  scenario('the shard map shows a move that waits for a dead node, until the move is cancelled', async () => {
+    const roles = async () => String((await linked.getByTitle('Shard 1:').allTextContents()).sort())
+    const shows = (...expected) => until(`the roles in shard 1 are ${expected}`, async () => await roles() === String(expected))
+    const badge = linked.getByRole('row', { name: /^Shard 1 / }).getByText('Moving to 1', { exact: true })
+    await open('Shards', linked)
+    // With two nodes left, a shard has one voter. That of shard 1 is to be node 1, so its move cannot finish.
+    await demo.synod('node', 'decommission', '2')
+    await Promise.all([shows('Leader', 'Moving out', 'Unreachable'), badge.waitFor()])
+    await inspect('move', linked)
+    await demo.synod('node', 'decommission', '2', '--undo')
+    await Promise.all([shows('Follower', 'Leader', 'Unreachable'), badge.waitFor({ state: 'detached' })])
+    await open('Overview', linked)
+  })
+
   scenario('without a quorum the console shows what the node knows, and without any node how old that is', async () => {
     await demo.kill(2)
     await sees('This is what node 3 knows', linked)

@@ -1,7 +1,8 @@
 // Registering, signing in and out, and suspension.
 
 import assert from 'node:assert/strict'
-import { cluster, join, newDevice, onCleanup, passwordOf, proxy, scenario, screenshot, until, visit } from '../support/harness.mjs'
+import { inspect } from '../support/browser.mjs'
+import { cluster, join, newDevice, onCleanup, passwordOf, proxy, scenario, until, visit } from '../support/harness.mjs'
 
 scenario('the form registers a user only while registration is open', async () => {
   const { page } = await visit('newcomer')
@@ -11,6 +12,7 @@ scenario('the form registers a user only while registration is open', async () =
   const submit = page.getByRole('button', { name: 'Create account' })
   await submit.click()
   await page.getByText('Registration is closed').waitFor()
+  await inspect(page, 'registration')
   await cluster.synod('settings', 'set', 'open_registration=true')
   onCleanup(() => cluster.synod('settings', 'set', 'open_registration=false'))
   const body = JSON.stringify({ userId: 'early-bird', password: passwordOf('early-bird') })
@@ -25,11 +27,14 @@ scenario('remote sign-out ends a session, and local sign-out erases its data', a
   const other = await newDevice(rex)
   await rex.page.getByRole('button', { name: 'Settings' }).click()
   await rex.page.getByRole('button', { name: 'Your devices' }).click()
-  await screenshot(rex.page, 'settings')
-  await rex.page.getByRole('button', { name: /^Sign out Chrome/ }).click()
+  const signOutOther = rex.page.getByRole('button', { name: /^Sign out Chrome/ })
+  await signOutOther.waitFor()
+  await inspect(rex.page, 'settings')
+  await signOutOther.click()
   await other.page.getByRole('heading', { name: 'Sign in to Synod' }).waitFor()
   await other.page.getByText('You were signed out').waitFor()
   assert.equal(await other.page.getByLabel('Name').inputValue(), 'rex')
+  await inspect(other.page, 'sign-in')
   await rex.page.getByRole('button', { name: 'Back', exact: true }).click()
   await rex.page.getByRole('button', { name: 'Sign out of this browser' }).click()
   await rex.page.getByRole('button', { name: 'Sign out', exact: true }).click()

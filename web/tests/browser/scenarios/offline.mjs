@@ -1,6 +1,7 @@
 // The page without a network, and across page closes.
 
 import assert from 'node:assert/strict'
+import { inspect } from '../support/browser.mjs'
 import { goOffline, goOnline, join, peer, PHONE, proxy, scenario, until } from '../support/harness.mjs'
 
 scenario('messages written offline survive a page close and are sent once, in order', async () => {
@@ -21,6 +22,7 @@ scenario('messages written offline survive a page close and are sent once, in or
   await cora.sees('before')
   await cora.send('four')
   await cora.page.getByText('Offline, 4 waiting').waitFor()
+  await inspect(cora.page, 'offline')
   await goOnline()
   await cora.seesState('four', 'delivered')
   await dov.sees('cora', 'four')
@@ -66,6 +68,7 @@ scenario('an offline page says so, and reports missing history', async () => {
   await other.page.getByText('No connection').waitFor()
   await other.page.getByText('Earlier messages are not stored in this browser').waitFor()
   assert.equal(await other.page.getByText('This is the beginning').count(), 0)
+  await inspect(other.page, 'offline-history')
   await goOnline()
   await other.sees('long ago')
   // A malformed URL fragment leads to the list.

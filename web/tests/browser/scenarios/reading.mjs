@@ -44,23 +44,29 @@ async function checkScreen(page, name) {
   await screenshot(page, name)
 }
 
-scenario('a conversation opens at the first of 3,000 unread messages, and only what was seen is read', async () => {
+scenario('a conversation opens at the first of 3,000 unread messages, only what was seen is read, and formats follow the locale', async () => {
   const [reader, writer] = await Promise.all([account('rhea'), account('rolf')])
   const { conversationId } = await writer.send({ receiverId: 'rhea', messageText: 'line 1.' })
   await reader.markRead(conversationId, 1)
   await sendBulk('rolf', 'rhea', Array.from({ length: 3_000 }, (_, at) => `line ${at + 2}.`))
   // A new device, which opens the conversation before it has the list.
-  const rhea = await join('rhea')
+  const timeZone = 'Asia/Kolkata'
+  const rhea = await join('rhea', { locale: 'de-DE', timezoneId: timeZone })
   const { page } = rhea
   await rhea.openDirect('rolf')
   await seesDivider(rhea, 'line 2.')
+  const time = rhea.message('line 2.').locator('time')
+  const sentAt = new Date(await time.getAttribute('datetime'))
+  assert.equal(await time.textContent(), sentAt.toLocaleTimeString('de', { timeStyle: 'short', timeZone }))
+  assert.match(await time.getAttribute('title'), new RegExp(`^${sentAt.toLocaleDateString('de', { dateStyle: 'full', timeZone })}`))
   const first = await readsWhatIsVisible(rhea, reader)
-  const remaining = (read) => page.getByRole('button', { name: `To the newest message (${(3_001 - read).toLocaleString('en')} unread)` })
+  const remaining = (read) => page.getByRole('button', { name: `To the newest message (${(3_001 - read).toLocaleString('de')} unread)` })
   await remaining(first).waitFor()
   await page.getByRole('log').evaluate((log) => { log.scrollTop += 500 })
   const second = await readsWhatIsVisible(rhea, reader)
   assert.ok(second > first && second < 40, `${first}, then ${second}`)
-  await page.getByRole('link', { name: `${(3_001 - second).toLocaleString('en')} unread` }).waitFor()
+  const unread = (3_001 - second).toLocaleString('de')
+  await page.getByRole('link', { name: `${unread} unread` }).getByText(unread, { exact: true }).waitFor()
 
   await (await rhea.search('line 1500.', /line 1500\./)).click()
   await until('the result is in view', async () => (await visibleLines(rhea)).includes(1_500))

@@ -1,10 +1,11 @@
 // `synod demo --no-chaos`, whose nodes serve the pages that are embedded in `SYNOD_BINARY`.
 
-import { spawn } from 'node:child_process'
+import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtemp, readdir, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { promisify } from 'node:util'
 import { createServerClient } from '@synod/sdk/server'
 import { until } from './until.mjs'
 
@@ -18,7 +19,8 @@ export async function startDemo() {
   const home = await mkdtemp(join(tmpdir(), 'synod-demo-'))
   const data = join(home, 'demo')
   const args = ['demo', '--no-chaos', '--data', data, '--port-base', String(PORT_BASE)]
-  const demo = spawn(BINARY, args, { env: { ...process.env, XDG_CONFIG_HOME: home } })
+  const env = { ...process.env, XDG_CONFIG_HOME: home, SYNOD_CTX: 'demo' }
+  const demo = spawn(BINARY, args, { env })
   process.once('exit', () => demo.kill('SIGKILL'))
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => process.exit(1))
   let output = ''
@@ -34,6 +36,8 @@ export async function startDemo() {
   const backend = createServerClient({ url: [1, 2, 3].map(url), ca: await read('ca.pem'), apiKey: (await read('api-key')).trim() })
   return {
     links, operator, url, backend, output: () => output,
+    /** Runs a command as an operator, and returns its output. */
+    synod: async (...args) => (await promisify(execFile)(BINARY, args, { env })).stdout,
     async kill(node) { process.kill(await pidOf(join(data, `node-${node}`, 'node.toml')), 'SIGKILL') },
     async stop() {
       backend.close()
