@@ -26,8 +26,8 @@ struct MoveRoles {
 /// others are made, so the series of plans terminates too.
 ///
 /// While a shard waits for a required move, such as one that adds missing voters, only such shards
-/// are balanced. `loads` already includes their moves, so moving another shard could be undone by the
-/// next plan, and would use up the move budget that they wait for.
+/// are balanced, since they move anyway. Moving another shard would use up the move budget that they
+/// wait for. The next plan could also undo it, because `loads` counts moves that have not started.
 pub(super) fn balance_voters(
     config: &ClusterConfig,
     loads: &mut NodeLoads<'_>,
@@ -37,6 +37,7 @@ pub(super) fn balance_voters(
         let shard = config.shards.get(group);
         shard.is_some_and(|shard| shard.moving.is_none() && !shard.is_pinned())
     };
+    // Nothing is balanced yet, so any difference from the current voters is a required move.
     let (required, optional): (Vec<GroupId>, Vec<GroupId>) = desired
         .keys()
         .filter(|group| is_movable(group))
