@@ -177,15 +177,28 @@ pub(crate) struct DeliveryTracker {
     /// The value of `next` in conversations that the user has left. Delivery continues from there
     /// if the user rejoins.
     left: BTreeMap<ConversationId, Seq>,
+    /// The device's cursor in conversations that are not tracked. Their positions may later come
+    /// from a replica that has not yet applied a confirmation that the leader answered.
+    untracked_cursors: BTreeMap<ConversationId, Watermarks>,
     /// Boxed, because it is rare.
     unreadable: Option<Box<UnreadableSlots>>,
     loaded: bool,
     caught_up: bool,
 }
 
-/// Limit on the entries of `left`. A user who leaves more conversations and rejoins one may be sent
-/// messages again, as on a new connection.
-const LEFT_MAX: usize = 1024;
+/// Limit on the entries of `left`, and on those of `untracked_cursors`. A conversation whose entry
+/// was evicted is treated as on a new connection: messages may be sent again after a rejoin, and
+/// the cursor is the replica's.
+const UNTRACKED_MAX: usize = chat::limits::CONVERSATIONS_MAX;
+
+/// Returns the value of `id`, inserting the default if there is none. Evicts the entry with the
+/// lowest id if the map would exceed [`UNTRACKED_MAX`].
+fn bounded_entry<V: Default>(map: &mut BTreeMap<ConversationId, V>, id: ConversationId) -> &mut V {
+    if map.len() == UNTRACKED_MAX && !map.contains_key(&id) {
+        map.pop_first();
+    }
+    map.entry(id).or_default()
+}
 
 impl DeliveryTracker {
     /// Sets the positions of all conversations. Returns the conversations that must be refreshed.
@@ -265,6 +278,11 @@ impl DeliveryTracker {
         state.last_change = state.last_change.max(position.last_change);
         state.advance_unconfirmed(position.next, position.next_change);
         state.cursor.raise(position.cursor);
+        // A channel deletes the read marker of a member who leaves. A remembered marker could thus
+        // be higher than the stored one, and reads up to it would never be written.
+        if let Some(cursor) = self.untracked_cursors.remove(&id).filter(|_| !state.is_channel) {
+            state.cursor.raise(cursor);
+        }
         self.advance(id);
         self.queue_read(id);
     }
@@ -272,10 +290,10 @@ impl DeliveryTracker {
     /// Stops delivering a conversation of which the user is no longer a member.
     pub(crate) fn untrack(&mut self, id: ConversationId) {
         if let Some(state) = self.conversations.remove(&id) {
-            if self.left.len() == LEFT_MAX {
-                self.left.pop_first();
+            *bounded_entry(&mut self.left, id) = state.next;
+            if !state.is_channel {
+                *bounded_entry(&mut self.untracked_cursors, id) = state.cursor;
             }
-            self.left.insert(id, state.next);
         }
         self.own.remove(&id);
         self.catch_up_targets.remove(&id);
@@ -469,17 +487,28 @@ impl DeliveryTracker {
         just_caught_up
     }
 
-    /// Returns the device's cursor, as far as this connection knows it.
+    /// Returns the cursor up to which confirmations need no proposal. It is zero in a conversation
+    /// that is not tracked, because only the shard can say whether the user is a member there.
     pub(crate) fn cursor(&self, id: ConversationId) -> Watermarks {
         self.conversations.get(&id).map(|state| state.cursor).unwrap_or_default()
     }
 
-    /// Advances the device's cursor after a committed confirmation.
-    pub(crate) fn record_confirmed(&mut self, id: ConversationId, marks: Watermarks) {
+    /// Records that the device's cursor has reached `marks`, for [`Self::cursor`] and
+    /// [`Self::unconfirmed`]. Returns the highest cursor that this connection has seen, whether or
+    /// not the conversation is tracked.
+    pub(crate) fn raise_cursor(&mut self, id: ConversationId, marks: Watermarks) -> Watermarks {
         if let Some(state) = self.conversations.get_mut(&id) {
             state.cursor.raise(marks);
             state.advance_unconfirmed(state.cursor.delivered.next(), ChangeNumber(0));
+            return state.cursor;
         }
+        if marks == Watermarks::default() {
+            // Anyone can confirm seq 0 of any conversation, so that must not take up an entry.
+            return self.untracked_cursors.get(&id).copied().unwrap_or_default();
+        }
+        let cursor = bounded_entry(&mut self.untracked_cursors, id);
+        cursor.raise(marks);
+        *cursor
     }
 
     /// Records that the device has confirmed all changes up to `change`.

@@ -65,16 +65,24 @@ impl Session {
             cursor.delivered = cursor.delivered.max(confirmation.seq.min(last_seq));
         }
         if covers(cursor, &confirmation) || planted::bug(planted::Bug::ConfirmNotWritten) {
-            let conversation = Some(conversation);
-            return self.emit(SessionOutput::Confirmed {
-                tag: confirmation.tag,
-                conversation,
-                result: Ok(cursor),
-            });
+            return self.emit_confirmed(confirmation.tag, conversation, Ok(cursor));
         }
         if let Some(batch) = self.confirmations.offer(conversation, confirmation) {
             self.propose_confirm_batch(identity, batch);
         }
+    }
+
+    /// Records the cursor in `result` and answers a confirmation. The leader and the local replica
+    /// both supply cursors, and either may be the older one, so the response has the highest that
+    /// this connection has seen.
+    fn emit_confirmed(
+        &mut self,
+        tag: u64,
+        id: ConversationId,
+        result: Result<Watermarks, Problem>,
+    ) {
+        let result = result.map(|marks| self.deliveries.raise_cursor(id, marks));
+        self.emit(SessionOutput::Confirmed { tag, conversation: Some(id), result });
     }
 
     fn propose_confirm_batch(&mut self, identity: &Identity, batch: ConfirmBatch) {
@@ -200,20 +208,16 @@ impl Session {
         result: Result<CommitInfo, Problem>,
     ) {
         let id = batch.conversation;
-        let result = result.map(|commit| {
-            let marks = Watermarks { delivered: commit.delivered, read: commit.read };
-            self.deliveries.record_confirmed(id, marks);
-            marks
-        });
+        let result =
+            result.map(|commit| Watermarks { delivered: commit.delivered, read: commit.read });
         for tag in &batch.tags {
-            let result = result.clone();
-            self.emit(SessionOutput::Confirmed { tag: *tag, conversation: Some(id), result });
+            self.emit_confirmed(*tag, id, result.clone());
         }
         let cursor = self.deliveries.cursor(id);
         let (covered, batches) =
             self.confirmations.take_queued(id, cursor, self.deliveries.last_seq(id));
         for tag in covered {
-            self.emit(SessionOutput::Confirmed { tag, conversation: Some(id), result: Ok(cursor) });
+            self.emit_confirmed(tag, id, Ok(cursor));
         }
         let Some(identity) = self.identity().cloned() else { return };
         for batch in batches {

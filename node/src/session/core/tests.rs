@@ -21,6 +21,7 @@ use crate::shard::state::Audience;
 const DEVICE: DeviceId = DeviceId(1);
 
 mod changes;
+mod cursors;
 mod delivery;
 
 struct Script {
