@@ -161,6 +161,8 @@ describe('the console', { timeout: 600_000 }, () => {
     await act(page, 'Delete message', canonicalId)
     const message = await demo.backend.asUser('victim').request('get', '/v1/messages/{id}', { path: { id: canonicalId } })
     assert.doesNotMatch(JSON.stringify(message), /onerror/)
+    await sees('Message deleted', page.getByRole('article'))
+    assert.ok(await button('Delete message').isDisabled())
     await act(page, 'Suspend sender', user)
     await act(page, 'Dismiss', 'victim')
     await sees('There are no reports')

@@ -66,7 +66,15 @@ test.each([
 })
 
 test('a preview has no markup, and shows the target of a link', () => {
-  expect(plainText({ text: '**a** `b` [c](https://d.org)\n- e\n- f\n```\ng\n```' }, { nameOf: String })).toBe('a b c (https://d.org)\n• e\n• f\ng')
+  expect(plainText({ text: '**a** `b` [c](https://d.org)\n- e\n- f\n```\ng\n```' }, { nameOf: String })).toBe('a b c (d.org)\n• e\n• f\ng')
+})
+
+test.each([
+  ['[bank.com](https://bank.com@evil.com)', 'bank.com (evil.com)'],
+  ['https://\u0430pple.com', 'https://\u0430pple.com (xn--pple-43d.com)'],
+  ['https://d.org/e', 'https://d.org/e'],
+])('the preview of %s names the host that it opens', (text, preview) => {
+  expect(plainText({ text }, { nameOf: String })).toBe(preview)
 })
 
 test('members are mentioned in any block, but not in code', () => {

@@ -4,7 +4,7 @@
 // renumber lists, and pull the line after a quote into it.
 
 import { parseInline, type Inline } from './inline-markup'
-import { splitLinks } from './links'
+import { hiddenHost, splitLinks } from './links'
 
 export type Block =
   | { kind: 'paragraph'; children: Inline[] }
@@ -121,11 +121,17 @@ export function parseMarkup(text: string, mentions: readonly string[] = []): Blo
 
 export interface UserNames { nameOf(userId: string): string }
 
+/** Names the host that a link opens, as the message does. The start of an address such as `https://bank.com@evil.com` would mislead. */
+function linkText(text: string, href: string): string {
+  const host = URL.canParse(href) ? hiddenHost(text, href) : undefined
+  return host ? `${text} (${host})` : text
+}
+
 function toText(node: Block | Inline, names: UserNames): string {
   const join = (nodes: (Block | Inline)[], separator: string) => nodes.map((child) => toText(child, names)).join(separator)
   switch (node.kind) {
     case 'text': case 'code': case 'pre': return node.text
-    case 'link': return node.text === node.href ? node.href : `${node.text} (${node.href})`
+    case 'link': return linkText(node.text, node.href)
     case 'mention': return `@${names.nameOf(node.user)}`
     case 'quote': return `> ${join(node.children, '\n')}`
     case 'list': return node.items.map(({ number, children }) => `${number ? `${number}.` : '•'} ${join(children, '\n')}`).join('\n')
