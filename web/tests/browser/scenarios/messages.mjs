@@ -52,10 +52,13 @@ scenario('no message breaks the page, and a rendering error stays within its mes
   assert.equal(await vic.page.getByRole('link', { name: uri }).count(), 2)
   assert.deepEqual(vic.errors, [])
 
-  // No known message throws, so the test injects a fault into a function that rendering calls.
+  // No known message throws, so the test injects a fault into the rendering of one link.
   await vic.page.evaluate(() => {
-    const { canParse } = URL
-    URL.canParse = (url) => { if (url.endsWith('/fault')) throw new Error('injected'); return canParse(url) }
+    const { setAttribute } = Element.prototype
+    Element.prototype.setAttribute = function (name, value) {
+      if (name === 'href' && value.endsWith('/fault')) throw new Error('injected')
+      setAttribute.call(this, name, value)
+    }
   })
   for (const text of ['https://example.org/fault', 'after the fault']) await mal.sendAndWait(text)
   await vic.page.getByText('This message cannot be shown.').waitFor()
