@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use tests::{Cluster, ClusterOptions, ExternalClient, http, tls, with_timeout};
 use tokio_util::sync::CancellationToken;
 
-/// Time for a node to learn that its identity is rejected, or for the feature level to rise, on a
+/// Time for a node to learn that its identity is rejected, or for a new cluster to become idle, on a
 /// slow machine.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A well-formed public key: 65 bytes that start with 4, in base64.
@@ -55,27 +55,14 @@ async fn meta_last_index(cluster: &Cluster) -> u64 {
     meta["last"].as_u64().expect("a number")
 }
 
-/// Waits until the metadata group has raised the feature level, which is the last entry that it
-/// writes by itself after bootstrap.
-async fn wait_for_max_feature_level(cluster: &Cluster) {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    while cluster.status(1).await["level"] != cluster_config::FeatureLevel::MAX.0 {
-        assert!(tokio::time::Instant::now() < deadline, "the feature level was not raised in time");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requests_without_a_valid_secret_are_refused_and_write_nothing() {
-    let cluster = Cluster::start(ClusterOptions::default()).await;
-    wait_for_max_feature_level(&cluster).await;
-    let before = meta_last_index(&cluster).await;
+/// Sends join and claim requests with a wrong secret or a malformed field, and expects refusals.
+async fn send_refused_requests(cluster: &Cluster) {
     for _ in 0..5 {
         let response =
-            admin_request(&cluster, "POST", "/v1/cluster/join", None, join_request()).await;
+            admin_request(cluster, "POST", "/v1/cluster/join", None, join_request()).await;
         assert_refused(&response, 403, "not_allowed");
         let claim = json!({ "secret": SECRET, "name": "eve", "token": SECRET });
-        let response = admin_request(&cluster, "POST", "/v1/cluster/claim", None, claim).await;
+        let response = admin_request(cluster, "POST", "/v1/cluster/claim", None, claim).await;
         assert_refused(&response, 403, "not_allowed");
     }
     for (field, wrong) in [
@@ -89,17 +76,28 @@ async fn requests_without_a_valid_secret_are_refused_and_write_nothing() {
     ] {
         let mut body = join_request();
         body[field] = wrong;
-        let response = admin_request(&cluster, "POST", "/v1/cluster/join", None, body).await;
+        let response = admin_request(cluster, "POST", "/v1/cluster/join", None, body).await;
         assert_refused(&response, 400, "invalid_request");
     }
     let short = json!({ "secret": SECRET, "name": "eve", "token": "short" });
-    let response = admin_request(&cluster, "POST", "/v1/cluster/claim", None, short).await;
+    let response = admin_request(cluster, "POST", "/v1/cluster/claim", None, short).await;
     assert_refused(&response, 400, "invalid_request");
-    assert_eq!(
-        meta_last_index(&cluster).await,
-        before,
-        "unauthorised requests append no log entries"
-    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_without_a_valid_secret_are_refused_and_write_nothing() {
+    let cluster = Cluster::start(ClusterOptions::default()).await;
+    // A new cluster appends a few entries by itself, in no fixed order: its feature level, its push
+    // key, and each node's certificate status. Requests that wrote would do so in every round.
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    loop {
+        let before = meta_last_index(&cluster).await;
+        send_refused_requests(&cluster).await;
+        if meta_last_index(&cluster).await == before {
+            break;
+        }
+        assert!(tokio::time::Instant::now() < deadline, "unauthorised requests append log entries");
+    }
     cluster.stop().await;
 }
 

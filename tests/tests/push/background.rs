@@ -1,5 +1,7 @@
 //! Tests of connections in the background, which do not suppress push notifications.
 
+use std::time::Duration;
+
 use proto::frame::{ClientFrame, ServerFrame, VERSION, decode_server_frame, encode_client_frame};
 use proto::frames;
 use tests::{SharedCluster, with_timeout};
@@ -7,6 +9,10 @@ use transport::{ClientTls, FramedConnection};
 
 use super::mock_server::MockServer;
 use super::webhooks::register_webhook;
+
+/// Time for a confirmation to reach every replica, and for push jobs that read the state before it
+/// to end. A user who leaves the foreground sooner may still be notified (`docs/status.md`).
+const CONFIRMATION_SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A binary connection that acts like a browser tab.
 struct Tab(FramedConnection);
@@ -76,6 +82,7 @@ async fn only_messages_received_in_the_background_are_pushed() {
     let mut cara_chat = cara.open_chat().await;
     cara_chat.send_text_ok("hidden-ben", "m1", "hello").await;
     tab.receive_and_confirm().await;
+    tokio::time::sleep(CONFIRMATION_SETTLE_TIME).await;
     tab.set_background(true).await;
     // Cara's message, whose seq is 1, is unread and yet comes neither before nor between these.
     for seq in [2, 3] {
