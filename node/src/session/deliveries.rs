@@ -177,8 +177,8 @@ pub(crate) struct DeliveryTracker {
     /// The value of `next` in conversations that the user has left. Delivery continues from there
     /// if the user rejoins.
     left: BTreeMap<ConversationId, Seq>,
-    /// The device's cursor in conversations that are not tracked. Their positions may later come
-    /// from a replica that has not yet applied a confirmation that the leader answered.
+    /// The highest cursor reported to the client in each conversation that is not tracked. It keeps
+    /// the cursor from going back if the conversation is later loaded from a lagging replica.
     untracked_cursors: BTreeMap<ConversationId, Watermarks>,
     /// Boxed, because it is rare.
     unreadable: Option<Box<UnreadableSlots>>,
@@ -187,8 +187,8 @@ pub(crate) struct DeliveryTracker {
 }
 
 /// Limit on the entries of `left`, and on those of `untracked_cursors`. A conversation whose entry
-/// was evicted is treated as on a new connection: messages may be sent again after a rejoin, and
-/// the cursor is the replica's.
+/// was evicted is treated as on a new connection: messages may be sent again after a rejoin, and a
+/// lagging replica may supply an older cursor.
 const UNTRACKED_MAX: usize = chat::limits::CONVERSATIONS_MAX;
 
 /// Returns the value of `id`, inserting the default if there is none. Evicts the entry with the
@@ -278,8 +278,8 @@ impl DeliveryTracker {
         state.last_change = state.last_change.max(position.last_change);
         state.advance_unconfirmed(position.next, position.next_change);
         state.cursor.raise(position.cursor);
-        // A channel deletes the read marker of a member who leaves. A remembered marker could thus
-        // be higher than the stored one, and reads up to it would never be written.
+        // Restore the remembered cursor, except in a channel. Leaving a channel resets the stored
+        // cursor, so the remembered one could be higher, and reads up to it would not be written.
         if let Some(cursor) = self.untracked_cursors.remove(&id).filter(|_| !state.is_channel) {
             state.cursor.raise(cursor);
         }
@@ -487,15 +487,15 @@ impl DeliveryTracker {
         just_caught_up
     }
 
-    /// Returns the cursor up to which confirmations need no proposal. It is zero in a conversation
-    /// that is not tracked, because only the shard can say whether the user is a member there.
+    /// Returns the cursor up to which a confirmation is answered without a write. It is zero in an
+    /// untracked conversation, because only the shard can say whether the user is a member there.
     pub(crate) fn cursor(&self, id: ConversationId) -> Watermarks {
         self.conversations.get(&id).map(|state| state.cursor).unwrap_or_default()
     }
 
-    /// Records that the device's cursor has reached `marks`, for [`Self::cursor`] and
-    /// [`Self::unconfirmed`]. Returns the highest cursor that this connection has seen, whether or
-    /// not the conversation is tracked.
+    /// Records that the device's cursor has reached `marks`, and returns the highest cursor that this
+    /// connection has seen. In a tracked conversation this also updates [`Self::cursor`] and
+    /// [`Self::unconfirmed`].
     pub(crate) fn raise_cursor(&mut self, id: ConversationId, marks: Watermarks) -> Watermarks {
         if let Some(state) = self.conversations.get_mut(&id) {
             state.cursor.raise(marks);

@@ -72,9 +72,9 @@ impl Session {
         }
     }
 
-    /// Records the cursor in `result` and answers a confirmation. The leader and the local replica
-    /// both supply cursors, and either may be the older one, so the response has the highest that
-    /// this connection has seen.
+    /// Answers a confirmation, and on success raises the connection's cursor. The leader and the
+    /// local replica both supply cursors, and either may be the older one, so the response has the
+    /// highest that this connection has seen.
     fn emit_confirmed(
         &mut self,
         tag: u64,

@@ -121,7 +121,7 @@ export function parseMarkup(text: string, mentions: readonly string[] = []): Blo
 
 export interface UserNames { nameOf(userId: string): string }
 
-/** Names the host that a link opens, as the message does. The start of an address such as `https://bank.com@evil.com` would mislead. */
+/** Names the host that a link opens, as `MessageText` does. The start of an address such as `https://bank.com@evil.com` would mislead. */
 function linkText(text: string, href: string): string {
   const host = URL.canParse(href) ? hiddenHost(text, href) : undefined
   return host ? `${text} (${host})` : text
