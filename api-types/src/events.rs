@@ -15,7 +15,7 @@ pub struct EventQuery {
     /// The `cursor` of the previous page. Without it, the feed starts now.
     #[serde(default, deserialize_with = "crate::query::cursor")]
     pub cursor: Option<String>,
-    /// Most events in the page; defaults to 100. A page also ends once it has 4 MiB.
+    /// Most events in the page; defaults to 100. A page has at most 4 MiB of events.
     #[serde(default, deserialize_with = "crate::query::limit")]
     #[param(minimum = 1, maximum = 10000)]
     pub limit: Option<u32>,
@@ -51,7 +51,10 @@ pub struct Event {
     pub time: DateTime,
     /// The message, membership, conversation, user or report, as it reads now.
     #[schema(value_type = HashMap<String, Value>)]
-    pub data: serde_json::Value,
+    pub data: proto::json::AnyValue,
+    /// True if `data` has only ids and metadata, because the webhook did not accept the whole event.
+    #[serde(rename = "contentOmitted", default, skip_serializing_if = "std::ops::Not::not")]
+    pub content_omitted: bool,
 }
 
 /// A page of the event feed.

@@ -1,9 +1,9 @@
-//! The before-send hook, with which an application approves messages and edits.
+//! The before-send hook, with which an application approves what users show to each other.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::scalars::{CanonicalId, ConversationId, Custom, Name};
+use crate::scalars::{Base64, CanonicalId, ConversationId, Custom, Name};
 
 /// Sets the before-send hook.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -47,13 +47,31 @@ pub enum HookCall {
     /// A new text for a stored message.
     #[serde(rename = "message.edit")]
     Edit(HookMessage),
+    /// A reaction to a stored message.
+    #[serde(rename = "message.react")]
+    React(HookMessage),
+    /// The handshake that turns end-to-end encryption on for good.
+    #[serde(rename = "conversation.encrypt")]
+    Encrypt(HookMessage),
+    /// A new group or channel.
+    #[serde(rename = "group.create")]
+    CreateGroup(HookMessage),
+    /// A new name or new custom data for a group.
+    #[serde(rename = "group.update")]
+    UpdateGroup(HookMessage),
+    /// New members for a group.
+    #[serde(rename = "group.add_members")]
+    AddMembers(HookMessage),
+    /// A new display name or avatar.
+    #[serde(rename = "user.update")]
+    UpdateUser(HookMessage),
 }
 
 /// What a user wants to store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct HookMessage {
-    /// The user who sends or edits.
+    /// The user who makes the request.
     pub sender_id: Name,
     /// The recipient; direct conversations only.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -61,21 +79,35 @@ pub struct HookMessage {
     /// Group conversations only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group_id: Option<Name>,
-    /// The conversation.
-    pub conversation_id: ConversationId,
+    /// The conversation; absent for a profile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub conversation_id: Option<ConversationId>,
     /// True if the request came with an API key.
     pub backend: bool,
-    /// The text; empty if the message is encrypted.
+    /// The text, reaction or name; empty if there is none or it is encrypted. All types of call use
+    /// this one field, so that a filter covers types that it does not know.
     pub message_text: String,
     /// The id assigned by the sender; sends only.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message_id: Option<String>,
-    /// The message to edit; edits only.
+    /// The message to edit or react to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub canonical_id: Option<CanonicalId>,
     /// The attachments.
     #[serde(rename = "attachmentURI", skip_serializing_if = "Vec::is_empty")]
     pub attachment_uri: Vec<String>,
+    /// The uploaded files among the attachments.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub attachments: Vec<HookFile>,
+    /// The sender's own timestamp, which can be any text.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub timestamp: String,
+    /// The users to put into a group.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<Name>,
+    /// The image of a new avatar.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub avatar: Option<Base64>,
     /// The message that this one replies to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reply_to: Option<CanonicalId>,
@@ -96,10 +128,22 @@ pub struct HookMessage {
     pub encrypted: bool,
 }
 
+/// What the recipients of a message learn of an uploaded file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct HookFile {
+    /// The file name; empty if it has none.
+    pub name: String,
+    /// The media type.
+    pub media_type: String,
+    /// The size in bytes.
+    pub size: u64,
+}
+
 /// The hook's answer.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct HookVerdict {
-    /// Whether to store the message or edit.
+    /// Whether to carry out the request.
     pub allow: bool,
     /// What to tell the user if not.
     pub reason: Option<String>,

@@ -5,10 +5,10 @@
 
 use std::ops::Deref;
 
+use proto::json::AnyValue;
 use serde::de::IntoDeserializer as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
-use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 /// Lets each type be read as a `str` and be built from the listed types, using their `Display`.
@@ -110,8 +110,7 @@ pub struct Custom(pub String);
 
 impl Serialize for Custom {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let json: &RawValue = serde_json::from_str(&self.0).map_err(serde::ser::Error::custom)?;
-        json.serialize(serializer)
+        proto::json::serialize_raw(&self.0, serializer)
     }
 }
 
@@ -119,7 +118,7 @@ impl Serialize for Custom {
 /// request's top-level `custom` field.
 impl<'de> Deserialize<'de> for Custom {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(match Value::deserialize(deserializer)? {
+        Ok(match AnyValue::deserialize(deserializer)?.0 {
             Value::String(text) => Self(text),
             value => Self(value.to_string()),
         })

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::chain::Digest;
 use crate::hex;
 use crate::id::{IdError, UserId};
-use crate::limits::{GRANTS_MAX, HOLDERS_MAX, MEDIA_TYPE_BYTES_MAX};
+use crate::limits::{GRANTS_MAX, HOLDERS_MAX};
 use crate::number::{Fence, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::{ConversationId, slot_of};
@@ -187,6 +187,9 @@ pub fn apply_asset(
     at: Timestamp,
     command: &AssetCommand,
 ) -> AssetApplyResult {
+    if let Err(refusal) = command.check_size() {
+        return AssetApplyResult { outcome: Outcome::Refused(refusal), changed: false };
+    }
     let before = state.clone();
     let outcome = match (state.as_mut(), command) {
         (existing, AssetCommand::Create { owner, size, sha256, name, media_type, holders }) => {
@@ -246,10 +249,7 @@ pub fn apply_asset(
 }
 
 fn create(state: &mut Option<Asset>, new: Asset) -> Outcome {
-    if new.media_type.len() > MEDIA_TYPE_BYTES_MAX {
-        return Outcome::Refused(Refusal::TooLarge { limit: MEDIA_TYPE_BYTES_MAX as u64 });
-    }
-    if new.holders.is_empty() || new.holders.len() > HOLDERS_MAX {
+    if new.holders.is_empty() {
         return Outcome::Refused(Refusal::NotAllowed);
     }
     let at = new.created_at;

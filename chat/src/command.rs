@@ -240,6 +240,8 @@ pub struct PrefetchedRows {
     pub revoked_invitations: BTreeSet<InvitationId>,
     /// For a group creation: whether a user already has this name.
     pub name_taken: bool,
+    /// For an update of a group's custom data: the size in bytes of the data that it replaces.
+    pub group_custom_bytes: usize,
     /// For a message change: the record of an earlier change with the same device and change id, if
     /// any.
     pub prior_change: Option<ChangeDedupRecord>,

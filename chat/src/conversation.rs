@@ -433,11 +433,15 @@ pub fn apply(
     command: Command,
     prefetched: &PrefetchedRows,
 ) -> ApplyResult {
+    if let Err(refusal) = command.check_size() {
+        return refused(refusal);
+    }
     let before = state.as_ref().map(|conversation| HeadBefore::from_head(&conversation.head));
     let payer = match &command {
-        Command::AcceptInvitation { user, .. } | Command::AddMembers { by: user, .. } => {
-            Some(user.clone())
-        }
+        Command::AcceptInvitation { user, .. }
+        | Command::AddMembers { by: user, .. }
+        | Command::UpdateGroup { by: user, .. }
+        | Command::SetBan { by: user, .. } => Some(user.clone()),
         _ => None,
     };
     let usage_of =

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{CUSTOM_BYTES_MAX, CUSTOM_DEPTH_MAX};
@@ -35,6 +36,14 @@ impl fmt::Display for CustomDataError {
 
 impl std::error::Error for CustomDataError {}
 
+/// Any JSON that readers can parse. An untagged enum decodes every string and number, whereas
+/// `IgnoredAny` alone would accept `1e999`. `proto::json` explains why this is not a `Value`.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum ValidJson {
+    Any(IgnoredAny),
+}
+
 impl CustomData {
     /// Validates `text` and removes the whitespace between its tokens, which does not count towards
     /// the size limit.
@@ -61,7 +70,7 @@ impl CustomData {
             }
         }
         match serde_json::from_str(text) {
-            Ok(serde_json::Value::Object(_)) => Ok(Self(compact.into())),
+            Ok(ValidJson::Any(_)) if compact.starts_with('{') => Ok(Self(compact.into())),
             _ => Err(CustomDataError::NotAnObject),
         }
     }
@@ -93,6 +102,9 @@ mod tests {
     fn anything_but_an_object_within_the_limits_is_refused() {
         for text in ["", "[]", "null", "\"{}\"", "{", "{}}", r#"{"a":1 2}"#, r#"{},"system":true"#]
         {
+            assert_eq!(CustomData::parse(text), Err(CustomDataError::NotAnObject), "{text}");
+        }
+        for text in [r#"{"a":1e999}"#, r#"{"a":"\ud83d"}"#] {
             assert_eq!(CustomData::parse(text), Err(CustomDataError::NotAnObject), "{text}");
         }
         let sized = |bytes: usize| format!(r#"{{"a":"{}"}}"#, "x".repeat(bytes - 8));

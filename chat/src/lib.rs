@@ -44,6 +44,7 @@ mod number;
 mod outcome;
 mod push;
 mod report;
+mod size;
 mod slot;
 mod unreadable;
 mod user;

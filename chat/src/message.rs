@@ -73,6 +73,11 @@ impl Body {
         self.encrypted.as_ref().and_then(|payload| payload.handshake())
     }
 
+    /// Returns whether the body is a conversation's first handshake, which turns encryption on.
+    pub fn starts_encryption(&self) -> bool {
+        self.encrypted.as_ref().is_some_and(|it| it.epoch.0 == 0 && it.handshake().is_some())
+    }
+
     /// Returns whether the body is a handshake or a [silent](EncryptedPayload::silent) message.
     /// Neither triggers a push notification or counts as unread.
     pub fn is_silent(&self) -> bool {

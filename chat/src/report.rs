@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::id::UserId;
-use crate::limits::{OPEN_REPORTS_MAX, REPORT_REASON_BYTES_MAX, TEXT_BYTES_MAX};
+use crate::limits::OPEN_REPORTS_MAX;
 use crate::number::{Order, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::CanonicalId;
@@ -26,7 +26,7 @@ pub struct Report {
     pub reporter: UserId,
     /// The message.
     pub message: CanonicalId,
-    /// The reporter's explanation, at most [`REPORT_REASON_BYTES_MAX`] bytes.
+    /// The reporter's explanation, at most [`REPORT_REASON_BYTES_MAX`](crate::limits::REPORT_REASON_BYTES_MAX) bytes.
     pub reason: String,
     /// The message's sender.
     pub sender: UserId,
@@ -59,15 +59,12 @@ pub fn create_report(
     at: Timestamp,
     report: &Report,
 ) -> Outcome {
+    if let Err(refusal) = report.check_size() {
+        return Outcome::Refused(refusal);
+    }
     let info = |number| CommitInfo { at, order: Order(number), ..CommitInfo::default() };
     if let Some(number) = open.get(&report.message) {
         return Outcome::Duplicate(info(*number));
-    }
-    for (text, limit) in [(&report.reason, REPORT_REASON_BYTES_MAX), (&report.text, TEXT_BYTES_MAX)]
-    {
-        if text.len() > limit {
-            return Outcome::Refused(Refusal::TooLarge { limit: limit as u64 });
-        }
     }
     if open.len() >= OPEN_REPORTS_MAX {
         return Outcome::Refused(Refusal::TooManyReports { limit: OPEN_REPORTS_MAX as u64 });

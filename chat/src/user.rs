@@ -16,7 +16,7 @@ use crate::chain::Digest;
 use crate::custom::CustomData;
 use crate::event::LinkTarget;
 use crate::id::{DeviceId, UserId};
-use crate::limits::{CONVERSATIONS_MAX, PASSWORD_HASH_BYTES_MAX};
+use crate::limits::CONVERSATIONS_MAX;
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::push::{PushCommand, PushId, PushRegistration};
@@ -495,6 +495,9 @@ pub fn apply_user(
     command: &UserCommand,
     name_taken: bool,
 ) -> UserApplyResult {
+    if let Err(refusal) = command.check_size() {
+        return refused(refusal);
+    }
     let existed = state.is_some();
     let applied = match (state.as_mut(), command) {
         (user, UserCommand::Create { password_hash, origin }) => {
@@ -533,9 +536,6 @@ fn create(
 ) -> UserApplyResult {
     if taken {
         return refused(Refusal::NameTaken);
-    }
-    if password_hash.len() > PASSWORD_HASH_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: PASSWORD_HASH_BYTES_MAX as u64 });
     }
     *state = Some(User {
         origin: origin.clone(),
@@ -699,9 +699,6 @@ fn change_password(
     if user.password_hash != old {
         return refused(Refusal::NotAllowed);
     }
-    if new.len() > PASSWORD_HASH_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: PASSWORD_HASH_BYTES_MAX as u64 });
-    }
     user.password_hash = new.to_owned();
     let writes = end_all_sessions(user, at, Some(keep));
     accepted(at, Some(UserEvent::PasswordChanged { ended: writes.devices.clone() }), writes)
@@ -712,9 +709,6 @@ fn sign_out(user: &mut User, at: Timestamp, password_hash: Option<&str>) -> User
         // Hashes are salted, so this is a retry. It must not end sessions opened since.
         if user.password_hash == hash {
             return outcome_only(Outcome::Duplicate(CommitInfo { at, ..CommitInfo::default() }));
-        }
-        if hash.len() > PASSWORD_HASH_BYTES_MAX {
-            return refused(Refusal::TooLarge { limit: PASSWORD_HASH_BYTES_MAX as u64 });
         }
         user.password_hash = hash.to_owned();
     }

@@ -350,7 +350,7 @@ fn write_session(path: &Path, session: &Credentials) -> io::Result<()> {
 
 fn parse_session(bytes: &[u8]) -> Result<Credentials, String> {
     let invalid = |e| format!("not a session file written by `synod login`: {e}");
-    let session: SessionFile = serde_json::from_slice(bytes).map_err(invalid)?;
+    let session: SessionFile = proto::json::from_slice(bytes).map_err(invalid)?;
     if session.schema != SESSION_SCHEMA {
         return Err(format!("unsupported session file: expected schema {SESSION_SCHEMA}"));
     }

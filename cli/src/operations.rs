@@ -68,7 +68,7 @@ pub(crate) async fn fetch_status(address: &Address) -> Result<NodeStatus, NodeRe
     if code != 200 {
         return Err(NodeRequestError::Status(address.clone(), code));
     }
-    serde_json::from_slice(&body)
+    proto::json::from_slice(&body)
         .map_err(|e| NodeRequestError::Malformed(address.clone(), e.to_string()))
 }
 
@@ -173,7 +173,7 @@ pub(crate) async fn drain(
 }
 
 /// Sends a request that acts on the node at `address` itself, and parses the JSON response.
-async fn request_json<T: DeserializeOwned>(
+async fn request_json<T: DeserializeOwned + 'static>(
     address: &Address,
     method: Method,
     path: &str,
@@ -191,17 +191,17 @@ async fn request_json<T: DeserializeOwned>(
 }
 
 /// Parses a successful JSON response, or turns a problem response into a failure.
-fn parse_json_response<T: DeserializeOwned>(
+fn parse_json_response<T: DeserializeOwned + 'static>(
     address: &Address,
     (code, body): (u16, Bytes),
 ) -> Result<T, Failure> {
     if (200..300).contains(&code) {
         let malformed =
             |e: serde_json::Error| NodeRequestError::Malformed(address.clone(), e.to_string());
-        return serde_json::from_slice(&body)
+        return proto::json::from_slice(&body)
             .map_err(|error| Failure::unavailable(malformed(error)));
     }
-    let message = serde_json::from_slice::<OperationsError>(&body).ok().map(|error| error.detail);
+    let message = proto::json::from_slice::<OperationsError>(&body).ok().map(|error| error.detail);
     let message = message.unwrap_or_else(|| format!("{address} responded with HTTP status {code}"));
     Err(Failure::new(exit_for_status(code), message))
 }

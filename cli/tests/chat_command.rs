@@ -270,7 +270,7 @@ fn search_finds_words_in_every_script() {
 }
 
 /// Connects another device of `name`. It has no keys and sends handshakes unchecked.
-async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
+pub(crate) async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
     let config = Config::new(vec![cluster.nodes[0].client], ca);
     let session = crate::load::login(&config, &user(name), "correct horse battery", "raw").await;
@@ -280,7 +280,11 @@ async fn raw_client(cluster: &TestCluster<'_>, name: &str) -> Client {
 }
 
 /// Sends `handshake` to alice as the step from `epoch`.
-async fn send_handshake(from: &Client, epoch: u64, handshake: Handshake) -> Result<(), SendError> {
+pub(crate) async fn send_handshake(
+    from: &Client,
+    epoch: u64,
+    handshake: Handshake,
+) -> Result<(), SendError> {
     let sealed = EncryptedPayload {
         epoch: Epoch(epoch),
         content: MlsContent::Handshake(handshake),

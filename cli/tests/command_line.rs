@@ -199,6 +199,7 @@ const CLUSTER_CASES: &[JsonCase<'static>] = &[
     ("node release-reserve", "1", "synod/node-reserve/v1"),
     ("operator invite", "", "synod/claim/v1"),
     ("operator ls", "", "synod/operators/v1"),
+    ("operator secrets", "", "synod/admission-secrets/v1"),
     ("operator rm", "bob", "synod/operator-removed/v1"),
     ("api-key create", "backend", "synod/api-key/v1"),
     ("api-key ls", "", "synod/api-keys/v1"),
@@ -347,6 +348,9 @@ fn every_json_command_prints_one_object_with_its_schema() {
     let secret = invited["secret"].as_str().expect("a secret");
     let claim = format!("{secret} --name bob --ctx synod --token-file {operator}");
     check(("operator claim", &claim, "synod/operator/v1"));
+    let unused = cluster.run_ok(&["operator", "invite"]);
+    let revoke = format!("{} --ctx synod", unused["id"].as_str().expect("an id"));
+    check(("operator revoke-secret", &revoke, "synod/admission-secret-revoked/v1"));
     for &(subcommand, extra_args, schema) in CLUSTER_CASES {
         check((subcommand, &format!("{extra_args} --ctx synod"), schema));
     }

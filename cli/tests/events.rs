@@ -16,7 +16,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, Buf
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-use crate::api::{RestClient, as_user, create_api_key};
+use crate::api::{RestClient, as_user, create_api_key, start_cluster_with};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
@@ -77,12 +77,12 @@ fn data(events: &[Value], kind: &str, name: &str) -> Vec<Value> {
     matching.map(|event| event["data"][name].clone()).collect()
 }
 
-/// Verifies the signature of one request, and answers 204 if `accepts` its id, or else 500. Returns
-/// its id and events.
+/// Verifies the signature of one request, and answers with the `status` for its id and size, or closes
+/// the connection if there is none. Returns its id and events.
 async fn receive(
     listener: &TcpListener,
     secret: &str,
-    accepts: impl FnOnce(&str) -> bool,
+    status: impl FnOnce(&str, usize) -> Option<u16>,
 ) -> (String, Vec<Value>) {
     let accepted = timeout(TEST_TIMEOUT, listener.accept()).await.expect("a request arrives");
     let mut lines = BufReader::new(accepted.expect("a connection").0).lines();
@@ -101,9 +101,10 @@ async fn receive(
     let mac =
         hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), &[signed.as_bytes(), &body].concat());
     assert_eq!(headers["webhook-signature"], format!("v1,{}", STANDARD.encode(mac)));
-    let status = if accepts(&headers["webhook-id"]) { 204 } else { 500 };
-    let head = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-    stream.write_all(head.as_bytes()).await.expect("the node listens");
+    if let Some(status) = status(&headers["webhook-id"], body.len()) {
+        let head = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.expect("the node listens");
+    }
     let body: Value = serde_json::from_slice(&body).expect("JSON");
     (headers["webhook-id"].clone(), body["events"].as_array().expect("events").clone())
 }
@@ -115,7 +116,8 @@ async fn receive(
 async fn receive_retry(listener: &TcpListener, secret: &str) -> Vec<Value> {
     let mut refused = BTreeMap::new();
     while refused.len() < 4 {
-        let (id, events) = receive(listener, secret, |id| refused.contains_key(id)).await;
+        let status = |id: &str, _| Some(if refused.contains_key(id) { 204 } else { 500 });
+        let (id, events) = receive(listener, secret, status).await;
         if let Some(first_attempt) = refused.insert(id, events.clone()) {
             assert_eq!(events, first_attempt);
             return events;
@@ -127,7 +129,7 @@ async fn receive_retry(listener: &TcpListener, secret: &str) -> Vec<Value> {
 /// Accepts the batches that a new leader repeats because their delivery was not yet replicated.
 async fn accept_repeats(listener: &TcpListener, secret: &str) -> ! {
     loop {
-        receive(listener, secret, |_| true).await;
+        receive(listener, secret, |_, _| Some(204)).await;
     }
 }
 
@@ -224,7 +226,7 @@ fn consumer_and_webhook_miss_nothing_across_a_leader_kill_and_a_split() {
         let secret = webhook["secret"].as_str().expect("a secret");
         let mut delivered = receive_retry(&listener, secret).await;
         while delivered.len() < ids.len() {
-            let (_, batch) = receive(&listener, secret, |_| true).await;
+            let (_, batch) = receive(&listener, secret, |_, _| Some(204)).await;
             let is_new = |event: &Value| delivered.iter().all(|old| old["id"] != event["id"]);
             delivered.extend(batch.into_iter().filter(is_new).collect::<Vec<_>>());
         }
@@ -284,4 +286,59 @@ fn consumer_and_webhook_miss_nothing_across_a_leader_kill_and_a_split() {
     });
     let audit = cluster.run_ok(&["audit", "ls"]).to_string();
     assert!(audit.contains("create webhook") && audit.contains("delete webhook"), "{audit}");
+}
+
+#[test]
+fn webhook_moves_on_however_its_endpoint_refuses_large_requests() {
+    let home = TestHome::new();
+    let (cluster, [api]) =
+        start_cluster_with(&home, "[push]\nallow_plain = true\nallow_private = true\n");
+    let key = &create_api_key(&cluster, "backend", &[]);
+    let ann = &as_user(key, "ann");
+    tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
+        let mut endpoints = Vec::new();
+        for refusal in [Some(413), Some(500), None] {
+            let address = free();
+            let wanted =
+                json!({ "url": format!("http://{address}/"), "types": ["message.created"] });
+            endpoints.push((
+                address,
+                refusal,
+                ok(api, &format!("POST {WEBHOOKS}"), key, wanted).await,
+            ));
+        }
+        ok(api, "PUT /v1/admin/users/ann", key, json!({})).await;
+        let group = json!({ "groupId": "team", "name": "Team", "members": [] });
+        ok(api, "POST /v1/groups", ann, group).await;
+        send(api, ann, 0..3).await;
+        let text = format!("hi{}", "\n".repeat(52_000));
+        let large = json!({ "groupId": "team", "messageId": "m3", "messageText": text });
+        ok(api, "POST /v1/messages", ann, large).await;
+        send(api, ann, 4..20).await;
+
+        let checks = endpoints.into_iter().map(async |(address, refusal, webhook)| {
+            let listener = TcpListener::bind(address).await.expect("the port is free");
+            let secret = webhook["secret"].as_str().expect("a secret");
+            let mut delivered: Vec<Value> = Vec::new();
+            while delivered.len() < 20 {
+                let mut fits = false;
+                let status = |_: &str, bytes| {
+                    fits = bytes <= 4096;
+                    if fits { Some(204) } else { refusal }
+                };
+                let (_, mut batch) = receive(&listener, secret, status).await;
+                batch.retain(|event| fits && delivered.iter().all(|old| old["id"] != event["id"]));
+                delivered.extend(batch);
+            }
+            for (n, event) in delivered.iter().enumerate() {
+                let text = if n == 3 { String::new() } else { format!("text {n}") };
+                assert_eq!(event["data"]["messageId"], format!("m{n}"), "{refusal:?}");
+                assert_eq!(event["data"]["messageText"], text, "{refusal:?}");
+                assert_eq!(event["contentOmitted"] == true, n == 3, "{refusal:?}");
+            }
+        });
+        timeout(2 * TEST_TIMEOUT, futures::future::join_all(checks))
+            .await
+            .expect("all events arrive");
+    });
 }

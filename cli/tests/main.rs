@@ -22,9 +22,11 @@ mod small_disk;
 #[path = "support/synod.rs"]
 mod synod;
 
+mod abuse;
 mod access;
 mod accounts;
 mod address_change;
+mod admission_secrets;
 mod api_keys;
 mod backup;
 mod bootstrap;
@@ -51,6 +53,7 @@ mod incidents;
 mod limits;
 mod membership;
 mod moderation;
+mod nested_json;
 mod operator_races;
 mod pasted_input;
 mod policies;

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
-use crate::api::{RestClient, as_user, create_api_key};
+use crate::api::{RestClient, as_user, create_api_key, start_default_cluster};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
 use crate::synod::{TestHome, eventually, stderr};
@@ -135,4 +135,101 @@ fn retention_frees_a_full_quota(test: &Fixture<'_>, ann: &str, backend: &str) {
     eventually("expiry gives the bytes back", || test.storage(ann, "usedBytes") < 10_000);
     assert_eq!(test.history_len(ann, "ben"), 0);
     assert_eq!(test.send(ann, "ben", "3", 1).0, 201);
+}
+
+/// Starts a cluster in which ann owns the group `team`, with ben and cat in it. Returns the tokens
+/// of ann, ben, cat and eve.
+fn start_with_team(home: &TestHome) -> (Fixture<'_>, [String; 4]) {
+    let (cluster, nodes) = start_default_cluster(home);
+    let test = Fixture { cluster, nodes, runtime: Runtime::new().expect("a runtime") };
+    let tokens = ["ann", "ben", "cat", "eve"].map(|user| {
+        assert_eq!(test.runtime.block_on(nodes[0].register(user, "a long password")), 201);
+        test.runtime.block_on(nodes[0].session(user, "a long password"))
+    });
+    let team = json!({ "groupId": "team", "members": ["ben", "cat"] });
+    // A retry may find the name taken by the first attempt.
+    assert!(matches!(test.call(0, "POST /v1/groups", &tokens[0], team).0, 201 | 409));
+    (test, tokens)
+}
+
+#[test]
+fn an_outsider_learns_nothing_about_members_from_errors() {
+    let home = TestHome::new();
+    let (test, [ann, ben, _, eve]) = start_with_team(&home);
+    assert_eq!(test.call(0, "PUT /v1/blocks/eve", &ben, json!({})).0, 204);
+    let probe = || {
+        [
+            ("POST /v1/groups/team/members", json!({ "members": ["ben"] })),
+            ("POST /v1/groups", json!({ "groupId": "team", "members": ["ben"] })),
+            ("PUT /v1/groups/team/members/ben", json!({ "role": "member" })),
+            ("PUT /v1/groups/team/bans/ben", json!({})),
+            ("DELETE /v1/groups/team/members/ben", json!({})),
+        ]
+        .map(|(request, body)| code(&test.call(0, request, &eve, body)).1.to_owned())
+    };
+    let expected = ["not_a_member", "blocked", "not_a_member", "not_a_member", "not_a_member"];
+    assert_eq!(probe(), expected);
+    assert_eq!(test.call(0, "DELETE /v1/groups/team/members/ben", &ann, json!({})).0, 204);
+    assert_eq!(probe(), expected);
+}
+
+#[test]
+fn a_full_account_stores_nothing_more_but_can_wind_down() {
+    let home = TestHome::new();
+    let (test, [ann, ben, cat, _]) = start_with_team(&home);
+    let ok = |token: &str, request: &str, body| {
+        let (status, answer) = test.call(0, request, token, body);
+        assert!(status < 300, "{request}: {answer}");
+        answer
+    };
+    let refused = |token: &str, request: &str, body| {
+        assert_eq!(code(&test.call(0, request, token, body)), (422, "quota_exceeded"), "{request}");
+    };
+    let (update, role) = ("PATCH /v1/groups/team", |role: &str| json!({ "role": role }));
+    test.set("storage_quota_bytes", &json!(16_384));
+    ok(&ann, "PUT /v1/groups/team/members/cat", role("admin"));
+    for _ in 0..10 {
+        ok(&ann, update, json!({ "custom": { "k": "x".repeat(5_000) } }));
+    }
+    eventually("the custom data is charged, once", || {
+        (10_000..11_000).contains(&test.storage(&ann, "usedBytes"))
+    });
+    let mut renames = 0;
+    let name = |number: usize| json!({ "name": format!("{number:0>256}") });
+    eventually("a rename is refused", || {
+        renames += 1;
+        code(&test.call(0, update, &ann, name(renames))).1 == "quota_exceeded"
+    });
+    ok(&ann, update, name(renames - 1));
+    refused(&ann, update, json!({ "custom": { "k": 1 } }));
+    refused(&ann, "POST /v1/groups/team/members", json!({ "members": ["eve"] }));
+    refused(&ann, "PUT /v1/groups/team/members/cat", role("member"));
+    refused(&ann, "PUT /v1/groups/team/bans/eve", json!({}));
+    refused(&ann, "PUT /v1/groups/team/retention", json!({ "days": 1 }));
+    refused(&ann, "PUT /v1/users/me/profile", json!({ "displayName": "Ann" }));
+
+    let text = "x".repeat(20_000);
+    let sent = ok(
+        &ben,
+        "POST /v1/messages",
+        json!({ "groupId": "team", "messageId": "1", "messageText": text }),
+    );
+    let [id, conversation] =
+        ["canonicalId", "conversationId"].map(|field| sent[field].as_str().expect("an id"));
+    ok(&ann, &format!("PUT /v1/conversations/{conversation}/read"), json!({ "sequence": 1 }));
+    ok(&ann, "POST /v1/reports", json!({ "canonicalId": id, "reason": "long" }));
+    ok(&ann, "PUT /v1/blocks/ben", json!({}));
+    eventually("ben's account is full too", || {
+        ok(&ben, "GET /v1/users/me/storage", json!({}))["usedBytes"].as_u64() > Some(20_000)
+    });
+    ok(&ann, "PUT /v1/groups/team/members/ben", role("owner"));
+    refused(&ann, "PUT /v1/groups/team/members/ann", role("member"));
+    ok(&ann, &format!("DELETE /v1/messages/{id}"), json!({}));
+    ok(&ann, "DELETE /v1/groups/team/members/ben", json!({}));
+    ok(&ann, "PUT /v1/groups/team/bans/ben", json!({}));
+    ok(&ann, "PUT /v1/groups/team/members/cat", role("owner"));
+    ok(&ann, "PUT /v1/groups/team/members/ann", role("member"));
+    ok(&ann, "DELETE /v1/groups/team/members/ann", json!({}));
+    let invitation = ok(&cat, "POST /v1/groups/team/invitations", json!({}));
+    refused(&ann, "POST /v1/invitations", json!({ "token": invitation["token"] }));
 }

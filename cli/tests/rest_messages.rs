@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use client::{Client, ClientEvent, Config};
+use chat::ConversationId;
+use client::{Client, ClientEvent, Config, SendError};
 use ring::hmac;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -18,7 +19,9 @@ use tokio::time::{sleep, timeout};
 use transport::{Encoding, FramedConnection};
 
 use crate::api::{RestClient, as_user, create_api_key, start_cluster_with, start_default_cluster};
+use crate::chat_command::{raw_client, send_handshake};
 use crate::load::user;
+use crate::mls_framing;
 use crate::node_clients::TestCluster;
 use crate::synod::{TEST_TIMEOUT, TestHome, stderr, stdout};
 
@@ -232,7 +235,7 @@ async fn groups_carry_custom_data([one, two]: [RestClient; 2], [ann, ben, eve]: 
 type HookCall = (BTreeMap<String, String>, String);
 
 /// Rejects texts with "spam", or all while `rejects_all` is set. Delays those with "slow" and never
-/// answers those with "hang".
+/// answers those with "hang". Like Express, it takes at most 100 KiB.
 async fn serve_hook(
     stream: TcpStream,
     calls: mpsc::Sender<HookCall>,
@@ -258,10 +261,111 @@ async fn serve_hook(
         }
         let allow = !body.contains("spam") && !rejects_all.load(Ordering::Relaxed);
         let answer = json!({ "allow": allow, "reason": "no advertising" }).to_string();
+        let status = if body.len() > 100 << 10 { "413 Content Too Large" } else { "200 OK" };
         let response =
-            format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{answer}", answer.len());
+            format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{answer}", answer.len());
         stream.write_all(response.as_bytes()).await.ok()?;
     }
+}
+
+/// Starts [`serve_hook`], and returns its URL, its calls and its switch `rejects_all`.
+async fn start_hook() -> (String, mpsc::Receiver<HookCall>, Arc<AtomicBool>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("http://{}/", listener.local_addr().expect("an address"));
+    let ((sender, calls), rejects_all) = (mpsc::channel(), Arc::new(AtomicBool::new(false)));
+    let switch = Arc::clone(&rejects_all);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (sender, switch) = (sender.clone(), Arc::clone(&switch));
+            tokio::spawn(async move { serve_hook(stream, sender, &switch).await });
+        }
+    });
+    (url, calls, rejects_all)
+}
+
+#[test]
+fn hook_and_policy_guard_everything_that_reaches_another_user() {
+    let home = TestHome::new();
+    let push = "[push]\nallow_plain = true\nallow_private = true\n";
+    let (cluster, [api]) = start_cluster_with(&home, push);
+    let key = create_api_key(&cluster, "backend", &[]);
+    run(async {
+        let (url, calls, rejects_all) = start_hook().await;
+        let [ann, ben, _] = sign_up(api).await;
+        let hook = json!({ "url": url, "timeoutMs": 5000, "failOpen": true });
+        assert_eq!(api.call(&format!("PUT {HOOK}"), &key, hook).await.0, 200);
+        let last_type = || {
+            let (_, body) = calls.try_iter().last().expect("the hook was called");
+            serde_json::from_str::<Value>(&body).expect("JSON")["type"].clone()
+        };
+        let (create, update) = ("POST /v1/groups", "PATCH /v1/groups/news");
+        api.call(create, &ann, json!({ "groupId": "news", "kind": "channel", "members": ["ben"] }))
+            .await;
+        let post =
+            stored(api, &ann, r#"{"groupId":"news","messageId":"p","messageText":"hi"}"#).await;
+        let id = post["canonicalId"].as_str().expect("an id");
+        let react = format!("PUT /v1/messages/{id}/reaction");
+        assert_eq!(api.call(&react, &ben, json!({ "reaction": "+" })).await.0, 200);
+        let named = format!("{ann}\r\ncontent-disposition: attachment; filename=spam.txt");
+        let (_, file) = api.call_raw("POST /asset", &named, "bytes").await;
+        let with = |field: &str, value: &Value| {
+            let mut message = to_ben("m", "hi");
+            message[field] = value.clone();
+            message
+        };
+        for (request, body, kind) in [
+            (create, json!({ "name": "BUY AT spam.example", "members": ["ben"] }), "group.create"),
+            (create, json!({ "groupId": "spam" }), "group.create"),
+            (create, json!({ "custom": { "k": "spam" } }), "group.create"),
+            (update, json!({ "name": "spam" }), "group.update"),
+            (update, json!({ "custom": { "k": "spam" } }), "group.update"),
+            (&react, json!({ "reaction": "spam" }), "message.react"),
+            ("PUT /v1/users/me/profile", json!({ "displayName": "spam" }), "user.update"),
+            (SEND, with("attachmentURI", &file["uri"]), "message.send"),
+            (SEND, with("timestamp", &json!("spam")), "message.send"),
+            (SEND, to_ben("m", &"\n".repeat(52_000)), "message.send"),
+        ] {
+            assert_eq!(refusal(api, request, &ann, body).await.1, "message_rejected", "{request}");
+            assert_eq!(last_type(), kind);
+        }
+        let mut socket = Socket::open(&config(&cluster, 0), &ben).await;
+        let spam =
+            json!({ "changeId": "r1", "canonicalId": id, "kind": "react", "reaction": "spam" });
+        socket.send(json!({ "changes": [spam] }).to_string()).await;
+        let answer = socket.frame_with("changeId").await;
+        assert_eq!(answer["changes"][0]["error"]["code"], "message_rejected", "{answer}");
+
+        rejects_all.store(true, Ordering::Relaxed);
+        for (request, body) in [
+            ("POST /v1/groups/news/members", r#"{"members":["eve"]}"#),
+            ("PUT /v1/users/me/avatar", "RIFF....WEBP"),
+        ] {
+            assert_eq!(api.call_raw(request, &ann, body).await.1["code"], "message_rejected");
+        }
+        assert_eq!(api.call_raw(&react.replace("PUT", "DELETE"), &ben, "").await.0, 200);
+
+        assert_eq!(api.register("alice", PASSWORD).await, 201);
+        let eve = raw_client(&cluster, "eve").await;
+        let conversation = ConversationId::direct(&user("alice"), &user("eve"));
+        let handshake = async |epoch| {
+            let handshake = mls_framing::handshake(conversation, epoch, 0, b"no keys");
+            match send_handshake(&eve, epoch, handshake).await {
+                Ok(()) => "stored".to_owned(),
+                Err(SendError::Refused(problem)) => problem.code.clone(),
+                Err(error) => panic!("{error}"),
+            }
+        };
+        assert_eq!(handshake(0).await, "message_rejected");
+        assert_eq!(last_type(), "conversation.encrypt");
+        rejects_all.store(false, Ordering::Relaxed);
+        cluster.run_ok(&["settings", "set", "start_encryption=nobody"]);
+        assert_eq!(handshake(0).await, "policy_denied");
+        cluster.run_ok(&["settings", "set", "start_encryption=anyone"]);
+        assert_eq!(handshake(0).await, "stored");
+        rejects_all.store(true, Ordering::Relaxed);
+        cluster.run_ok(&["settings", "set", "start_encryption=nobody"]);
+        assert_eq!(handshake(1).await, "stored", "keys can still be changed");
+    });
 }
 
 #[test]
@@ -271,16 +375,7 @@ fn before_send_hook_decides_about_sends_and_edits() {
     let (cluster, [one, two]) = start_cluster_with(&home, push);
     let key = create_api_key(&cluster, "backend", &[]);
     run(async {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let url = format!("http://{}/", listener.local_addr().expect("an address"));
-        let ((sender, calls), rejects_all) = (mpsc::channel(), Arc::new(AtomicBool::new(false)));
-        let switch = Arc::clone(&rejects_all);
-        tokio::spawn(async move {
-            while let Ok((stream, _)) = listener.accept().await {
-                let (sender, switch) = (sender.clone(), Arc::clone(&switch));
-                tokio::spawn(async move { serve_hook(stream, sender, &switch).await });
-            }
-        });
+        let (url, calls, rejects_all) = start_hook().await;
         let [ann, _, eve] = sign_up(one).await;
         let (put, get) = (format!("PUT {HOOK}"), format!("GET {HOOK}"));
         assert_eq!(one.call(&put, &key, json!({ "url": url, "timeoutMs": 0 })).await.0, 400);

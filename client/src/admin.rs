@@ -51,7 +51,7 @@ impl AdminClient {
     /// # Errors
     /// [`RestError`] if the request is refused, no node responds in time, or the response is not
     /// a `T`.
-    pub async fn get<T: DeserializeOwned>(&self, path: &[&str]) -> Result<T, RestError> {
+    pub async fn get<T: DeserializeOwned + 'static>(&self, path: &[&str]) -> Result<T, RestError> {
         self.request(Method::GET, admin_path(path), None).await
     }
 
@@ -70,7 +70,7 @@ impl AdminClient {
     /// # Errors
     /// [`RestError`] if the request fails. A refusal that follows a lost response is reported as
     /// [`RestError::Unknown`], because the earlier attempt may have succeeded and caused it.
-    pub async fn post<T: DeserializeOwned>(
+    pub async fn post<T: DeserializeOwned + 'static>(
         &self,
         path: &[&str],
         body: &impl Serialize,
@@ -82,7 +82,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// As for [`AdminClient::post`].
-    pub async fn patch<T: DeserializeOwned>(
+    pub async fn patch<T: DeserializeOwned + 'static>(
         &self,
         path: &[&str],
         body: &impl Serialize,
@@ -91,7 +91,7 @@ impl AdminClient {
     }
 
     /// Like [`AdminClient::get`], with those of the query `parameters` that have a value.
-    async fn get_with_query<T: DeserializeOwned>(
+    async fn get_with_query<T: DeserializeOwned + 'static>(
         &self,
         path: &[&str],
         parameters: &[(&str, Option<String>)],
@@ -109,14 +109,14 @@ impl AdminClient {
         self.rest.request_json(Method::DELETE, &path, self.token.as_deref(), None).await.map(drop)
     }
 
-    async fn request<T: DeserializeOwned>(
+    async fn request<T: DeserializeOwned + 'static>(
         &self,
         method: Method,
         path: String,
         body: Option<Value>,
     ) -> Result<T, RestError> {
         let response = self.rest.request_json(method, &path, self.token.as_deref(), body).await?;
-        serde_json::from_value(response)
+        proto::json::from_value(response)
             .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
 }

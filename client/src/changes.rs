@@ -103,7 +103,7 @@ impl Client {
         let response = self.with_token(|rest, token| async move {
             rest.request_json(method.clone(), path, Some(&token), body.clone()).await
         });
-        serde_json::from_value(response.await?)
+        proto::json::from_value(response.await?)
             .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
 }

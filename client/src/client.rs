@@ -521,7 +521,7 @@ impl Client {
     }
 
     /// Sends a GET request to the REST API.
-    pub(crate) async fn fetch_json<T: DeserializeOwned + Send>(
+    pub(crate) async fn fetch_json<T: DeserializeOwned + Send + 'static>(
         &self,
         path: &str,
     ) -> Result<T, RestError> {

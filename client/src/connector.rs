@@ -159,7 +159,7 @@ async fn fetch_certificate_hashes(
     }
     let protocol_error = |cause: &dyn std::fmt::Display| DialError::Protocol(cause.to_string());
     let info: WebTransportEndpoint =
-        serde_json::from_slice(&response.body).map_err(|error| protocol_error(&error))?;
+        proto::json::from_slice(&response.body).map_err(|error| protocol_error(&error))?;
     let hash = |text: &str| {
         let hash = STANDARD.decode(text).map_err(|error| protocol_error(&error))?;
         hash.try_into().map_err(|_| protocol_error(&"certificate hash has the wrong length"))

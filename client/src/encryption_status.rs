@@ -67,7 +67,7 @@ impl NewDevice {
     pub fn announced_by(message: &frames::Message) -> Vec<NewDevice> {
         match (EncryptionStatus::of(message), &message.body) {
             (EncryptionStatus::Handshake, Some(body)) => {
-                serde_json::from_str(&body.custom).unwrap_or_default()
+                proto::json::from_str(&body.custom).unwrap_or_default()
             }
             _ => Vec::new(),
         }

@@ -389,7 +389,7 @@ impl Keyring {
     /// Returns what the device knows about the user's key backup.
     pub(crate) fn backup(&self) -> StoredBackup {
         let stored = self.device.key_store.entry(BACKUP_ENTRY);
-        stored.and_then(|stored| serde_json::from_slice(&stored).ok()).unwrap_or_default()
+        stored.and_then(|stored| proto::json::from_slice(&stored).ok()).unwrap_or_default()
     }
 
     /// Replaces the state of the key backup. Under another key, all contacts are uploaded again.

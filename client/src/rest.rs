@@ -253,7 +253,7 @@ impl RestClient {
     }
 
     /// Sends a GET request with a user's access token.
-    pub(crate) async fn fetch_json<T: DeserializeOwned>(
+    pub(crate) async fn fetch_json<T: DeserializeOwned + 'static>(
         &self,
         access: &str,
         path: &str,
@@ -289,7 +289,7 @@ impl RestClient {
         if response_body.is_empty() {
             return Ok(Value::Null);
         }
-        serde_json::from_slice(&response_body)
+        proto::json::from_slice(&response_body)
             .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
 
@@ -478,6 +478,7 @@ mod tests {
             browser_identity: BrowserIdentity::generate(0).expect("generated"),
             limits: Default::default(),
             proxies: Default::default(),
+            meters: None,
             background_runtime: None,
         };
         let on_connection = |_: FramedConnection| -> BoxFuture<'static, ()> { Box::pin(async {}) };

@@ -75,7 +75,7 @@ impl fmt::Debug for TokenCallback {
 /// Returns the subject and the expiry of a JWT.
 fn read_claims(token: &str) -> Option<(UserId, Timestamp)> {
     let json = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: Claims = serde_json::from_slice(&json).ok()?;
+    let claims: Claims = proto::json::from_slice(&json).ok()?;
     Some((UserId::parse(&claims.sub).ok()?, Timestamp((claims.exp * 1000.0) as u64)))
 }
 

@@ -65,6 +65,7 @@ async fn start_redirecting_node(
         browser_identity: BrowserIdentity::generate(0).expect("generated"),
         limits: Default::default(),
         proxies: Default::default(),
+        meters: None,
         background_runtime: None,
     };
     let stored = Arc::clone(stored);

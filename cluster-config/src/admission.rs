@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BackupKey, NodeId, TrustState};
+use crate::{BackupKey, NodeId, Refusal, TrustState};
 
 /// Maximum number of unexpired join tokens.
 pub(crate) const JOIN_TOKENS_MAX: usize = 64;
@@ -24,6 +24,13 @@ pub(crate) const PEM_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Fingerprint(pub [u8; 32]);
+
+impl Fingerprint {
+    /// Returns the first 16 digits, by which operators refer to a claim or a join token.
+    pub fn short_id(self) -> String {
+        self.to_string()[..16].to_owned()
+    }
+}
 
 impl fmt::Display for Fingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,6 +87,9 @@ pub struct JoinToken {
     /// The node that the joining one replaces, inheriting its zone, weight and shards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaces: Option<NodeId>,
+    /// The operator who created it, and whose removal revokes it. `None` if a node created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
 }
 
 /// A one-time secret that can be redeemed to become an operator.
@@ -89,6 +99,9 @@ pub struct OperatorClaim {
     pub secret: Fingerprint,
     /// The expiry time, in Unix milliseconds.
     pub expires_at_ms: u64,
+    /// The operator who created it, and whose removal revokes it. `None` if a node created it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
 }
 
 /// An administrator of the cluster.
@@ -100,6 +113,9 @@ pub struct Operator {
     pub token: Fingerprint,
     /// The creation time, in Unix milliseconds.
     pub created_at_ms: u64,
+    /// The operator who created the claim, and who may have been removed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invited_by: Option<String>,
 }
 
 /// The certificate and private key of the cluster's CA. Its `Debug` output omits both.
@@ -157,6 +173,16 @@ impl AdmissionState {
     /// Returns the operator with this token hash.
     pub fn operator(&self, token: Fingerprint) -> Option<&Operator> {
         self.operators.iter().find(|operator| operator.token == token)
+    }
+
+    /// Refuses a credential whose creator was removed while the request was on its way.
+    pub(crate) fn check_creator(&self, created_by: Option<&str>) -> Result<(), Refusal> {
+        match created_by {
+            Some(name) if self.operators.iter().all(|operator| operator.name != name) => {
+                Err(Refusal::NoSuchOperator(name.to_owned()))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -73,6 +73,9 @@ pub struct ApiKey {
     pub scopes: BTreeSet<ApiScope>,
     /// The creation time, in Unix milliseconds.
     pub created_at_ms: u64,
+    /// The operator who created it. The key belongs to the application, and outlives them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
 }
 
 impl ApiKey {
@@ -96,6 +99,7 @@ impl ClusterConfig {
 pub(crate) fn add(config: &mut ClusterConfig, key: &ApiKey) -> Result<Option<Event>, Refusal> {
     check_bound(ApiKey::is_valid_name(&key.name), "name")?;
     check_bound(!key.scopes.is_empty(), "scopes")?;
+    config.admission.check_creator(key.created_by.as_deref())?;
     let collides = |other: &&ApiKey| other.name == key.name || other.secret == key.secret;
     match config.api_keys.iter().find(collides) {
         Some(existing) if existing == key => return Ok(None),

@@ -191,6 +191,7 @@ fn apply_to_config(
         Command::RedeemClaim { secret, name, token } => {
             admission::redeem_claim(config, at_ms, *secret, name, *token)
         }
+        Command::RevokeSecret { id } => admission::revoke_secret(config, id),
         Command::RemoveOperator { name } => admission::remove_operator(config, name),
         Command::AddApiKey(key) => api_key::add(config, key),
         Command::RevokeApiKey { name } => api_key::revoke(config, name),
@@ -313,6 +314,8 @@ fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
         }
         Event::IdentityRegistered { node } => format!("node {node} registered its identity key"),
         Event::ClaimAdded => "operator claim created".to_owned(),
+        Event::ClaimRevoked(id) => format!("operator claim {id} revoked"),
+        Event::JoinTokenRevoked(id) => format!("join token {id} revoked"),
         Event::OperatorAdded(name) => format!("operator {name} added"),
         Event::OperatorRemoved(name) => format!("operator {name} removed"),
         Event::ApiKeyAdded { name, scopes } => {

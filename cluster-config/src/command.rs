@@ -113,7 +113,12 @@ pub enum Command {
         /// The hash of the new operator's token.
         token: Fingerprint,
     },
-    /// Removes an operator.
+    /// Removes a claim or a join token.
+    RevokeSecret {
+        /// The [`Fingerprint::short_id`] of its secret.
+        id: String,
+    },
+    /// Removes an operator, and the claims and join tokens that they created.
     RemoveOperator {
         /// The operator's name.
         name: String,
@@ -311,6 +316,10 @@ pub enum Event {
     },
     /// An operator claim was added.
     ClaimAdded,
+    /// The operator claim with this id was removed.
+    ClaimRevoked(String),
+    /// The join token with this id was removed.
+    JoinTokenRevoked(String),
     /// An operator was created.
     OperatorAdded(String),
     /// An operator was removed.

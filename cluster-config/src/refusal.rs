@@ -49,8 +49,8 @@ pub enum Refusal {
     NoCaKey,
     /// The join token is not valid.
     #[error(
-        "the join token is unknown, used up or expired: create a new one with `synod node \
-         join-token`"
+        "the join token is unknown, revoked, used up or expired: create a new one with `synod \
+         node join-token`"
     )]
     NoSuchJoinToken,
     /// The identity key does not match the one registered for the node.
@@ -63,11 +63,14 @@ pub enum Refusal {
     IdentityMismatch(NodeId),
     /// The operator claim is not valid.
     #[error(
-        "the claim is unknown, used or expired: create a new one with `synod operator \
+        "the claim is unknown, revoked, used or expired: create a new one with `synod operator \
          invite`, or, if there is no operator yet, run `synod operator invite --config FILE` \
          on a node's host"
     )]
     NoSuchClaim,
+    /// No claim or join token has this id.
+    #[error("no claim or join token has this id: list them with `synod operator secrets`")]
+    NoSuchSecret,
     /// An operator already has this name or token.
     #[error(
         "operator {0} already exists, or the token belongs to another operator: use a \

@@ -14,7 +14,7 @@ pub const SHARD_SPLIT_BYTES_MIN: u64 = 64 << 10;
 /// The longest cluster-wide retention period in seconds: ten years.
 const RETENTION_SECONDS_MAX: u64 = 3660 * 86_400;
 
-/// Who may do something. The application's backend, acting as a user, always may.
+/// Who may do something. The application's backend, acting as a user, may unless nobody may.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Policy {
@@ -24,6 +24,8 @@ pub enum Policy {
     Contacts,
     /// Only the backend.
     Backend,
+    /// Nobody. Only for turning encryption on, which the backend cannot do.
+    Nobody,
 }
 
 /// The replicated settings of a cluster. Missing fields have their defaults.
@@ -50,6 +52,8 @@ pub struct Settings {
     pub create_group: Policy,
     /// Who may set a conversation's retention period.
     pub set_retention: Policy,
+    /// Who may turn on end-to-end encryption in a conversation.
+    pub start_encryption: Policy,
     /// The age at which every message is erased; zero for never.
     pub message_retention: Duration,
     /// The bytes of files and messages that one account may store.
@@ -99,6 +103,7 @@ impl Default for Settings {
             start_direct: Policy::Anyone,
             create_group: Policy::Anyone,
             set_retention: Policy::Anyone,
+            start_encryption: Policy::Anyone,
             message_retention: Duration::ZERO,
             storage_quota_bytes: 2 << 30,
             rebalance: true,
@@ -123,11 +128,11 @@ pub enum Setting {
     AuditRetention(Duration),
     /// See [`Settings::event_retention`]; 10 seconds to 366 days.
     EventRetention(Duration),
-    /// See [`Settings::start_direct`].
+    /// See [`Settings::start_direct`]; not [`Policy::Nobody`].
     StartDirect(Policy),
-    /// See [`Settings::create_group`]; not [`Policy::Contacts`].
+    /// See [`Settings::create_group`]; [`Policy::Anyone`] or [`Policy::Backend`].
     CreateGroup(Policy),
-    /// See [`Settings::set_retention`]; not [`Policy::Contacts`].
+    /// See [`Settings::set_retention`]; [`Policy::Anyone`] or [`Policy::Backend`].
     SetRetention(Policy),
     /// See [`Settings::message_retention`]; zero, or 10 seconds to 3,660 days.
     MessageRetention(Duration),
@@ -144,6 +149,8 @@ pub enum Setting {
     UpgradeAutomatic(bool),
     /// See [`Settings::user_search`].
     UserSearch(bool),
+    /// See [`Settings::start_encryption`]; [`Policy::Anyone`] or [`Policy::Nobody`].
+    StartEncryption(Policy),
 }
 
 impl Setting {
@@ -158,6 +165,7 @@ impl Setting {
             Setting::StartDirect(_) => "start_direct",
             Setting::CreateGroup(_) => "create_group",
             Setting::SetRetention(_) => "set_retention",
+            Setting::StartEncryption(_) => "start_encryption",
             Setting::MessageRetention(_) => "message_retention",
             Setting::StorageQuotaBytes(_) => "storage_quota_bytes",
             Setting::OpenRegistration(_) => "open_registration",
@@ -196,11 +204,14 @@ impl Setting {
             | Setting::EventRetention(time)
             | Setting::RepairAfter(time) => within(time),
             Setting::MessageRetention(time) => time.is_zero() || within(time),
-            Setting::CreateGroup(who) | Setting::SetRetention(who) => *who != Policy::Contacts,
+            Setting::CreateGroup(who) | Setting::SetRetention(who) => {
+                matches!(who, Policy::Anyone | Policy::Backend)
+            }
+            Setting::StartDirect(who) => *who != Policy::Nobody,
+            Setting::StartEncryption(who) => matches!(who, Policy::Anyone | Policy::Nobody),
             Setting::StorageQuotaBytes(bytes) => *bytes >= 1,
             Setting::ShardSplitBytes(bytes) => *bytes == 0 || *bytes >= SHARD_SPLIT_BYTES_MIN,
-            Setting::StartDirect(_)
-            | Setting::OpenRegistration(_)
+            Setting::OpenRegistration(_)
             | Setting::Rebalance(_)
             | Setting::UserSearch(_)
             | Setting::UpgradeAutomatic(_) => true,
@@ -219,13 +230,15 @@ impl fmt::Display for Setting {
             | Setting::AuditRetention(time)
             | Setting::EventRetention(time)
             | Setting::MessageRetention(time) => write!(out, "{}s", time.as_secs()),
-            Setting::StartDirect(who) | Setting::CreateGroup(who) | Setting::SetRetention(who) => {
-                out.write_str(match who {
-                    Policy::Anyone => "anyone",
-                    Policy::Contacts => "contacts",
-                    Policy::Backend => "backend",
-                })
-            }
+            Setting::StartDirect(who)
+            | Setting::CreateGroup(who)
+            | Setting::SetRetention(who)
+            | Setting::StartEncryption(who) => out.write_str(match who {
+                Policy::Anyone => "anyone",
+                Policy::Contacts => "contacts",
+                Policy::Backend => "backend",
+                Policy::Nobody => "nobody",
+            }),
             Setting::StorageQuotaBytes(bytes) | Setting::ShardSplitBytes(bytes) => {
                 write!(out, "{bytes}")
             }
@@ -259,6 +272,7 @@ impl Settings {
             Setting::StartDirect(who) => self.start_direct = who,
             Setting::CreateGroup(who) => self.create_group = who,
             Setting::SetRetention(who) => self.set_retention = who,
+            Setting::StartEncryption(who) => self.start_encryption = who,
             Setting::MessageRetention(period) => self.message_retention = period,
             Setting::StorageQuotaBytes(bytes) => self.storage_quota_bytes = bytes,
             Setting::OpenRegistration(open) => self.open_registration = open,

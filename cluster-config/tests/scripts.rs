@@ -103,7 +103,13 @@ impl World {
     fn add_node(&mut self, node: &str) -> String {
         let secret = Fingerprint([self.at_ms.to_le_bytes()[0]; 32]);
         let identity = Fingerprint([self.at_ms.to_le_bytes()[1]; 32]);
-        let token = JoinToken { secret, uses: 1, expires_at_ms: u64::MAX, replaces: None };
+        let token = JoinToken {
+            secret,
+            uses: 1,
+            expires_at_ms: u64::MAX,
+            replaces: None,
+            created_by: None,
+        };
         let admit = Command::Admit {
             secret,
             identity,
@@ -269,6 +275,7 @@ fn parse_command(words: &[&str]) -> Command {
             uses: number(uses.strip_prefix("uses=").expect("uses=")),
             expires_at_ms: 3_600_000 * number::<u64>(hours.strip_prefix("hours=").expect("hours=")),
             replaces: replaces.first().map(|node| NodeId(number(node))),
+            created_by: None,
         }),
         ["admit", secret, identity, node] => Command::Admit {
             secret: fingerprint(secret),
@@ -299,6 +306,7 @@ fn parse_command(words: &[&str]) -> Command {
         ["add-claim", secret, hours] => Command::AddClaim(OperatorClaim {
             secret: fingerprint(secret),
             expires_at_ms: 3_600_000 * number::<u64>(hours.strip_prefix("hours=").expect("hours=")),
+            created_by: None,
         }),
         ["claim", secret, name, token] => Command::RedeemClaim {
             secret: fingerprint(secret),
@@ -310,7 +318,20 @@ fn parse_command(words: &[&str]) -> Command {
             secret: fingerprint(secret),
             scopes: scopes.iter().map(|scope| scope.parse().expect("a scope")).collect(),
             created_at_ms: 0,
+            created_by: None,
         }),
+        ["as", name, command @ ..] => {
+            let mut command = parse_command(command);
+            let (Command::AddClaim(OperatorClaim { created_by, .. })
+            | Command::AddJoinToken(JoinToken { created_by, .. })
+            | Command::AddApiKey(cluster_config::ApiKey { created_by, .. })) = &mut command
+            else {
+                panic!("the command records no creator")
+            };
+            *created_by = Some((*name).to_owned());
+            command
+        }
+        ["revoke-secret", secret] => Command::RevokeSecret { id: fingerprint(secret).short_id() },
         ["revoke-api-key", name] => Command::RevokeApiKey { name: (*name).to_owned() },
         ["audit", what @ ..] => Command::Audit { what: what.join(" ") },
         ["remove-operator", name] => Command::RemoveOperator { name: (*name).to_owned() },

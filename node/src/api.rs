@@ -1,7 +1,7 @@
 //! The REST API for accounts, sessions, groups, history and presence.
 //!
-//! Each request is authenticated once, and its session is checked every time against the user's
-//! shard. Every error, including an unknown route or method, is an RFC 9457 problem. Handlers only
+//! [`throttle`] authenticates each request and charges it to its caller, before its body is
+//! read. Every error, including an unknown route or method, is an RFC 9457 problem. Handlers only
 //! turn requests into commands and shard queries; the business rules are in the `chat` crate. A
 //! query that returns a conversation's data also checks the caller's access to it.
 
@@ -77,7 +77,6 @@ use crate::delivery::push::VapidKeySource;
 use crate::runtime::background::{self, BackgroundRuntime};
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::SupportedTargets;
-use crate::runtime::pool::FairPool;
 use crate::runtime::stats::EndpointMetrics;
 use crate::search::SearchCoordinator;
 use crate::send::SendPipeline;
@@ -131,8 +130,6 @@ pub(crate) struct ApiState {
     pub(crate) push_key: VapidKeySource,
     /// Full-text search; `None` if disabled in the node's config.
     pub(crate) search: Option<SearchCoordinator>,
-    /// Limits the searches for users that are in progress.
-    pub(crate) user_searches: FairPool,
     /// The cluster's feature level, which limits the commands that may be proposed.
     pub(crate) feature_level: FeatureLevelSource,
     /// The replicated cluster settings.
@@ -304,17 +301,16 @@ pub(crate) fn router(state: Arc<ApiState>) -> Router {
         };
         router.route(route.mount_path(), handler.route_layer(throttle_layer))
     });
-    // All static files are counted as one endpoint.
-    let throttle_state =
-        (Arc::clone(&state), RequestClass::Read, Arc::new(EndpointMetrics::new("GET /")));
-    let unmatched_layer =
-        middleware::from_fn_with_state(Arc::clone(&state), throttle::limit_unmatched);
+    // All static files are counted as one endpoint, and so are all requests that match no route.
+    let [static_layer, unmatched_layer] = ["GET /", "unmatched"].map(|endpoint| {
+        let metrics = Arc::new(EndpointMetrics::new(endpoint));
+        let throttle_state = (Arc::clone(&state), RequestClass::Read, metrics);
+        middleware::from_fn_with_state(throttle_state, throttle::limit_request)
+    });
     web_app::routes()
         .into_iter()
         .fold(api, |router, (path, handler)| {
-            let throttle_layer =
-                middleware::from_fn_with_state(throttle_state.clone(), throttle::limit_request);
-            router.route(&path, handler.route_layer(throttle_layer))
+            router.route(&path, handler.route_layer(static_layer.clone()))
         })
         .method_not_allowed_fallback(method_not_allowed.layer(unmatched_layer.clone()))
         .fallback(not_found.layer(unmatched_layer))

@@ -288,6 +288,7 @@ impl NodeView {
             secret: crate::auth::api_keys::fingerprint(token),
             scopes: [cluster_config::ApiScope::Events].into(),
             created_at_ms: 0,
+            created_by: None,
         }))
     }
 

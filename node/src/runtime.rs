@@ -8,6 +8,7 @@ pub(crate) mod byte_rate;
 pub(crate) mod clock;
 pub mod config;
 pub(crate) mod corruption;
+pub(crate) mod cost;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
 pub(crate) mod log_queue;

@@ -8,6 +8,9 @@
 //!    holds back only that conversation's later proposals. Most proposals skip this stage.
 //! 3. `submit` hands it to the router.
 //!
+//! Changes to groups and profiles come only by REST, and pass the same checks in one step:
+//! `check_management` or `check_profile`.
+//!
 //! The rules that depend on the conversation's state are applied by `chat` when the command commits.
 //!
 //! For a connection, `check` reads nothing from other nodes in a known conversation: the sender's
@@ -23,10 +26,9 @@ mod queries;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use chat::limits::ATTACHMENTS_MAX;
 use chat::{
     AssetId, Command, ConversationHead, ConversationId, LinkTarget, Outcome, SendMessage, Seq,
-    UserId,
+    UserCommand, UserId,
 };
 use proto::{Destination, Problem, ProblemCode};
 
@@ -37,9 +39,10 @@ pub(crate) use self::outcome::{
 };
 pub(crate) use self::policy::Policies;
 pub(crate) use self::proposal::{Proposal, SubmittedMessage};
-pub(crate) use self::queries::register_queries;
-use self::queries::{IsStored, ReadHeadForSender};
+use self::queries::{Authorize, IsStored};
+pub(crate) use self::queries::{Permission, register_queries};
 use crate::assets::{AssetService, referenced_assets};
+use crate::auth::tokens::Identity;
 use crate::runtime::clock::Entropy;
 use crate::shard::config_watch::{FeatureLevelSource, require_encryption_support};
 use crate::shard::conversation_lists::ConversationLists;
@@ -89,6 +92,8 @@ impl SendPipeline {
         over_connection: bool,
     ) -> Result<(), Problem> {
         let id = proposal.conversation;
+        // The router would refuse it too, but only after hook calls and grants.
+        proposal.command.check_size()?;
         if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
             *hidden = self.profiles.hides_read(user, over_connection).await?;
         }
@@ -113,42 +118,98 @@ impl SendPipeline {
         Ok(())
     }
 
+    /// Checks a command with which `caller` creates, joins or manages conversation `id`: its size,
+    /// their permission, their quota and the hook, in that order.
+    ///
+    /// # Errors
+    /// The problem to answer with. The command must not be proposed.
+    pub(crate) async fn check_management(
+        &self,
+        caller: &Identity,
+        id: ConversationId,
+        command: &Command,
+    ) -> Result<(), Problem> {
+        command.check_size()?;
+        let user = &caller.user;
+        let head = match command {
+            Command::CreateGroup { .. } | Command::AcceptInvitation { .. } => None,
+            Command::SetRetention { .. } => {
+                Some(self.authorize(id, user, Permission::Member).await?)
+            }
+            _ => Some(self.authorize(id, user, Permission::Manage).await?),
+        };
+        if let Err(problem) = self.policies.check_quota(caller).await
+            && !self.policies.is_quota_exempt(id, command).await?
+        {
+            return Err(problem);
+        }
+        match hook::describe_group(caller, id, head.as_ref(), command) {
+            Some(call) => self.hook.call(user, &call).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a command that sets the display name or avatar of `caller`. Clearing one always passes.
+    ///
+    /// # Errors
+    /// The problem to answer with. The command must not be proposed.
+    pub(crate) async fn check_profile(
+        &self,
+        caller: &Identity,
+        command: &UserCommand,
+    ) -> Result<(), Problem> {
+        command.check_size()?;
+        let Some(call) = hook::describe_profile(caller, command) else { return Ok(()) };
+        self.policies.check_quota(caller).await?;
+        self.hook.call(&caller.user, &call).await
+    }
+
     /// Returns whether [`Self::approve`] must run before the proposal is submitted.
     pub(crate) fn needs_approval(&self, proposal: &Proposal) -> bool {
         required_assets(proposal).is_none_or(|assets| !assets.is_empty())
             || (hook::author(proposal).is_some() && self.hook.is_set())
     }
 
-    /// Asks the before-send hook, then grants the conversation access to the attachments.
+    /// Authorises the author, asks the before-send hook, then grants the conversation access to the
+    /// attachments.
     ///
     /// # Errors
     /// The problem to answer with. The proposal must not be submitted.
     pub(crate) async fn approve(&self, proposal: &mut Proposal) -> Result<(), Problem> {
-        if let Err(problem) = self.ask_hook(proposal).await {
-            return self.refuse_unless_duplicate(proposal, problem).await;
-        }
-        match self.grant_assets(proposal).await {
-            // The assets may be gone only because the stored message has since been deleted.
-            Err(problem) if problem.code == ProblemCode::AssetNotAccessible => {
-                self.refuse_unless_duplicate(proposal, problem.with_field("attachmentURI")).await
-            }
-            granted => granted,
-        }
+        let problem = match self.authorize_and_ask_hook(proposal).await {
+            Err(problem) => problem,
+            Ok(()) => match self.grant_assets(proposal).await {
+                // The assets may be gone only because the stored message has since been deleted.
+                Err(problem) if problem.code == ProblemCode::AssetNotAccessible => problem,
+                granted => return granted,
+            },
+        };
+        let problem = match problem.code {
+            ProblemCode::AssetNotAccessible => problem.with_field("attachmentURI"),
+            _ => problem,
+        };
+        self.refuse_unless_duplicate(proposal, problem).await
     }
 
-    async fn ask_hook(&self, proposal: &Proposal) -> Result<(), Problem> {
-        let Some(author) = hook::author(proposal) else { return Ok(()) };
+    async fn authorize_and_ask_hook(&self, proposal: &Proposal) -> Result<(), Problem> {
+        let Some((author, permission)) = hook::author(proposal) else { return Ok(()) };
+        let head;
+        let to = match &proposal.command {
+            // A sender is a member of the direct conversation that its receiver implies.
+            Command::Send(SendMessage { receiver: Some(receiver), .. }) => {
+                Destination::Receiver(receiver.as_str())
+            }
+            _ => {
+                head = self.authorize(proposal.conversation, author, permission).await?;
+                Destination::for_sender(&head.kind, author)
+            }
+        };
         if !self.hook.is_set() || self.is_stored(proposal, Recency::Monotonic).await? {
             return Ok(());
         }
-        // A sender is a member of the direct conversation that its receiver implies.
-        if let Command::Send(SendMessage { receiver: Some(receiver), .. }) = &proposal.command {
-            let to = Destination::Receiver(receiver.as_str());
-            return self.hook.call(&hook::describe(proposal, author, to)).await;
-        }
-        let head = self.require_sender(proposal.conversation, author).await?;
-        let to = Destination::for_sender(&head.kind, author);
-        self.hook.call(&hook::describe(proposal, author, to)).await
+        let assets = required_assets(proposal).unwrap_or_default();
+        let files = self.assets.describe_attachments(author, &assets).await?;
+        self.hook.call(author, &hook::describe(proposal, author, to, &files)).await
     }
 
     /// The grant may commit in another Raft group, so it yields a fencing token that the message
@@ -193,21 +254,24 @@ impl SendPipeline {
         self.shards.query_with(recency, query).await
     }
 
-    /// Checks that `user` is a member who may send messages, and returns the conversation's head.
-    /// Only a refusal is linearizable.
+    /// Checks that `user` has `permission`, and returns the conversation's head. Call it before any
+    /// check whose result depends on the conversation. Only a refusal is linearizable.
     ///
     /// # Errors
-    /// `not_a_member`, `posting_not_allowed` or `no_such_conversation`, as the shard would answer.
-    pub(crate) async fn require_sender(
+    /// `not_a_member`, `not_allowed`, `posting_not_allowed` or `no_such_conversation`, as the shard
+    /// would answer.
+    pub(crate) async fn authorize(
         &self,
         id: ConversationId,
         user: &UserId,
+        permission: Permission,
     ) -> Result<ConversationHead, Problem> {
-        let query = || ReadHeadForSender { id, user: user.clone() };
+        let query = || Authorize { id, user: user.clone(), permission };
         match self.shards.query(query()).await {
             Err(Problem {
                 code:
                     ProblemCode::NotAMember
+                    | ProblemCode::NotAllowed
                     | ProblemCode::PostingNotAllowed
                     | ProblemCode::NoSuchConversation,
                 ..
@@ -224,9 +288,8 @@ impl SendPipeline {
             self.entropy.fill(&mut message.body.salt.0);
         }
         let id = proposal.conversation;
-        let command = proto::encode_conversation_command(id, &proposal.command);
         let _span = tracing::debug_span!("route", slot = id.slot()).entered();
-        let routed = self.shards.router().submit_ordered(order, id.slot(), command);
+        let routed = self.shards.router().submit_ordered(order, id, &proposal.command);
         match (proposal.new_direct_peer, proposal.command) {
             (Some(receiver), Command::Send(message)) => {
                 let (lists, members) = (Arc::clone(&self.lists), [message.sender, receiver]);
@@ -237,13 +300,10 @@ impl SendPipeline {
     }
 }
 
-/// Returns the assets to grant, or `None` if a reference is invalid. A message with too many
-/// attachments gets none: the conversation refuses it anyway, and each grant would cost a log entry.
+/// Returns the assets to grant, or `None` if a reference is invalid.
 fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
     match &proposal.command {
-        Command::Send(message) if message.body.attachment_uris.len() <= ATTACHMENTS_MAX => {
-            referenced_assets(&message.body)
-        }
+        Command::Send(message) => referenced_assets(&message.body),
         _ => Some(BTreeSet::new()),
     }
 }
@@ -267,6 +327,3 @@ async fn await_and_add_to_lists(
     }
     result
 }
-
-#[cfg(test)]
-mod tests;

@@ -43,6 +43,7 @@ use tokio_util::sync::CancellationToken;
 use transport::{ConnectionHandler, FramedConnection};
 
 use crate::runtime::clock::Entropy;
+use crate::runtime::cost;
 use crate::runtime::wake_batcher::WakeBatcher;
 
 /// The current client addresses of the other nodes. Clients fail over to them when this node stops
@@ -111,7 +112,7 @@ impl Sessions {
             drain: self.drain.clone(),
             stop: self.stop.clone(),
         };
-        driver::run(conn, context, signals).map(move |()| drop(open))
+        cost::metered(None, driver::run(conn, context, signals)).map(move |()| drop(open))
     }
 }
 

@@ -28,7 +28,7 @@ pub fn encode_cluster_command(actor: &str, command: &Command) -> Bytes {
 /// # Errors
 /// [`DecodeError`] if `bytes` is not a valid command.
 pub fn decode_cluster_command(bytes: &[u8]) -> Result<ClusterCommand, DecodeError> {
-    serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.command"))
+    crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.command"))
 }
 
 /// Encodes the outcome of a metadata group command.
@@ -41,7 +41,7 @@ pub fn encode_cluster_outcome(outcome: &Outcome) -> Bytes {
 /// # Errors
 /// [`DecodeError`] if `bytes` is not a valid outcome.
 pub fn decode_cluster_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
-    serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.outcome"))
+    crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.outcome"))
 }
 
 /// Encodes an audit record.
@@ -54,7 +54,7 @@ pub fn encode_audit_record(record: &AuditRecord) -> Bytes {
 /// # Errors
 /// [`DecodeError`] if `bytes` is not a valid record.
 pub fn decode_audit_record(bytes: &[u8]) -> Result<AuditRecord, DecodeError> {
-    serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.audit"))
+    crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.audit"))
 }
 
 /// The stored form of a cluster config above the first feature level. Every release that knows
@@ -72,7 +72,7 @@ struct EnvelopeRef<'a> {
 struct Envelope {
     #[serde(flatten)]
     raised: RaisedLevel,
-    config: serde_json::Value,
+    config: crate::json::AnyValue,
 }
 
 /// Encodes the cluster config, the first row of group 0. The result contains the secret seeds of the
@@ -91,11 +91,11 @@ pub fn encode_cluster_config(config: &ClusterConfig) -> Bytes {
 /// [`DecodeError`] if `bytes` is not JSON or its level is malformed.
 pub fn decode_cluster_level(bytes: &[u8]) -> Result<Option<RaisedLevel>, DecodeError> {
     let value: serde_json::Value =
-        serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
+        crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
     if value.get("level").is_none() {
         return Ok(None);
     }
-    serde_json::from_value(value).map(Some).map_err(DecodeError::for_field("cluster.level"))
+    crate::json::from_value(value).map(Some).map_err(DecodeError::for_field("cluster.level"))
 }
 
 /// Decodes the cluster config.
@@ -106,11 +106,11 @@ pub fn decode_cluster_level(bytes: &[u8]) -> Result<Option<RaisedLevel>, DecodeE
 pub fn decode_cluster_config(bytes: &[u8]) -> Result<ClusterConfig, DecodeError> {
     let to_error = DecodeError::for_field("cluster.config");
     if decode_cluster_level(bytes)?.is_none() {
-        return serde_json::from_slice(bytes).map_err(to_error);
+        return crate::json::from_slice(bytes).map_err(to_error);
     }
     let Envelope { raised, config } =
-        serde_json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
-    let config: ClusterConfig = serde_json::from_value(config).map_err(to_error)?;
+        crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
+    let config: ClusterConfig = crate::json::from_value(config.0).map_err(to_error)?;
     if config.raised.as_ref() != Some(&raised) {
         let reason = "the envelope and the config have different feature levels".to_owned();
         return Err(DecodeError::new("cluster.level", reason));

@@ -139,6 +139,29 @@ impl Command {
         }
     }
 
+    /// Checks the size and count limits for which a shard refuses the command in any state.
+    ///
+    /// # Errors
+    /// The refusal with which the shard would answer.
+    pub fn check_size(&self) -> Result<(), chat::Refusal> {
+        match self {
+            Command::Conversation { command, .. } => command.check_size(),
+            Command::User { command, .. } => command.check_size(),
+            Command::Asset { command, .. } => command.check_size(),
+            Command::Report(ReportCommand::Create(report)) => report.check_size(),
+            Command::Report(ReportCommand::Delete(_))
+            | Command::Storage { .. }
+            | Command::ReportUsage { .. }
+            | Command::RaiseFence { .. }
+            | Command::ClaimName { .. }
+            | Command::OutboxDone(_)
+            | Command::TrimFeed { .. }
+            | Command::Webhook { .. }
+            | Command::Split { .. }
+            | Command::KeyBackup { .. } => Ok(()),
+        }
+    }
+
     /// Returns whether the command adds user data: accounts, groups, messages or files.
     ///
     /// All other commands free or end something, or are small and rare, so a node accepts them even

@@ -1,14 +1,138 @@
-//! Parses the JSON that clients send, in text frames and in request bodies.
+//! Parses JSON. All other modules call this one instead of `serde_json`'s parser.
+//!
+//! With the feature `raw_value`, which axum turns on, the `Deserialize` of [`Value`] gives the key
+//! `$serde_json::private::RawValue` a meaning: it parses that key's string as JSON, with a new depth
+//! limit. A small document can then overflow the stack. Here every key is an ordinary key, and a
+//! document has fewer than 128 levels.
+//!
+//! A field or an item that holds any JSON must be an [`AnyValue`]. `cargo xtask verify` enforces this
+//! for fields, and a debug assertion for collections.
 
+use std::any::{Any, TypeId, type_name};
 use std::collections::BTreeMap;
+use std::fmt;
 
-use serde_json::Value;
+use serde::de::{DeserializeOwned, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
+use serde_json::{Map, Value};
 
 /// The length of a `\uXXXX` escape.
 const ESCAPE_BYTES: usize = 6;
 
-/// Parses a JSON document, reading each unpaired UTF-16 surrogate escape as U+FFFD.
+/// A [`Value`] that is safe to deserialize from untrusted input.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
+pub struct AnyValue(pub Value);
+
+impl<'de> Deserialize<'de> for AnyValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(ValueVisitor).map(Self)
+    }
+}
+
+struct ValueVisitor;
+
+impl<'de> Visitor<'de> for ValueVisitor {
+    type Value = Value;
+
+    fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("a JSON value")
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let mut items = Vec::new();
+        while let Some(AnyValue(item)) = access.next_element()? {
+            items.push(item);
+        }
+        Ok(Value::Array(items))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
+        let mut fields = Map::new();
+        while let Some((key, AnyValue(value))) = access.next_entry()? {
+            fields.insert(key, value);
+        }
+        Ok(Value::Object(fields))
+    }
+}
+
+/// Parses a JSON document into `T`, which may be a [`Value`] but must not contain one.
+///
+/// # Errors
+/// If `bytes` is not valid JSON in UTF-8, is nested too deeply, or does not match `T`.
+pub fn from_slice<T: DeserializeOwned + 'static>(bytes: &[u8]) -> serde_json::Result<T> {
+    match is_value::<T>() {
+        true => from_value(serde_json::from_slice::<AnyValue>(bytes)?.0),
+        false => serde_json::from_slice(bytes),
+    }
+}
+
+/// Like [`from_slice`], for text.
+///
+/// # Errors
+/// As for [`from_slice`].
+pub fn from_str<T: DeserializeOwned + 'static>(text: &str) -> serde_json::Result<T> {
+    from_slice(text.as_bytes())
+}
+
+/// Like [`from_slice`], for a document that is already parsed.
+///
+/// # Errors
+/// If `value` does not match `T`.
+pub fn from_value<T: DeserializeOwned + 'static>(value: Value) -> serde_json::Result<T> {
+    if !is_value::<T>() {
+        return serde_json::from_value(value);
+    }
+    let value: Box<dyn Any> = Box::new(value);
+    Ok(*value.downcast().expect("`T` is `Value`"))
+}
+
+fn is_value<T: 'static>() -> bool {
+    let (is_value, name) = (TypeId::of::<T>() == TypeId::of::<Value>(), type_name::<T>());
+    debug_assert!(is_value || !name.contains(type_name::<Value>()), "use `AnyValue` in {name}");
+    is_value
+}
+
+/// Serializes the JSON document `text`. A serializer that writes text copies it unchanged.
+///
+/// # Errors
+/// If `text` is not valid JSON, or the serializer fails.
+pub fn serialize_raw<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    use serde::ser::Error as _;
+    // `json!` and `to_value` would parse a `RawValue` with the `Deserialize` of `Value`. `S::Ok` is
+    // not `'static`, so it has no `TypeId`.
+    if type_name::<S::Ok>() == type_name::<Value>() {
+        return from_str::<Value>(text).map_err(S::Error::custom)?.serialize(serializer);
+    }
+    serde_json::from_str::<&RawValue>(text).map_err(S::Error::custom)?.serialize(serializer)
+}
+
+/// Parses a client's JSON, reading each unpaired UTF-16 surrogate escape as U+FFFD.
 ///
 /// JavaScript writes such an escape for a string that was cut inside an emoji. It is valid JSON
 /// (RFC 8259, section 8.2), and a browser makes the same replacement when it encodes UTF-8.
@@ -18,8 +142,7 @@ const ESCAPE_BYTES: usize = 6;
 /// If `bytes` is not valid JSON in UTF-8.
 pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
     let bytes = strip_byte_order_mark(bytes);
-    serde_json::from_slice(bytes)
-        .or_else(|_| serde_json::from_slice(&replace_unpaired_surrogates(bytes)))
+    from_slice(bytes).or_else(|_| from_slice(&replace_unpaired_surrogates(bytes)))
 }
 
 /// Returns the text of the field `name` of a JSON object that [`parse`] accepts. Unlike a [`Value`],
@@ -28,6 +151,12 @@ pub fn raw_field(object: &[u8], name: &str) -> Option<String> {
     let object = replace_unpaired_surrogates(strip_byte_order_mark(object));
     let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&object).ok()?;
     fields.get(name).map(|value| value.get().to_owned())
+}
+
+/// Returns the text of each item of a JSON array, or nothing if `array` is not one.
+pub(crate) fn raw_items(array: &str) -> Vec<&str> {
+    let items: Vec<&RawValue> = serde_json::from_str(array).unwrap_or_default();
+    items.into_iter().map(RawValue::get).collect()
 }
 
 fn strip_byte_order_mark(bytes: &[u8]) -> &[u8] {
@@ -62,7 +191,24 @@ mod tests {
     use proptest::prelude::*;
     use serde_json::json;
 
-    use super::parse;
+    use super::*;
+
+    #[test]
+    fn reserved_keys_of_serde_json_are_ordinary_keys() {
+        for key in ["$serde_json::private::RawValue", "$serde_json::private::Number"] {
+            for value in [json!("1"), json!("["), json!([null, true, -1, 2, 0.5])] {
+                let expected = json!({ key: value });
+                for text in [expected.to_string(), expected.to_string().replace('$', "\\u0024")] {
+                    assert_eq!(parse(text.as_bytes()).expect("valid"), expected);
+                    let converted = serialize_raw(&text, serde_json::value::Serializer);
+                    assert_eq!(converted.expect("valid"), expected);
+                    assert_eq!(chat::CustomData::parse(&text).expect("valid").as_str(), text);
+                }
+                assert_eq!(from_value::<Value>(expected.clone()).expect("valid"), expected);
+                assert_eq!(from_value::<AnyValue>(expected.clone()).expect("valid").0, expected);
+            }
+        }
+    }
 
     #[test]
     fn only_unpaired_surrogates_are_replaced() {

@@ -38,8 +38,7 @@ async fn every_response_has_rate_limit_headers() {
     for (response, remaining) in responses.iter().zip([2, 1, 0]) {
         assert_eq!(response.status, 200);
         let policy = response.header("ratelimit-policy").expect("a RateLimit-Policy header");
-        let expected = "\"read-address\";q=1000000;w=1000000, \"read-user\";q=1000000;w=1000000, \
-                        \"read-device\";q=3;w=3";
+        let expected = "\"read-user\";q=1000000;w=1000000, \"read-device\";q=3;w=3";
         assert_eq!(policy, expected);
         let rate_limit = response.header("ratelimit").expect("a RateLimit header");
         assert!(

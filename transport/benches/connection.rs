@@ -95,6 +95,7 @@ fn serve() {
             browser_identity: BrowserIdentity::generate(0).unwrap(),
             limits: Limits::default(),
             proxies: Default::default(),
+            meters: None,
             background_runtime: None,
         };
         let stop = CancellationToken::new();

@@ -4,16 +4,19 @@
 //! A connection is counted from its first packet, before any cryptography is spent on it, until its
 //! last task ends. A full listener makes room by evicting an unauthenticated connection: the oldest
 //! of the address that has the most. Authentication protects a connection, but only a fixed number
-//! per account. An account's further connections are *surplus* and can still be evicted.
+//! per account. An account's further connections are *surplus* and can still be evicted, and beyond
+//! a cap they are refused.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr},
     sync::{Arc, OnceLock},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
+use proto::problem::{Problem, ProblemCode};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +24,8 @@ use tokio_util::sync::CancellationToken;
 const CLOSING_MAX: usize = 16;
 /// Connections of one account that are protected from eviction: three for each of its devices.
 const PROTECTED_PER_ACCOUNT_MAX: usize = 32;
+/// Connections of one account in all. Each has buffers outside the memory budget.
+const PER_ACCOUNT_MAX: usize = 128;
 /// New connections evict surplus ones until the unauthenticated exceed the cap divided by this.
 /// Otherwise new clients would evict each other while one account holds the rest.
 const UNAUTHENTICATED_FRACTION: usize = 8;
@@ -45,7 +50,8 @@ struct Table {
     next_id: u64,
     records: BTreeMap<u64, Record>,
     per_address: BTreeMap<IpAddr, usize>,
-    per_account: BTreeMap<String, usize>,
+    protected_per_account: BTreeMap<String, usize>,
+    surplus_per_account: BTreeMap<String, usize>,
     unauthenticated: EvictionQueue,
     surplus: EvictionQueue,
     /// Evicted connections whose tasks have not ended yet.
@@ -56,13 +62,15 @@ struct Table {
 struct Record {
     address: IpAddr,
     status: Status,
+    /// The connection is a proxy's, and may carry the requests of many accounts.
+    is_shared: bool,
     outcome: Arc<EvictionOutcome>,
 }
 
 #[derive(Debug)]
 enum Status {
     Unauthenticated,
-    Surplus,
+    Surplus { account: String },
     Protected { account: String },
 }
 
@@ -123,9 +131,12 @@ impl Table {
             Status::Unauthenticated => {
                 self.unauthenticated.set_membership(record.address, id, true)
             }
-            Status::Surplus => self.surplus.set_membership(record.address, id, true),
+            Status::Surplus { account } => {
+                self.surplus.set_membership(record.address, id, true);
+                *self.surplus_per_account.entry(account.clone()).or_default() += 1;
+            }
             Status::Protected { account } => {
-                *self.per_account.entry(account.clone()).or_default() += 1;
+                *self.protected_per_account.entry(account.clone()).or_default() += 1;
             }
         }
         self.records.insert(id, record);
@@ -138,8 +149,11 @@ impl Table {
             Status::Unauthenticated => {
                 self.unauthenticated.set_membership(record.address, id, false)
             }
-            Status::Surplus => self.surplus.set_membership(record.address, id, false),
-            Status::Protected { account } => decrement(&mut self.per_account, account),
+            Status::Surplus { account } => {
+                self.surplus.set_membership(record.address, id, false);
+                decrement(&mut self.surplus_per_account, account);
+            }
+            Status::Protected { account } => decrement(&mut self.protected_per_account, account),
         }
         Some(record)
     }
@@ -195,18 +209,19 @@ impl Admission {
         if !self.0.evict_if_full(&mut table, Some(address_bucket(address))) {
             return Err("address");
         }
-        self.register(&mut table, address)
+        self.register(&mut table, address, false)
     }
 
     /// As [`Admission::admit`] without the cap per address: a proxy connects for many clients.
     pub(crate) fn admit_proxy(&self, address: IpAddr) -> Result<ConnectionPermit, &'static str> {
-        self.register(&mut self.0.table.lock(), address)
+        self.register(&mut self.0.table.lock(), address, true)
     }
 
     fn register(
         &self,
         table: &mut Table,
         address: IpAddr,
+        is_shared: bool,
     ) -> Result<ConnectionPermit, &'static str> {
         if !self.0.evict_if_full(table, None) {
             return Err("total");
@@ -214,7 +229,7 @@ impl Admission {
         let (id, outcome) = (table.next_id, Arc::<EvictionOutcome>::default());
         table.next_id += 1;
         let (address, status) = (address_bucket(address), Status::Unauthenticated);
-        table.insert(id, Record { address, status, outcome: Arc::clone(&outcome) });
+        table.insert(id, Record { address, status, is_shared, outcome: Arc::clone(&outcome) });
         Ok(ConnectionPermit(Arc::new(PermitInner { id, outcome, shared: Arc::clone(&self.0) })))
     }
 
@@ -256,8 +271,17 @@ impl std::fmt::Debug for ConnectionPermit {
 impl ConnectionPermit {
     /// Records that the peer proved to be `account`, an opaque name. The connection is protected
     /// from eviction from now on, unless 32 others of that account already are.
-    pub fn authenticate(&self, account: &str) {
-        self.protect(account, PROTECTED_PER_ACCOUNT_MAX);
+    ///
+    /// # Errors
+    /// `rate_limited` if the account has 128 other connections. This one stays unauthenticated.
+    pub fn authenticate(&self, account: &str) -> Result<(), Problem> {
+        if self.protect(account, PROTECTED_PER_ACCOUNT_MAX) {
+            return Ok(());
+        }
+        let detail = format!(
+            "this account has {PER_ACCOUNT_MAX} connections to this node; close one of them"
+        );
+        Err(Problem::new(ProblemCode::RateLimited, detail).with_retry_after(Duration::from_secs(1)))
     }
 
     /// Like [`Self::authenticate`], for a peer that acts for many users: all of its connections are
@@ -266,21 +290,30 @@ impl ConnectionPermit {
         self.protect(account, usize::MAX);
     }
 
-    fn protect(&self, account: &str, protected_max: usize) {
+    /// Returns false if the account has room for neither a protected nor a surplus connection.
+    fn protect(&self, account: &str, protected_max: usize) -> bool {
         let PermitInner { id, outcome, shared } = &*self.0;
         if outcome.evicted.get().is_some() {
-            return;
+            return true;
         }
         let mut table = shared.table.lock();
-        let Some(mut record) = table.remove(*id) else { return };
-        if !matches!(record.status, Status::Protected { .. }) {
-            record.status = Status::Surplus;
-            if table.per_account.get(account).is_none_or(|n| *n < protected_max) {
-                record.status = Status::Protected { account: account.to_owned() };
-                outcome.decide(false);
-            }
+        let Some(mut record) = table.remove(*id) else { return true };
+        let count = |counts: &BTreeMap<String, usize>| counts.get(account).copied().unwrap_or(0);
+        let mut is_admitted = true;
+        if matches!(record.status, Status::Protected { .. }) {
+            // Another request of the connection came first.
+        } else if count(&table.protected_per_account) < protected_max {
+            record.status = Status::Protected { account: account.to_owned() };
+            outcome.decide(false);
+        } else if record.is_shared
+            || protected_max + count(&table.surplus_per_account) < PER_ACCOUNT_MAX
+        {
+            record.status = Status::Surplus { account: account.to_owned() };
+        } else {
+            is_admitted = false;
         }
         table.insert(*id, record);
+        is_admitted
     }
 
     /// Counts a proxy's connection under the address of the one client that it carries. False if
@@ -291,7 +324,7 @@ impl ConnectionPermit {
         let Some(mut record) = table.remove(*id) else { return false };
         let admitted = shared.evict_if_full(&mut table, Some(client));
         if admitted {
-            record.address = client;
+            (record.address, record.is_shared) = (client, false);
         }
         table.insert(*id, record);
         admitted
@@ -346,7 +379,7 @@ mod tests {
 
     fn sign_in(admission: &Admission, from: &str) -> ConnectionPermit {
         let permit = connect(admission, from);
-        permit.authenticate("alice");
+        permit.authenticate("alice").expect("below the cap");
         permit
     }
 
@@ -365,7 +398,7 @@ mod tests {
         assert!(admission.admit(address("10.0.0.3")).is_ok());
         drop(second);
         let table = admission.0.table.lock();
-        assert!(table.per_address.is_empty() && table.per_account.is_empty());
+        assert!(table.per_address.is_empty() && table.protected_per_account.is_empty());
         assert!(table.unauthenticated.ranking.is_empty());
     }
 
@@ -404,6 +437,20 @@ mod tests {
     }
 
     #[test]
+    fn connections_of_an_account_are_capped_except_those_of_a_proxy() {
+        let admission = Admission::new(1000, 1000, || {});
+        let mut permits: Vec<_> =
+            (0..PER_ACCOUNT_MAX).map(|_| sign_in(&admission, "10.0.0.1")).collect();
+        let extra = connect(&admission, "10.0.0.2");
+        assert!(extra.authenticate("alice").is_err());
+        assert!(permits.iter().all(|permit| permit.authenticate("alice").is_ok()));
+        permits.pop();
+        assert!(extra.authenticate("alice").is_ok());
+        let proxy = admission.admit_proxy(address("10.0.0.3")).expect("capacity is available");
+        assert!(proxy.authenticate("alice").is_ok());
+    }
+
+    #[test]
     fn listener_waits_for_evicted_connections_to_close() {
         let admission = Admission::new(1, 1, || {});
         let mut open: Vec<_> = (0..=CLOSING_MAX).map(|_| connect(&admission, "10.0.0.1")).collect();
@@ -417,7 +464,7 @@ mod tests {
         let admission = Admission::new(9, 1, || {});
         let [first, second] = [(); 2].map(|()| {
             let permit = admission.admit_proxy(address("10.0.0.1")).expect("no cap per address");
-            permit.authenticate("alice");
+            permit.authenticate("alice").expect("below the cap");
             permit
         });
         assert!(first.reassign(address("192.0.2.1")));

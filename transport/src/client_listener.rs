@@ -10,10 +10,12 @@
 //! requests to the caller unchanged.
 
 mod handshake_limiter;
+mod meter;
 mod proxy;
 mod request_id;
 mod requests;
 mod responses;
+mod small_server;
 mod tcp;
 mod timeouts;
 mod udp;
@@ -40,10 +42,12 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::handshake_limiter::HandshakeLimiter;
+pub use self::meter::{ConnectionMeter, ConnectionMeters};
 pub use self::proxy::{InvalidRange, TrustedProxies};
 pub use self::request_id::with_request_id;
-pub use self::requests::REQUEST_BODY_BYTES_MAX;
+pub use self::requests::{ANONYMOUS_BODY_BYTES_MAX, REQUEST_BODY_BYTES_MAX};
 pub use self::responses::BODY_CHUNK_BYTES_MAX;
+pub use self::small_server::serve_small_requests;
 pub(crate) use self::udp::{bind as quic_socket, transport_config as quic_transport};
 pub use crate::admission::address_bucket;
 use crate::{
@@ -73,6 +77,8 @@ pub struct Config {
     pub limits: Limits,
     /// The proxies that may name a client's address.
     pub proxies: TrustedProxies,
+    /// Measures and paces HTTP connections.
+    pub meters: Option<Arc<dyn ConnectionMeters>>,
     /// The runtime for TLS handshakes and for HTTP/1.1 connections until they upgrade to WebSocket.
     /// Defaults to the runtime that calls [`serve`]. HTTP/2 connections move to that calling
     /// runtime after the handshake, because their streams may carry WebSockets.
@@ -95,10 +101,11 @@ pub struct Limits {
     pub handshake_burst: u32,
     /// Maximum bytes buffered for all connections together, beyond about 64 KiB each: partial
     /// frames, unanswered requests, and frames and responses that the client has not read yet.
-    /// Responses to requests that change state may exceed this and the per-address limit by 25 %.
+    /// Responses to requests that change state may exceed this and the limit per client by 25 %.
     pub buffered_bytes_max: usize,
-    /// Maximum bytes buffered for the connections of one address.
-    pub buffered_bytes_per_address_max: usize,
+    /// Maximum bytes buffered for one account, or for the clients at one address that have not
+    /// authenticated.
+    pub buffered_bytes_per_client_max: usize,
     /// Time allowed from the first packet to the end of the TLS or QUIC handshake.
     pub handshake_timeout: Duration,
     /// Time allowed for the headers of a subsequent HTTP/1.1 request, on top of the idle time.
@@ -131,7 +138,7 @@ impl Default for Limits {
             handshakes_per_second: 200,
             handshake_burst: 10_000,
             buffered_bytes_max: 1 << 30,
-            buffered_bytes_per_address_max: 256 << 20,
+            buffered_bytes_per_client_max: 64 << 20,
             handshake_timeout: Duration::from_secs(5),
             header_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(15),
@@ -197,8 +204,10 @@ impl ClientListener {
 /// Starts serving clients until `stop` is cancelled.
 ///
 /// `router` handles REST requests and must not have a `/chat` route, which is added here. Request
-/// extensions hold the [`ConnectionPermit`] and the client's address as
-/// `axum::extract::ConnectInfo<SocketAddr>`.
+/// extensions hold the [`ConnectionPermit`], the client's address as
+/// `axum::extract::ConnectInfo<SocketAddr>`, and the request's [`ClientMemory`](crate::ClientMemory).
+/// The router must charge to that what it keeps of the body, and refuse a request that is not
+/// within the budget once it knows the account.
 ///
 /// # Errors
 /// See [`Error`]. No socket is left open.
@@ -237,10 +246,11 @@ pub async fn serve(
         ),
         memory_budget: MemoryBudget::new(
             config.limits.buffered_bytes_max,
-            config.limits.buffered_bytes_per_address_max,
+            config.limits.buffered_bytes_per_client_max,
         ),
         limits: config.limits,
         proxies: config.proxies,
+        meters: config.meters,
         background_runtime: config.background_runtime.unwrap_or_else(|| connection_runtime.clone()),
         connection_runtime,
         on_connection,
@@ -285,6 +295,7 @@ async fn bind(
 pub(crate) struct ListenerState {
     limits: Limits,
     proxies: TrustedProxies,
+    meters: Option<Arc<dyn ConnectionMeters>>,
     /// Runs framed connections and HTTP/2.
     connection_runtime: runtime::Handle,
     /// Runs TLS handshakes and HTTP/1.1 requests.

@@ -288,6 +288,10 @@ pub struct FramedConnection {
     /// On a server, the connection's admission permit. Call its `authenticate`, or the connection
     /// stays a candidate for eviction.
     pub permit: Option<ConnectionPermit>,
+    /// The memory of the connection's buffers. A server moves it to the client's account.
+    pub memory: crate::ClientMemory,
+    /// The meter of the HTTP/2 connection that carries this one, if any.
+    pub http_meter: Option<std::sync::Arc<dyn crate::client_listener::ConnectionMeter>>,
 }
 
 /// The receiving half of a [`FramedConnection`].

@@ -11,7 +11,6 @@
 //! TLS stack, a QUIC stack or an HTTP server.
 
 mod admission;
-mod bounded_listener;
 pub mod ca;
 pub mod client_listener;
 pub mod connection;
@@ -32,7 +31,6 @@ pub mod tls;
 pub mod web_transport_cert;
 
 pub use admission::ConnectionPermit;
-pub use bounded_listener::{BoundedListener, EvictableStream};
 pub use client_listener::ConnectionHandler;
 pub use connection::{
     CloseReason, Encoding, FrameReader, FrameWriter, FramedConnection, TransportError,
@@ -41,6 +39,7 @@ pub use connection::{
 pub use dial::DialError;
 pub use error::{Certainty, Retry};
 pub use expiry::expires_at_ms;
+pub use memory_budget::{ClientMemory, MemoryReservation};
 pub use public_certificates::PublicCertificates;
 pub use tls::{ClientTls, ServerIdentity, TlsError};
 pub use web_transport_cert::BrowserIdentity;

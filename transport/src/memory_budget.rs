@@ -1,8 +1,10 @@
-//! A memory budget for connection buffers: partial frames, unanswered requests, and frames and
+//! The memory budget of the client listener: partial frames, unanswered requests, and frames and
 //! responses that the client has not read yet.
 //!
-//! Each connection has a small uncounted allowance. Anything beyond it is charged against a
-//! per-address and a total limit, so a client cannot exhaust memory by opening many connections.
+//! Each request and each framed connection has a [`ClientMemory`], which is charged to the client's
+//! address until the client has authenticated, and then to its account. Every address and account
+//! has a share of the budget, so clients without a credential cannot crowd out the signed-in users
+//! at the same address.
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -10,76 +12,184 @@ use parking_lot::Mutex;
 
 use crate::admission::address_bucket;
 
-/// Bytes per reservation that are not charged. Most frames and responses are smaller.
-pub(crate) const UNCOUNTED_BYTES: usize = 64 << 10;
+/// What one buffer of a connection, or its only request, may always hold. The caps on connections
+/// bound the sum. Most frames and responses are smaller.
+pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
 /// The headroom above each limit is the limit divided by this.
 const HEADROOM_DIVISOR: usize = 4;
+/// All addresses together, and each backend, may hold the budget divided by this.
+const LARGE_SHARE_DIVISOR: usize = 4;
+
+/// Whose share is charged.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Owner {
+    Address(IpAddr),
+    Account(String),
+    Backend(String),
+}
 
 #[derive(Debug, Default)]
 struct BudgetUsage {
     total: usize,
-    per_address: BTreeMap<IpAddr, usize>,
+    /// The sum over all addresses.
+    anonymous: usize,
+    per_owner: BTreeMap<Owner, usize>,
+}
+
+impl BudgetUsage {
+    /// Replaces a charge of `before` bytes to `owner` with one of `after` bytes.
+    fn replace(&mut self, owner: &Owner, before: usize, after: usize) {
+        self.total = self.total - before + after;
+        if matches!(owner, Owner::Address(_)) {
+            self.anonymous = self.anonymous - before + after;
+        }
+        match self.per_owner.get(owner).unwrap_or(&0) - before + after {
+            0 => self.per_owner.remove(owner),
+            bytes => self.per_owner.insert(owner.clone(), bytes),
+        };
+    }
 }
 
 /// The memory budget of one listener. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct MemoryBudget {
     total_max: usize,
-    per_address_max: usize,
+    share_max: usize,
     usage: Arc<Mutex<BudgetUsage>>,
 }
 
-/// A share of a [`MemoryBudget`], released on drop. The default, used by clients, has no budget and
-/// never fails.
-#[derive(Debug, Default)]
-pub(crate) struct MemoryReservation {
-    owner: Option<(MemoryBudget, IpAddr)>,
-    bytes: usize,
-    may_use_headroom: bool,
+impl MemoryBudget {
+    /// Creates a budget of `total_max` bytes, of which an address or an account gets `share_max`.
+    pub(crate) fn new(total_max: usize, share_max: usize) -> Self {
+        Self { total_max, share_max, usage: Arc::default() }
+    }
+
+    /// Starts counting the memory of a request or connection from `address`. Its first
+    /// `guaranteed_bytes` are charged, but never refused.
+    pub(crate) fn track(&self, address: IpAddr, guaranteed_bytes: usize) -> ClientMemory {
+        let owner = Owner::Address(address_bucket(address));
+        let charge = Charge { budget: self.clone(), owner, bytes: 0, guaranteed_bytes };
+        ClientMemory(Some(Arc::new(Mutex::new(charge))))
+    }
 }
 
-impl MemoryBudget {
-    pub(crate) fn new(total_max: usize, per_address_max: usize) -> Self {
-        Self { total_max, per_address_max, usage: Arc::default() }
+/// The sum of the reservations of one [`ClientMemory`].
+#[derive(Debug)]
+struct Charge {
+    budget: MemoryBudget,
+    owner: Owner,
+    bytes: usize,
+    guaranteed_bytes: usize,
+}
+
+impl Charge {
+    /// Returns whether this charge may grow by `more` bytes.
+    fn has_room(&self, usage: &BudgetUsage, more: usize, with_headroom: bool) -> bool {
+        let MemoryBudget { total_max, share_max, .. } = self.budget;
+        let headroom = |max: usize| if with_headroom { max / HEADROOM_DIVISOR } else { 0 };
+        let fits = |used: usize, max: usize| used + more <= max.saturating_add(headroom(max));
+        let own = usage.per_owner.get(&self.owner).copied().unwrap_or(0);
+        let large_share = total_max / LARGE_SHARE_DIVISOR;
+        let fits_share = match self.owner {
+            Owner::Address(_) => fits(own, share_max) && fits(usage.anonymous, large_share),
+            Owner::Account(_) => fits(own, share_max),
+            Owner::Backend(_) => fits(own, large_share),
+        };
+        self.bytes + more <= self.guaranteed_bytes || fits_share && fits(usage.total, total_max)
+    }
+}
+
+/// The memory of one HTTP request or framed connection. Clones share it. The default, used by
+/// clients, has no budget and refuses nothing.
+#[derive(Debug, Clone, Default)]
+pub struct ClientMemory(Option<Arc<Mutex<Charge>>>);
+
+impl ClientMemory {
+    /// Moves all present and future reservations to the share of `account`, an opaque name.
+    pub fn charge_to_account(&self, account: &str) {
+        self.set_owner(Owner::Account(account.to_owned()));
     }
 
-    /// Returns an empty reservation charged to `address`.
-    pub(crate) fn reservation_for(&self, address: IpAddr) -> MemoryReservation {
-        let owner = Some((self.clone(), address_bucket(address)));
-        MemoryReservation { owner, bytes: 0, may_use_headroom: false }
+    /// Like [`Self::charge_to_account`], with the larger share of a client that acts for many users.
+    pub fn charge_to_backend(&self, account: &str) {
+        self.set_owner(Owner::Backend(account.to_owned()));
     }
+
+    fn set_owner(&self, owner: Owner) {
+        let Some(charge) = &self.0 else { return };
+        let charge = &mut *charge.lock();
+        let mut usage = charge.budget.usage.lock();
+        usage.replace(&charge.owner, charge.bytes, 0);
+        usage.replace(&owner, 0, charge.bytes);
+        charge.owner = owner;
+    }
+
+    /// Returns false if this request or connection should be refused, because its address or
+    /// account holds more than its share, or the whole budget is used.
+    #[must_use]
+    pub fn is_within_budget(&self) -> bool {
+        self.0.as_ref().is_none_or(|charge| {
+            let charge = charge.lock();
+            charge.has_room(&charge.budget.usage.lock(), 0, false)
+        })
+    }
+
+    /// Returns an empty reservation.
+    #[must_use]
+    pub fn reservation(&self) -> MemoryReservation {
+        MemoryReservation { memory: self.clone(), bytes: 0, uncounted_bytes: 0 }
+    }
+
+    /// Returns an empty reservation for a connection's buffer. Only what exceeds
+    /// [`ALLOWANCE_BYTES`] is charged, so that an ordinary frame takes no lock.
+    pub(crate) fn buffer_reservation(&self) -> MemoryReservation {
+        MemoryReservation { memory: self.clone(), bytes: 0, uncounted_bytes: ALLOWANCE_BYTES }
+    }
+
+    /// Reserves `bytes` that are already allocated, even if that exceeds the budget.
+    pub(crate) fn force_reserve(&self, bytes: usize) -> MemoryReservation {
+        let mut reservation = self.reservation();
+        reservation.resize_if(bytes, |_, _, _| true);
+        reservation
+    }
+}
+
+/// A number of bytes that are charged to a [`ClientMemory`] until this is dropped.
+#[derive(Debug, Default)]
+pub struct MemoryReservation {
+    memory: ClientMemory,
+    bytes: usize,
+    uncounted_bytes: usize,
 }
 
 impl MemoryReservation {
-    /// Lets this reservation exceed each limit by a quarter. Other reservations cannot take that
-    /// headroom, so it stays available for the results of work that cannot be undone.
-    pub(crate) fn allow_headroom(&mut self) {
-        self.may_use_headroom = true;
+    /// Resizes the reservation to `bytes`. Returns false and changes nothing if that would exceed a
+    /// limit. Shrinking always succeeds.
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
+        self.resize_if(bytes, |charge, usage, more| charge.has_room(usage, more, false))
     }
 
-    /// Resizes the reservation to `bytes`. Returns false and changes nothing if that would exceed a
-    /// limit.
-    pub(crate) fn try_resize(&mut self, bytes: usize) -> bool {
-        let (before, wanted) = (self.bytes, bytes.saturating_sub(UNCOUNTED_BYTES));
-        let Some((budget, address)) = self.owner.as_ref().filter(|_| wanted != before) else {
-            return true;
-        };
-        let mut usage = budget.usage.lock();
-        let per_address = usage.per_address.get(address).copied().unwrap_or(0) - before + wanted;
-        let total = usage.total - before + wanted;
-        let headroom = |max: usize| if self.may_use_headroom { max / HEADROOM_DIVISOR } else { 0 };
-        let fits = |used: usize, max: usize| used <= max.saturating_add(headroom(max));
-        let fits_both = fits(total, budget.total_max) && fits(per_address, budget.per_address_max);
-        if wanted > before && !fits_both {
+    /// Like [`Self::try_resize`], but may exceed each limit by a quarter. That headroom is kept for
+    /// the results of work that cannot be undone.
+    pub(crate) fn try_resize_with_headroom(&mut self, bytes: usize) -> bool {
+        self.resize_if(bytes, |charge, usage, more| charge.has_room(usage, more, true))
+    }
+
+    fn resize_if(
+        &mut self,
+        bytes: usize,
+        may_grow: fn(&Charge, &BudgetUsage, usize) -> bool,
+    ) -> bool {
+        let (before, after) = (self.bytes, bytes.saturating_sub(self.uncounted_bytes));
+        let Some(charge) = self.memory.0.as_ref().filter(|_| after != before) else { return true };
+        let charge = &mut *charge.lock();
+        let mut usage = charge.budget.usage.lock();
+        if after > before && !may_grow(charge, &usage, after - before) {
             return false;
         }
-        usage.total = total;
-        if per_address == 0 {
-            usage.per_address.remove(address);
-        } else {
-            usage.per_address.insert(*address, per_address);
-        }
-        self.bytes = wanted;
+        usage.replace(&charge.owner, before, after);
+        charge.bytes = charge.bytes - before + after;
+        self.bytes = after;
         true
     }
 }
@@ -94,40 +204,63 @@ impl Drop for MemoryReservation {
 mod tests {
     use super::*;
 
-    #[test]
-    fn budget_enforces_both_limits_and_reuses_released_memory() {
-        let address = |last| IpAddr::from([10, 0, 0, last]);
-        let budget = MemoryBudget::new(3 * UNCOUNTED_BYTES, 2 * UNCOUNTED_BYTES);
-        let (mut first, mut second) =
-            (budget.reservation_for(address(1)), budget.reservation_for(address(1)));
-        assert!(first.try_resize(3 * UNCOUNTED_BYTES), "the allowance is not charged");
-        assert!(second.try_resize(UNCOUNTED_BYTES), "a small buffer is not charged");
-        assert!(!second.try_resize(UNCOUNTED_BYTES + 1), "the per-address limit is reached");
-        let (mut other, mut third) =
-            (budget.reservation_for(address(2)), budget.reservation_for(address(3)));
-        assert!(other.try_resize(2 * UNCOUNTED_BYTES));
-        assert!(!third.try_resize(UNCOUNTED_BYTES + 1), "the total limit is reached");
-        assert!(first.try_resize(2 * UNCOUNTED_BYTES) && second.try_resize(2 * UNCOUNTED_BYTES));
-        drop((first, second, other));
-        assert!(third.try_resize(3 * UNCOUNTED_BYTES));
-        drop(third);
-        let usage = budget.usage.lock();
-        assert!(usage.per_address.is_empty() && usage.total == 0);
+    fn anonymous(budget: &MemoryBudget, host: u8) -> ClientMemory {
+        budget.track(IpAddr::from([10, 0, 0, host]), 0)
+    }
+
+    fn reserve(memory: &ClientMemory, bytes: usize) -> Option<MemoryReservation> {
+        let mut reservation = memory.reservation();
+        reservation.try_resize(bytes).then_some(reservation)
     }
 
     #[test]
-    fn headroom_is_a_quarter_of_each_limit_and_needs_permission() {
-        let (address, limit) = (IpAddr::from([10, 0, 0, 1]), 400);
-        for budget in [MemoryBudget::new(limit, usize::MAX), MemoryBudget::new(usize::MAX, limit)] {
-            let (mut first, mut second) =
-                (budget.reservation_for(address), budget.reservation_for(address));
-            assert!(first.try_resize(UNCOUNTED_BYTES + limit));
-            assert!(!second.try_resize(UNCOUNTED_BYTES + 1));
-            second.allow_headroom();
-            assert!(second.try_resize(UNCOUNTED_BYTES + 100));
-            assert!(!second.try_resize(UNCOUNTED_BYTES + 101));
-            drop((first, second));
-            assert_eq!(budget.usage.lock().total, 0);
+    fn anonymous_clients_leave_most_of_the_budget_to_accounts() {
+        let budget = MemoryBudget::new(800, 100);
+        let first = reserve(&anonymous(&budget, 1), 100).expect("within the share");
+        assert!(reserve(&anonymous(&budget, 1), 1).is_none(), "the address has its share");
+        let second = reserve(&anonymous(&budget, 2), 100).expect("another address");
+        assert!(reserve(&anonymous(&budget, 3), 1).is_none(), "addresses have a quarter in all");
+        let sign_in = |number: usize| {
+            let memory = anonymous(&budget, 1);
+            memory.charge_to_account(&format!("user-{number}"));
+            assert!(reserve(&memory, 101).is_none());
+            reserve(&memory, 100)
+        };
+        let accounts: Vec<_> = (0..).map_while(sign_in).collect();
+        assert_eq!(accounts.len(), 6, "then the whole budget is used");
+        drop((first, second, accounts));
+        let usage = budget.usage.lock();
+        assert!(usage.per_owner.is_empty() && usage.total == 0 && usage.anonymous == 0);
+    }
+
+    #[test]
+    fn authentication_moves_what_is_already_reserved() {
+        let budget = MemoryBudget::new(800, 100);
+        let (flood, request) = (anonymous(&budget, 1), anonymous(&budget, 1));
+        let _held = [flood.force_reserve(100), request.force_reserve(10)];
+        assert!(!request.is_within_budget());
+        request.charge_to_account("alice");
+        assert!(request.is_within_budget() && flood.is_within_budget());
+    }
+
+    #[test]
+    fn allowances_are_available_when_the_share_is_used() {
+        let budget = MemoryBudget::new(800, 100);
+        let _flood = anonymous(&budget, 1).force_reserve(100);
+        let mut buffer = anonymous(&budget, 1).buffer_reservation();
+        assert!(buffer.try_resize(ALLOWANCE_BYTES) && !buffer.try_resize(ALLOWANCE_BYTES + 1));
+        let request = budget.track(IpAddr::from([10, 0, 0, 1]), 10);
+        assert!(reserve(&request, 10).is_some() && reserve(&request, 11).is_none());
+    }
+
+    #[test]
+    fn headroom_is_a_quarter_of_each_limit() {
+        for budget in [MemoryBudget::new(400, usize::MAX), MemoryBudget::new(usize::MAX, 400)] {
+            let memory = anonymous(&budget, 1);
+            memory.charge_to_account("alice");
+            let (_first, mut second) = (memory.force_reserve(400), memory.reservation());
+            assert!(!second.try_resize(1));
+            assert!(second.try_resize_with_headroom(100) && !second.try_resize_with_headroom(101));
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Source checks that clippy does not offer: module comments, ignored tests and the purity of
-//! deterministic crates.
+//! Source checks that clippy does not offer: module comments, ignored tests, JSON parsing and the
+//! purity of deterministic crates.
 
+mod json;
 mod purity;
 
 use crate::finding::Finding;
@@ -15,6 +16,7 @@ fn check_source(source: &SourceFile) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(check_module_comment(source));
     findings.extend(check_ignored_tests(source));
+    findings.extend(json::check(source));
     findings.extend(purity::check(source));
     findings
 }

@@ -71,6 +71,8 @@ pub struct CreateJoinTokenRequest {
 pub struct JoinTokenResponse {
     /// The value for `synod start --join`; null in a dry run.
     pub token: Option<String>,
+    /// The id by which it is listed and revoked; null in a dry run.
+    pub id: Option<String>,
     /// How many nodes may join with the token.
     pub uses: u32,
     /// The expiry time, in Unix milliseconds.
@@ -107,8 +109,34 @@ pub struct ClaimResponse {
 pub struct ClaimSecret {
     /// The value for `synod operator claim`.
     pub secret: String,
+    /// The id by which it is listed and revoked.
+    pub id: String,
     /// The expiry time, in Unix milliseconds.
     pub expires_at_ms: u64,
+}
+
+/// A claim or a join token that can still be used, without its secret.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct AdmissionSecret {
+    /// The id by which it is revoked.
+    pub id: String,
+    /// The operator who created it; null if it was created on a node's host, as by `synod init`.
+    pub created_by: Option<String>,
+    /// How many more times it can be used.
+    pub uses: u32,
+    /// The expiry time, in Unix milliseconds.
+    pub expires_at_ms: u64,
+}
+
+/// The secrets with which an operator or a node can be added.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/admission-secrets/v1", rename_all = "camelCase")]
+pub struct AdmissionSecretList {
+    /// The operator claims, oldest first.
+    pub claims: Vec<AdmissionSecret>,
+    /// The join tokens, oldest first.
+    pub join_tokens: Vec<AdmissionSecret>,
 }
 
 /// The query string of a request that has no body.

@@ -36,6 +36,8 @@ pub struct ApiKeyInfo {
     pub scopes: Vec<String>,
     /// The creation time, in Unix milliseconds.
     pub created_at_ms: u64,
+    /// The operator who created it, and who may have been removed since.
+    pub created_by: Option<String>,
 }
 
 /// The cluster's API keys.

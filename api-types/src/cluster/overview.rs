@@ -29,6 +29,9 @@ pub struct ClusterOverview {
     pub shards: Vec<ShardPlacement>,
     /// The names of the operators.
     pub operators: Vec<String>,
+    /// For each operator whom another one invited, the name of that other one.
+    #[serde(default)]
+    pub invited_by: BTreeMap<String, String>,
     /// The number of join tokens that have not been used up.
     pub open_join_tokens: usize,
     /// The request fields, as `endpoint.field`, that this node supports and older releases silently
@@ -47,6 +50,8 @@ pub enum Policy {
     Contacts,
     /// Only an API key.
     Backend,
+    /// Nobody; only for `start_encryption`.
+    Nobody,
 }
 
 impl From<cluster_config::Policy> for Policy {
@@ -55,6 +60,7 @@ impl From<cluster_config::Policy> for Policy {
             cluster_config::Policy::Anyone => Self::Anyone,
             cluster_config::Policy::Contacts => Self::Contacts,
             cluster_config::Policy::Backend => Self::Backend,
+            cluster_config::Policy::Nobody => Self::Nobody,
         }
     }
 }
@@ -65,6 +71,7 @@ impl From<Policy> for cluster_config::Policy {
             Policy::Anyone => Self::Anyone,
             Policy::Contacts => Self::Contacts,
             Policy::Backend => Self::Backend,
+            Policy::Nobody => Self::Nobody,
         }
     }
 }
@@ -91,6 +98,8 @@ pub struct ClusterSettings {
     pub create_group: Policy,
     /// Who may set a conversation's retention period: `anyone` or `backend`.
     pub set_retention: Policy,
+    /// Who may turn on end-to-end encryption in a conversation: `anyone` or `nobody`.
+    pub start_encryption: Policy,
     /// Whether users may find each other by a prefix of an id or a name.
     pub user_search: bool,
     /// The age at which every message is erased; 0 for never.
@@ -154,6 +163,10 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub set_retention: Option<Policy>,
+    /// Who may turn on end-to-end encryption in a conversation: `anyone` or `nobody`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub start_encryption: Option<Policy>,
     /// Whether users may find each other by a prefix of an id or a name.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -191,7 +204,8 @@ pub struct ChangeSettingsRequest {
     /// Further settings by name, for a client that leaves validation to the node. The node rejects
     /// names that it does not know.
     #[serde(flatten)]
-    pub by_name: BTreeMap<String, serde_json::Value>,
+    #[schema(value_type = BTreeMap<String, Value>)]
+    pub by_name: BTreeMap<String, proto::json::AnyValue>,
 }
 
 /// The settings after a change.

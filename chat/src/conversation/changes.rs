@@ -10,7 +10,7 @@
 //! 5. Only the sender may edit, and a system message only from their backend device. The sender and
 //!    a group's admins and owners may delete. Any member who can see the message may react.
 //!    In a channel, a sender who may no longer post may not edit either.
-//! 6. Size and count limits are enforced.
+//! 6. The numbers of edits and reactions are limited.
 //! 7. In an encrypted conversation, plaintext edits and reactions are refused and handshakes cannot
 //!    be deleted.
 
@@ -26,7 +26,7 @@ use crate::change::{
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
 use crate::id::{DeviceId, UserId};
-use crate::limits::{EDITS_MAX, REACTION_BYTES_MAX, REACTIONS_MAX, TEXT_BYTES_MAX};
+use crate::limits::{EDITS_MAX, REACTIONS_MAX};
 use crate::message::{Body, Message};
 use crate::number::Timestamp;
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
@@ -165,18 +165,12 @@ fn check_op(
         {
             Err(Refusal::NotAllowed)
         }
-        MessageOp::Edit(text) if text.len() > TEXT_BYTES_MAX => {
-            Err(Refusal::TooLarge { limit: TEXT_BYTES_MAX as u64 })
-        }
         MessageOp::Edit(_) if overlay.edits.len() >= EDITS_MAX => {
             Err(Refusal::TooManyEdits { limit: EDITS_MAX as u64 })
         }
         MessageOp::Edit(_) => conversation.check_may_post(&command.by),
         MessageOp::Delete if own || may_delete(conversation, &command.by) => Ok(()),
         MessageOp::Delete => Err(Refusal::NotAllowed),
-        MessageOp::React(reaction) if reaction.len() > REACTION_BYTES_MAX => {
-            Err(Refusal::TooLarge { limit: REACTION_BYTES_MAX as u64 })
-        }
         MessageOp::React(reaction) => {
             let is_new = !reaction.is_empty() && !overlay.reactions.contains_key(&command.by);
             match is_new && overlay.reactions.len() >= REACTIONS_MAX {

@@ -320,9 +320,6 @@ pub(super) fn purge_members(
     if !conversation.head.is_channel() || !conversation.head.deleted {
         return refused(Refusal::NotAllowed);
     }
-    if members.len() > CHANNEL_BATCH_MAX {
-        return refused(Refusal::TooManyMembers { limit: CHANNEL_BATCH_MAX as u64 });
-    }
     members.retain(|user| prefetched.channel_members.contains_key(user));
     channel_head(&mut conversation.head).member_count -= members.len() as u64;
     let mut applied = outcome_only(Outcome::Accepted(head_info(&conversation.head)));

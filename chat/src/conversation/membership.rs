@@ -20,7 +20,7 @@ use crate::change::{Change, ChangeKind, ChangeWriteSet};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, LinkTarget, MemberDeparture, OutboxOp, WriteSet};
 use crate::id::{GroupId, UserId};
-use crate::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX, NAME_BYTES_MAX};
+use crate::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{Outcome, Refusal};
 use crate::slot::ConversationId;
@@ -50,9 +50,6 @@ pub(super) fn create_group(
     if state.is_some() || prefetched.name_taken {
         return refused(Refusal::NameTaken);
     }
-    if new.name.len() > NAME_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
-    }
     let member = |role| Member {
         role,
         joined_at: Seq(0),
@@ -62,12 +59,6 @@ pub(super) fn create_group(
     let members = new.members.iter().map(|user| (user.clone(), member(Role::Member)));
     let mut members: BTreeMap<_, _> = members.collect();
     members.insert(new.owner.clone(), member(Role::Owner));
-    if new.channel && members.len() - 1 > CHANNEL_BATCH_MAX {
-        return refused(Refusal::TooManyMembers { limit: CHANNEL_BATCH_MAX as u64 });
-    }
-    if members.len() > MEMBERS_MAX {
-        return refused(Refusal::TooManyMembers { limit: MEMBERS_MAX as u64 });
-    }
     let (group, name) = (new.group.clone(), new.name.to_owned());
     let kind = ConversationKind::Group { group, name, history: new.history };
     let (member_count, membership_epoch) = (members.len() as u64, ChannelHead::FIRST_EPOCH);
@@ -256,9 +247,6 @@ pub(super) fn update(
 ) -> ApplyResult {
     if let Err(refusal) = authorize(conversation, by, Role::Admin) {
         return refused(refusal);
-    }
-    if name.as_ref().is_some_and(|name| name.len() > NAME_BYTES_MAX) {
-        return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
     }
     let ConversationKind::Group { name: current, .. } = &mut conversation.head.kind else {
         unreachable!("authorize only passes for groups")

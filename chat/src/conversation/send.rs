@@ -11,7 +11,7 @@
 //!    ordinary members.
 //! 3. A reused sender order is a conflict, and one that leaves a gap is refused as out of order.
 //! 4. A reused message id is a conflict.
-//! 5. A message that is too large, or refers to a message that does not exist, is refused.
+//! 5. A message that refers to a message that does not exist is refused.
 //!    The sender need not be able to see it: only its seq is stored, which reveals nothing.
 //! 6. An unencrypted conversation refuses encrypted messages. An encrypted one refuses plaintext
 //!    and stale epochs (see the `encryption` module).
@@ -34,10 +34,6 @@ use crate::command::{PrefetchedRows, SendDedupRecord, SendMessage};
 use crate::event::{ApplyResult, Event, LinkTarget, OutboxOp, WriteSet};
 use crate::fingerprint::Fingerprint;
 use crate::id::UserId;
-use crate::limits::{
-    ATTACHMENTS_MAX, CLIENT_TIMESTAMP_BYTES_MAX, HANDSHAKE_BYTES_MAX, MENTIONS_MAX, TEXT_BYTES_MAX,
-    URI_BYTES_MAX,
-};
 use crate::message::{Body, Message};
 use crate::number::{ChangeNumber, Order, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
@@ -110,7 +106,6 @@ fn check_send(
     if prefetched.prior_send.is_some() {
         return Err(Outcome::Conflict(Conflict::MessageIdUsed));
     }
-    check_size(&command.body).map_err(Outcome::Refused)?;
     let exists = |seq| (Seq(1)..=conversation.head.last_seq).contains(&seq);
     if !referenced_seqs(&command.body).all(exists) {
         return Err(Outcome::Refused(Refusal::NoSuchMessage));
@@ -155,26 +150,6 @@ fn referenced_seqs(body: &Body) -> impl Iterator<Item = Seq> {
     body.reply_to.into_iter().chain(body.thread)
 }
 
-fn check_size(body: &Body) -> Result<(), Refusal> {
-    let check_len = |bytes: usize, limit: usize| match bytes {
-        bytes if bytes > limit => Err(Refusal::TooLarge { limit: limit as u64 }),
-        _ => Ok(()),
-    };
-    check_len(body.text.len(), TEXT_BYTES_MAX)?;
-    if let Some(payload) = &body.encrypted {
-        let limit = payload.handshake().map_or(TEXT_BYTES_MAX, |_| HANDSHAKE_BYTES_MAX);
-        check_len(payload.byte_len(), limit)?;
-    }
-    check_len(body.client_timestamp.len(), CLIENT_TIMESTAMP_BYTES_MAX)?;
-    if body.attachment_uris.len() > ATTACHMENTS_MAX {
-        return Err(Refusal::TooManyAttachments { limit: ATTACHMENTS_MAX as u64 });
-    }
-    if body.mentions.len() > MENTIONS_MAX {
-        return Err(Refusal::TooManyMentions { limit: MENTIONS_MAX as u64 });
-    }
-    body.attachment_uris.iter().try_for_each(|uri| check_len(uri.len(), URI_BYTES_MAX))
-}
-
 /// Creates a direct conversation with its first message. If the message is refused, nothing is
 /// created.
 fn send_first_direct(
@@ -197,9 +172,6 @@ fn send_first_direct(
         Ok(order) => order,
         Err(outcome) => return outcome_only(outcome),
     };
-    if let Err(refusal) = check_size(&command.body) {
-        return refused(refusal);
-    }
     if referenced_seqs(&command.body).next().is_some() {
         return refused(Refusal::NoSuchMessage);
     }

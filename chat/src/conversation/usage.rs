@@ -64,8 +64,9 @@ impl Conversation {
 }
 
 /// Charges and refunds what an applied command stored and erased, and adds the resulting rows and
-/// reports to `applied`. `payer` is charged for new members. An invitee pays for their own
-/// admission: otherwise they could use up the inviter's quota by joining and leaving.
+/// reports to `applied`. `payer` is charged for new members, bans and custom data. An invitee pays
+/// for their own admission: otherwise they could use up the inviter's quota by joining and
+/// leaving.
 pub(super) fn update_usage(
     conversation: &mut Conversation,
     id: ConversationId,
@@ -74,6 +75,7 @@ pub(super) fn update_usage(
     prefetched: &PrefetchedRows,
     applied: &mut ApplyResult,
 ) {
+    let added = added_bytes(prefetched, applied);
     let ApplyResult { writes, outbox, event, .. } = applied;
     let mut adjust = |user: &UserId, charge: u64, refund: u64| {
         let usage = match conversation.usage.get_mut(user) {
@@ -113,8 +115,8 @@ pub(super) fn update_usage(
         let rows = conversation.members.len() as u64 * ROW_OVERHEAD_BYTES;
         adjust_row(owner, GROUP_OVERHEAD_BYTES + rows + custom as u64, 0);
     }
-    if let (Some(Event::ChannelMembers { added, .. }), Some(payer)) = (&*event, payer) {
-        adjust_row(payer, added.len() as u64 * ROW_OVERHEAD_BYTES, 0);
+    if let Some(payer) = payer {
+        adjust_row(payer, added, 0);
     }
     if let Some(written) = &writes.change {
         adjust_row(payer.unwrap_or(&written.change.by), change_bytes(&written.change.kind), 0);
@@ -129,6 +131,19 @@ pub(super) fn update_usage(
         }
         refunds.into_iter().for_each(|(user, refund)| adjust_row(user, 0, refund));
     }
+}
+
+/// The bytes that a command adds to a group without recording a change: members of a channel, the
+/// ban of a user who was never a member, and the growth of the custom data.
+fn added_bytes(prefetched: &PrefetchedRows, applied: &ApplyResult) -> u64 {
+    let is_new = |user: &&UserId| !prefetched.departures.contains_key(*user);
+    let rows = match &applied.event {
+        Some(Event::ChannelMembers { added, .. }) => added.len(),
+        Some(_) => 0,
+        None => applied.writes.departures.keys().filter(is_new).count(),
+    };
+    let custom = applied.writes.group_custom.as_ref().map_or(0, |custom| custom.as_str().len());
+    rows as u64 * ROW_OVERHEAD_BYTES + custom.saturating_sub(prefetched.group_custom_bytes) as u64
 }
 
 fn content_bytes(body: &Body) -> u64 {
@@ -158,7 +173,7 @@ mod tests {
     use crate::{ChangeNumber, Command, GroupId, HistoryVisibility, InvitationId, apply};
 
     #[test]
-    fn joining_by_invitation_costs_the_inviter_nothing() {
+    fn joining_and_banning_are_charged_to_the_user_who_acts() {
         let [alice, bob] = ["alice", "bob"].map(|name| UserId::parse(name).expect("valid"));
         let group = GroupId::parse("team").expect("valid");
         let (id, mut state) = (ConversationId::group(&group), None);
@@ -181,5 +196,8 @@ mod tests {
         let accept =
             Command::AcceptInvitation { user: bob.clone(), inviter: alice.clone(), invitation };
         assert_eq!(bytes_after(accept), [created, 2 * ROW_OVERHEAD_BYTES]);
+        let user = UserId::parse("stranger").expect("valid");
+        let ban = Command::SetBan { by: alice.clone(), user, banned: true };
+        assert_eq!(bytes_after(ban)[0], created + ROW_OVERHEAD_BYTES);
     }
 }

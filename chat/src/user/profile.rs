@@ -8,7 +8,6 @@ use super::{AccountOrigin, User, UserApplyResult, UserEvent, UserWriteSet};
 use super::{accepted, no_op, refused};
 use crate::chain::Digest;
 use crate::custom::CustomData;
-use crate::limits::{AVATAR_BYTES_MAX, NAME_BYTES_MAX, PASSWORD_HASH_BYTES_MAX};
 use crate::number::{Order, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 
@@ -21,17 +20,6 @@ pub struct AccountUpdate {
     pub custom: Option<Option<CustomData>>,
     /// The password hash; empty to remove the password. Sessions stay open.
     pub password_hash: Option<String>,
-}
-
-impl AccountUpdate {
-    fn check_sizes(&self) -> Result<(), Refusal> {
-        let check = |text: &Option<String>, limit: usize| match text {
-            Some(text) if text.len() > limit => Err(Refusal::TooLarge { limit: limit as u64 }),
-            _ => Ok(()),
-        };
-        check(&self.display_name, NAME_BYTES_MAX)?;
-        check(&self.password_hash, PASSWORD_HASH_BYTES_MAX)
-    }
 }
 
 /// The `name` claim of an issuer's token.
@@ -59,9 +47,6 @@ pub(super) fn set_issuer_name(
     at: Timestamp,
     claim: &IssuerName,
 ) -> UserApplyResult {
-    if claim.name.len() > NAME_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
-    }
     if !claim.is_news(&user.display_name, user.issuer_name.as_ref()) {
         return no_op(at);
     }
@@ -83,9 +68,6 @@ pub(super) fn create(
     fields: &AccountUpdate,
     name_taken: bool,
 ) -> UserApplyResult {
-    if let Err(refusal) = fields.check_sizes() {
-        return refused(refusal);
-    }
     // No password matches an empty hash.
     let mut created = super::create(state, at, "", &AccountOrigin::Backend, name_taken);
     if let Some(user) = state {
@@ -110,9 +92,6 @@ pub(super) fn provision(
 }
 
 pub(super) fn update(user: &mut User, at: Timestamp, fields: &AccountUpdate) -> UserApplyResult {
-    if let Err(refusal) = fields.check_sizes() {
-        return refused(refusal);
-    }
     let is_profile_changed = assign(&mut user.display_name, fields.display_name.as_ref())
         | assign(&mut user.custom, fields.custom.as_ref());
     let account =
@@ -127,9 +106,6 @@ pub fn avatar_digest(image: &[u8]) -> Digest {
 }
 
 pub(super) fn set_avatar(user: &mut User, at: Timestamp, image: &[u8]) -> UserApplyResult {
-    if image.len() > AVATAR_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: AVATAR_BYTES_MAX as u64 });
-    }
     let avatar = (!image.is_empty()).then(|| avatar_digest(image));
     if user.avatar == avatar {
         return no_op(at);

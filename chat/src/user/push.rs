@@ -14,14 +14,11 @@ use super::{
 };
 use crate::id::DeviceId;
 use crate::limits::{
-    DEAD_LETTERS_MAX, NOTIFICATIONS_OUTSTANDING_MAX, NOTIFICATIONS_RETAINED, PUSH_TOKEN_BYTES_MAX,
-    REASON_BYTES_MAX, REGISTRATIONS_MAX, URI_BYTES_MAX,
+    DEAD_LETTERS_MAX, NOTIFICATIONS_OUTSTANDING_MAX, NOTIFICATIONS_RETAINED, REGISTRATIONS_MAX,
 };
 use crate::number::{Order, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
-use crate::push::{
-    DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget,
-};
+use crate::push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration};
 use crate::slot::ConversationId;
 
 /// The push rows that a command changed. The row of an item that no longer exists must be deleted.
@@ -121,9 +118,6 @@ fn add(user: &mut User, at: Timestamp, id: PushId, new: PushRegistration) -> Use
             false => outcome_only(Outcome::Conflict(crate::outcome::Conflict::DeviceUsed)),
         };
     }
-    if let Err(limit) = check_address_len(&new.target) {
-        return refused(Refusal::TooLarge { limit: limit as u64 });
-    }
     if !user.devices.contains_key(&new.device) {
         return refused(Refusal::NoSuchDevice);
     }
@@ -136,14 +130,6 @@ fn add(user: &mut User, at: Timestamp, id: PushId, new: PushRegistration) -> Use
     user.pushes.insert(id, new);
     writes.registrations.insert(id);
     accepted_with_number(at, Some(UserEvent::PushAdded { push: id }), 0, writes)
-}
-
-fn check_address_len(target: &PushTarget) -> Result<(), usize> {
-    let limit = match target {
-        PushTarget::Webhook { .. } | PushTarget::WebPush { .. } => URI_BYTES_MAX,
-        PushTarget::Apns { .. } | PushTarget::Fcm { .. } => PUSH_TOKEN_BYTES_MAX,
-    };
-    if target.address().len() <= limit { Ok(()) } else { Err(limit) }
 }
 
 fn remove(user: &mut User, ids: &[PushId]) -> PushWriteSet {
@@ -248,9 +234,6 @@ fn give_up(
     }
     if push.done + 1 != number || number > push.last {
         return refused(Refusal::OutOfOrder { expected: Order(push.done) });
-    }
-    if reason.len() > REASON_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: REASON_BYTES_MAX as u64 });
     }
     let notification = push.notifications[&number];
     let letter = DeadLetter { notification, at, attempts, reason: reason.to_owned() };

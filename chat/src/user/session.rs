@@ -7,10 +7,7 @@ use super::{AccountState, AddressDigest, Device, User, UserApplyResult, UserEven
 use super::{accepted, device_changed, no_op, outcome_only, push, refused};
 use crate::chain::Digest;
 use crate::id::DeviceId;
-use crate::limits::{
-    CONVERSATIONS_MAX, DEVICES_MAX, KEY_PACKAGE_BYTES_MAX, KNOWN_ADDRESSES_MAX,
-    LAST_SEEN_AGE_MAX_MS, NAME_BYTES_MAX,
-};
+use crate::limits::{DEVICES_MAX, KNOWN_ADDRESSES_MAX, LAST_SEEN_AGE_MAX_MS};
 use crate::number::{Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
@@ -122,12 +119,6 @@ pub(super) fn open_session(
             false => Outcome::Conflict(Conflict::DeviceUsed),
         });
     }
-    if new.name.len() > NAME_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: NAME_BYTES_MAX as u64 });
-    }
-    if new.start_seqs.len() > CONVERSATIONS_MAX {
-        return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
-    }
     let is_full = user.devices.len() >= DEVICES_MAX;
     let mut writes = if is_full { evict_device(user, at) } else { UserWriteSet::default() };
     let evicted = writes.devices.first().copied();
@@ -183,9 +174,6 @@ pub(super) fn set_key_package(
     let Some(device) = user.devices.get_mut(&id) else {
         return refused(Refusal::NoSuchDevice);
     };
-    if package.len() > KEY_PACKAGE_BYTES_MAX {
-        return refused(Refusal::TooLarge { limit: KEY_PACKAGE_BYTES_MAX as u64 });
-    }
     if device.key_package == package {
         return no_op(at);
     }

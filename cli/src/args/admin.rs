@@ -84,7 +84,16 @@ pub(crate) enum OperatorCommand {
     },
     /// List the operators
     Ls(AdminArgs),
-    /// Remove an operator
+    /// List the operator claims and join tokens that can still be used
+    Secrets(AdminArgs),
+    /// Revoke an operator claim or a join token
+    RevokeSecret {
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// ID of the claim or join token, as `synod operator secrets` shows it
+        id: String,
+    },
+    /// Remove an operator, and revoke the claims and join tokens that they created
     Rm {
         #[command(flatten)]
         admin: AdminArgs,

@@ -105,6 +105,8 @@ pub(super) const EXAMPLES: &[Example] = &[
         "synod operator invite --config /etc/synod/node.toml",
     ),
     ("List who may administer the cluster", "synod operator ls"),
+    ("List the unused claims and join tokens", "synod operator secrets"),
+    ("Revoke one of them", "synod operator revoke-secret 3f9c0a1b7d2e4c58"),
     ("Revoke the access of the operator ada", "synod operator rm ada"),
     ("Create a key for your backend", "synod api-key create backend"),
     ("Create a key that can only read events", "synod api-key create analytics --scope events"),

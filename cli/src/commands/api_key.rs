@@ -26,9 +26,15 @@ pub(crate) async fn run(args: ApiKeyCommand) -> CommandResult {
         ApiKeyCommand::Ls(admin) => {
             print_response(&admin, &admin_client(&admin)?.api_keys().await?, |list| {
                 let rows = list.keys.iter().map(|key| {
-                    row![key.name, key.scopes.join(","), rfc3339(Timestamp(key.created_at_ms))]
+                    let created = rfc3339(Timestamp(key.created_at_ms));
+                    row![
+                        key.name,
+                        key.scopes.join(","),
+                        created,
+                        key.created_by.as_deref().unwrap_or("-")
+                    ]
                 });
-                print_table(&["name", "scopes", "created"], rows);
+                print_table(&["name", "scopes", "created", "creator"], rows);
             })
         }
         ApiKeyCommand::Revoke { admin, name } => {

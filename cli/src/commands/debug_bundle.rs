@@ -131,7 +131,7 @@ async fn query_nodes(args: &OperationsArgs) -> Result<(Vec<NodeResponses>, Vec<A
 /// client address in another node's status, or else gets a name that cannot be mistaken for an ID.
 fn add_node_responses(contents: &mut BundleContents, nodes: Vec<NodeResponses>) {
     let status = |(_, responses): &NodeResponses| -> Option<NodeStatus> {
-        serde_json::from_str(responses.first()?.as_ref().ok()?).ok()
+        proto::json::from_str(responses.first()?.as_ref().ok()?).ok()
     };
     let statuses: Vec<Option<NodeStatus>> = nodes.iter().map(status).collect();
     let id_at = |address: &Address| {

@@ -1,10 +1,12 @@
-//! `synod operator claim|invite|ls|rm`: registers and removes the cluster's operators.
+//! `synod operator`: registers and removes the cluster's operators.
 
 use std::path::Path;
 
 use api_types::cluster::{ClaimRequest, OpenedClaim};
+use chat::Timestamp;
 use client::AdminClient;
 use node::{SystemClock, SystemEntropy, identity};
+use proto::spec_json::rfc3339;
 use serde::Serialize;
 use serde_json::json;
 
@@ -15,12 +17,13 @@ use crate::commands::start;
 use crate::context::{self, Context};
 use crate::exit::{CommandResult, Failure};
 use crate::node_clients::{NodeClients, updated_addresses};
+use crate::output::print_table;
 use crate::{operations, random};
 
 /// Length of a generated operator token. Each character carries five random bits.
 const TOKEN_CHARACTERS: usize = 48;
 
-/// Runs `synod operator claim|invite|ls|rm`.
+/// Runs `synod operator`.
 pub(crate) async fn run(args: OperatorCommand) -> CommandResult {
     match args {
         OperatorCommand::Claim { admin, secret, name } => claim(&admin, &secret, &name).await,
@@ -51,18 +54,58 @@ pub(crate) async fn run(args: OperatorCommand) -> CommandResult {
                 }
             })
         }
-        OperatorCommand::Rm { admin, name, dry_run } => {
-            let cluster =
-                admin_client_supporting(&admin, dry_run.then_some("operators.dryRun")).await?;
-            cluster.remove_operator(&name, dry_run).await?;
-            let schema = "synod/operator-removed/v1";
-            let output = json!({ "schema": schema, "name": name, "dryRun": dry_run });
-            print_response(&admin, &output, |_| match dry_run {
-                true => outln!("{name} can be removed"),
-                false => outln!("{name} is no longer an operator"),
-            })
+        OperatorCommand::Secrets(admin) => list_secrets(&admin).await,
+        OperatorCommand::RevokeSecret { admin, id } => {
+            admin_client(&admin)?.revoke_admission_secret(&id).await?;
+            let output = json!({ "schema": "synod/admission-secret-revoked/v1", "id": id });
+            print_response(&admin, &output, |_| outln!("revoked {id}"))
         }
+        OperatorCommand::Rm { admin, name, dry_run } => remove(&admin, &name, dry_run).await,
     }
+}
+
+async fn list_secrets(admin: &AdminArgs) -> CommandResult {
+    print_response(admin, &admin_client(admin)?.admission_secrets().await?, |list| {
+        let claims = list.claims.iter().map(|secret| ("claim", secret));
+        let join_tokens = list.join_tokens.iter().map(|secret| ("join token", secret));
+        let rows = claims.chain(join_tokens).map(|(kind, secret)| {
+            let creator = secret.created_by.as_deref().unwrap_or("-");
+            row![secret.id, kind, creator, secret.uses, rfc3339(Timestamp(secret.expires_at_ms))]
+        });
+        print_table(&["id", "kind", "creator", "uses", "expires"], rows);
+    })
+}
+
+/// Removes an operator, and names the API keys and operators that they leave behind.
+async fn remove(admin: &AdminArgs, name: &str, dry_run: bool) -> CommandResult {
+    let cluster = admin_client_supporting(admin, dry_run.then_some("operators.dryRun")).await?;
+    // Read first, because operators may remove themselves.
+    let keys = cluster.api_keys().await?.keys.into_iter();
+    let keys: Vec<_> =
+        keys.filter(|key| key.created_by.as_deref() == Some(name)).map(|key| key.name).collect();
+    let mut invited = cluster.overview().await?.invited_by;
+    invited.retain(|_, inviter| inviter == name);
+    let invited: Vec<_> = invited.into_keys().collect();
+    cluster.remove_operator(name, dry_run).await?;
+    let output = json!({
+        "schema": "synod/operator-removed/v1",
+        "name": name,
+        "dryRun": dry_run,
+        "remainingApiKeys": keys,
+        "remainingOperators": invited,
+    });
+    print_response(admin, &output, |_| {
+        match dry_run {
+            true => outln!("{name} can be removed"),
+            false => outln!("{name} is no longer an operator"),
+        }
+        for key in &keys {
+            eprintln!("{name} created the API key {key}, which works until `synod api-key revoke`");
+        }
+        for other in &invited {
+            eprintln!("{name} invited the operator {other}, who stays until `synod operator rm`");
+        }
+    })
 }
 
 /// The output of `synod operator invite --config`.

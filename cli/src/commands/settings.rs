@@ -24,8 +24,8 @@ pub(crate) async fn run(args: SettingsCommand) -> CommandResult {
                 let invalid =
                     || Failure::usage(format!("invalid setting `{change}`: expected NAME=VALUE"));
                 let (name, value) = change.split_once('=').ok_or_else(invalid)?;
-                let value = serde_json::from_str(value).unwrap_or_else(|_| value.into());
-                request.by_name.insert(name.to_owned(), value);
+                let value = proto::json::from_str(value).unwrap_or_else(|_| value.into());
+                request.by_name.insert(name.to_owned(), proto::json::AnyValue(value));
             }
             print_response(
                 &admin,

@@ -94,7 +94,7 @@ impl RestClient {
         let (head, body) = response.split_once("\r\n\r\n")?;
         Some((
             head.split(' ').nth(1)?.parse().ok()?,
-            serde_json::from_str(body).unwrap_or_default(),
+            proto::json::from_str(body).unwrap_or_default(),
         ))
     }
 

@@ -349,11 +349,15 @@ impl<'a> TestCluster<'a> {
         self.nodes[node - 1].kill();
     }
 
-    /// Returns an admin API client with the token of the context's operator.
+    /// Returns the token of the context's operator.
+    pub fn operator_token(&self) -> String {
+        let path = self.home.dir.path().join("config/synod/contexts/synod.operator");
+        std::fs::read_to_string(path).expect("the operator token exists").trim().to_owned()
+    }
+
+    /// Returns an admin API client with that token.
     pub fn admin_client(&self) -> AdminClient {
-        let token = self.home.dir.path().join("config/synod/contexts/synod.operator");
-        let token =
-            std::fs::read_to_string(token).expect("the operator token exists").trim().to_owned();
+        let token = self.operator_token();
         let ca = std::fs::read(&self.ca).expect("the CA certificate is readable");
         let nodes = self.nodes.iter().map(|test_node| test_node.client).collect();
         AdminClient::new(&Config::new(nodes, ca), Some(token)).expect("usable")
@@ -381,7 +385,7 @@ impl<'a> TestCluster<'a> {
     pub fn run_ok(&self, args: &[&str]) -> Value {
         let (full_args, output) = self.execute(args);
         assert!(output.status.success(), "{full_args:?}: {}", stderr(&output));
-        serde_json::from_str(&stdout(&output)).expect("JSON")
+        proto::json::from_str(&stdout(&output)).expect("JSON")
     }
 
     /// Like [`Self::run_ok`], but returns `None` if the command fails.

@@ -1,8 +1,8 @@
 //! One typed method for each endpoint of the admin API.
 
 use api_types::cluster::{
-    ApiKeyList, AppliedPlan, ApplyPlanRequest, AuditLog, AuditQuery, BackupStarted,
-    CaRotationResponse, CertificateList, ChangeSettingsRequest, ChangeShardRequest,
+    AdmissionSecretList, ApiKeyList, AppliedPlan, ApplyPlanRequest, AuditLog, AuditQuery,
+    BackupStarted, CaRotationResponse, CertificateList, ChangeSettingsRequest, ChangeShardRequest,
     ChangedSettings, ClaimRequest, ClaimResponse, ClaimSecret, ClusterNodeList,
     ClusterNodeResponse, ClusterOverview, ClusterSettings, CreateApiKeyRequest,
     CreateJoinTokenRequest, CreatedApiKey, DeadLetterList, DryRunRequest, JoinTokenResponse,
@@ -49,6 +49,16 @@ impl AdminClient {
         request: &CreateJoinTokenRequest,
     ) -> Result<JoinTokenResponse, RestError> {
         self.post(&["join-tokens"], request).await
+    }
+
+    /// Lists the claims and join tokens that can still be used.
+    pub async fn admission_secrets(&self) -> Result<AdmissionSecretList, RestError> {
+        self.get(&["admission-secrets"]).await
+    }
+
+    /// Revokes the claim or join token with this id.
+    pub async fn revoke_admission_secret(&self, id: &str) -> Result<(), RestError> {
+        self.delete(&["admission-secrets", id], false).await
     }
 
     /// Creates an API key. Only this response contains its secret.

@@ -84,7 +84,7 @@ impl AdminClient {
         self.rest.fetch_stream(&path, self.token.as_deref(), on_chunk).await
     }
 
-    async fn user_request<T: DeserializeOwned>(
+    async fn user_request<T: DeserializeOwned + 'static>(
         &self,
         method: Method,
         user: &UserId,
@@ -93,7 +93,7 @@ impl AdminClient {
     ) -> Result<T, RestError> {
         let path = format!("/v1/admin/users/{}{suffix}", encode_segment(user.as_str()));
         let response = self.rest.request_json(method, &path, self.token.as_deref(), body).await?;
-        serde_json::from_value(response)
+        proto::json::from_value(response)
             .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
 }

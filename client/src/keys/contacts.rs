@@ -31,7 +31,7 @@ struct Contact {
 impl Contacts {
     pub(super) fn restore(key_store: &KeyStore) -> Result<Contacts, KeysError> {
         match key_store.entry(CONTACTS_ENTRY) {
-            Some(stored) => serde_json::from_slice(&stored).map_err(KeysError::corrupt),
+            Some(stored) => proto::json::from_slice(&stored).map_err(KeysError::corrupt),
             None => Ok(Contacts::default()),
         }
     }

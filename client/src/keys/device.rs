@@ -42,7 +42,7 @@ impl LocalDevice {
     ) -> Result<LocalDevice, KeysError> {
         let mut key_store = KeyStore::restore(values);
         let signer = match key_store.entry(SIGNER_ENTRY) {
-            Some(stored) => serde_json::from_slice(&stored).map_err(KeysError::corrupt)?,
+            Some(stored) => proto::json::from_slice(&stored).map_err(KeysError::corrupt)?,
             None => {
                 let signer =
                     SignatureKeyPair::new(CIPHER_SUITE.into()).map_err(KeysError::failed)?;
@@ -54,7 +54,7 @@ impl LocalDevice {
             }
         };
         let packages = match key_store.entry(PACKAGES_ENTRY) {
-            Some(stored) => serde_json::from_slice(&stored).map_err(KeysError::corrupt)?,
+            Some(stored) => proto::json::from_slice(&stored).map_err(KeysError::corrupt)?,
             None => Vec::new(),
         };
         Ok(LocalDevice { identity, signer, key_store, packages })

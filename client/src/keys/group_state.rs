@@ -55,7 +55,7 @@ impl MlsGroupState {
     ) -> Result<MlsGroupState, KeysError> {
         let key_store = KeyStore::restore(values);
         let metadata: GroupMetadata = match key_store.entry(METADATA_ENTRY) {
-            Some(stored) => serde_json::from_slice(&stored).map_err(KeysError::corrupt)?,
+            Some(stored) => proto::json::from_slice(&stored).map_err(KeysError::corrupt)?,
             None => GroupMetadata::default(),
         };
         let mut state = MlsGroupState {

@@ -6,6 +6,7 @@ use api_types::groups;
 use bytes::Bytes;
 use chat::{ConversationId, DeviceId, GroupId, Timestamp, UserId};
 use proto::frames::Problem;
+use proto::json::AnyValue;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -21,7 +22,7 @@ struct SessionResponse {
     device_id: Option<String>,
     access_token: String,
     refresh_token: String,
-    expires_at: Option<Value>,
+    expires_at: Option<AnyValue>,
 }
 
 /// A lenient form of [`api_types::problem::Problem`], because an error may come from a proxy.
@@ -58,7 +59,7 @@ pub(super) fn overload_delay(response: &Response) -> Option<Duration> {
 }
 
 fn parse_problem(response: &Response) -> Problem {
-    let document: ProblemBody = serde_json::from_slice(&response.body).unwrap_or_default();
+    let document: ProblemBody = proto::json::from_slice(&response.body).unwrap_or_default();
     let code = match document.code.is_empty() {
         true => format!("http_{}", response.status),
         false => document.code,
@@ -75,8 +76,8 @@ fn parse_problem(response: &Response) -> Problem {
 }
 
 /// Parses the JSON body of a successful response.
-pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, RestError> {
-    serde_json::from_slice(body).map_err(invalid_response)
+pub(super) fn parse<T: DeserializeOwned + 'static>(body: &[u8]) -> Result<T, RestError> {
+    proto::json::from_slice(body).map_err(invalid_response)
 }
 
 /// Parses the response to a login or refresh. A refresh may omit the user and device, which are
@@ -119,7 +120,7 @@ pub(super) fn parse_invitation(body: &[u8]) -> Result<String, RestError> {
 }
 
 /// Parses an RFC 3339 string, or a number of milliseconds since the Unix epoch.
-fn parse_timestamp(value: &Value) -> Option<Timestamp> {
+fn parse_timestamp(AnyValue(value): &AnyValue) -> Option<Timestamp> {
     match value {
         Value::String(text) => proto::spec_json::parse_rfc3339(text),
         Value::Number(number) => number.as_u64().map(Timestamp),

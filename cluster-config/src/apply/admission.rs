@@ -4,8 +4,8 @@
 use super::{check_bound, is_valid_name, out_of_bounds};
 use crate::admission::{CLAIMS_MAX, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, OPERATORS_MAX};
 use crate::{
-    ClusterConfig, Event, FeatureLevel, Fingerprint, JoinToken, Node, NodeId, NodeSpec, NodeState,
-    Operator, OperatorClaim, Refusal, config::NODES_MAX,
+    AdmissionState, ClusterConfig, Event, FeatureLevel, Fingerprint, JoinToken, Node, NodeId,
+    NodeSpec, NodeState, Operator, OperatorClaim, Refusal, config::NODES_MAX,
 };
 
 type CommandResult = Result<Option<Event>, Refusal>;
@@ -25,6 +25,7 @@ pub(super) fn add_join_token(
 ) -> CommandResult {
     check_bound((1..=JOIN_TOKEN_USES_MAX).contains(&token.uses), "uses")?;
     check_bound(token.expires_at_ms > at_ms, "expires_at_ms")?;
+    config.admission.check_creator(token.created_by.as_deref())?;
     super::certificates::check_no_rotation(config)?;
     if config.admission.ca.is_none() {
         return Err(Refusal::NoCaKey);
@@ -117,6 +118,7 @@ pub(super) fn add_claim(
     claim: &OperatorClaim,
 ) -> CommandResult {
     check_bound(claim.expires_at_ms > at_ms, "expires_at_ms")?;
+    config.admission.check_creator(claim.created_by.as_deref())?;
     let unexpired =
         || config.admission.claims.iter().filter(|existing| existing.expires_at_ms > at_ms);
     if unexpired().any(|existing| existing == claim) {
@@ -149,15 +151,27 @@ pub(super) fn redeem_claim(
         return Err(Refusal::NameTaken(name.to_owned()));
     }
     check_bound(config.admission.operators.len() < OPERATORS_MAX, "operators")?;
-    config.admission.claims.remove(index);
+    let invited_by = config.admission.claims.remove(index).created_by;
     let name = name.to_owned();
-    let operator = Operator { name: name.clone(), token, created_at_ms: at_ms };
+    let operator = Operator { name: name.clone(), token, created_at_ms: at_ms, invited_by };
     config.admission.operators.push(operator);
     Ok(Some(Event::OperatorAdded(name)))
 }
 
-/// Removes an operator. The last one cannot be removed, because no operator would be left to invite
-/// another.
+/// Removes the claim or join token with this [`Fingerprint::short_id`].
+pub(super) fn revoke_secret(config: &mut ClusterConfig, id: &str) -> CommandResult {
+    let AdmissionState { claims, join_tokens, .. } = &mut config.admission;
+    if let Some(index) = claims.iter().position(|claim| claim.secret.short_id() == id) {
+        claims.remove(index);
+        return Ok(Some(Event::ClaimRevoked(id.to_owned())));
+    }
+    let index = join_tokens.iter().position(|token| token.secret.short_id() == id);
+    join_tokens.remove(index.ok_or(Refusal::NoSuchSecret)?);
+    Ok(Some(Event::JoinTokenRevoked(id.to_owned())))
+}
+
+/// Removes an operator with their claims and join tokens. The last one cannot be removed, because no
+/// operator would be left to invite another.
 pub(super) fn remove_operator(config: &mut ClusterConfig, name: &str) -> CommandResult {
     let operators = &mut config.admission.operators;
     let index = operators.iter().position(|operator| operator.name == name);
@@ -166,6 +180,8 @@ pub(super) fn remove_operator(config: &mut ClusterConfig, name: &str) -> Command
         return Err(Refusal::LastOperator);
     }
     operators.remove(index);
+    config.admission.claims.retain(|claim| claim.created_by.as_deref() != Some(name));
+    config.admission.join_tokens.retain(|token| token.created_by.as_deref() != Some(name));
     Ok(Some(Event::OperatorRemoved(name.to_owned())))
 }
 

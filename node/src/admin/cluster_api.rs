@@ -31,7 +31,6 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::FromRequestParts;
-use axum::http::header;
 use axum::http::request::Parts as RequestParts;
 use axum::middleware;
 use axum::routing::{MethodRouter, delete, get, patch, post};
@@ -47,8 +46,8 @@ use crate::api::problems::{self, ApiError};
 use crate::api::{ApiState, cors, throttle};
 use crate::auth::rate_limits::RequestClass;
 use crate::backup::BackupService;
-use crate::control::identity::sha256_fingerprint;
 use crate::runtime::background;
+use crate::runtime::cost::Payer;
 use crate::runtime::stats::EndpointMetrics;
 use crate::shard::meta::MetaClient;
 use crate::shard::peers::PeerClient;
@@ -98,6 +97,8 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminState>>)> 
         ("POST", "/v1/cluster/claim", post(admission::claim)),
         ("POST", "/v1/cluster/join-tokens", post(admission::create_join_token)),
         ("POST", "/v1/cluster/claims", post(admission::create_claim)),
+        ("GET", "/v1/cluster/admission-secrets", get(admission::list_secrets)),
+        ("DELETE", "/v1/cluster/admission-secrets/{id}", delete(admission::revoke_secret)),
         ("DELETE", "/v1/cluster/operators/{name}", delete(admission::remove_operator)),
         ("GET", "/v1/cluster/api-keys", get(api_keys::list)),
         ("POST", "/v1/cluster/api-keys", post(api_keys::create)),
@@ -181,24 +182,11 @@ impl FromRequestParts<Arc<AdminState>> for Operator {
 
     async fn from_request_parts(
         request: &mut RequestParts,
-        admin: &Arc<AdminState>,
+        _admin: &Arc<AdminState>,
     ) -> Result<Self, ApiError> {
-        let authorization = request.headers.get(header::AUTHORIZATION);
-        let authorization = authorization.and_then(|value| value.to_str().ok()?.split_once(' '));
-        let token = authorization.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-        let config = admin.meta.config();
-        // Compare hashes, so that timing reveals nothing about the token.
-        let found = token.and_then(|(_, token)| {
-            config.admission.operator(sha256_fingerprint(token.trim().as_bytes()))
-        });
-        match found {
-            Some(operator) => {
-                // No user id contains a space.
-                let account = format!("operator {}", operator.name);
-                crate::api::caller::mark_connection_authenticated(&request.extensions, &account);
-                Ok(Self(operator.name.clone()))
-            }
-            None => {
+        match request.extensions.get() {
+            Some(Payer::Operator(name)) => Ok(Self(name.clone())),
+            _ => {
                 let detail =
                     "an operator token is required; create one with `synod operator claim`";
                 Err(Problem::new(ProblemCode::Unauthenticated, detail).into())

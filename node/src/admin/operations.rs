@@ -42,7 +42,7 @@ use serde::Deserialize;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use transport::BoundedListener;
+use transport::client_listener::serve_small_requests;
 
 pub(crate) use metrics::{MetricsHandle, run_upkeep};
 
@@ -198,10 +198,7 @@ pub(crate) fn endpoints() -> Vec<(&'static str, &'static str)> {
 
 /// Serves the operations port on `listener` until `stop` is cancelled.
 pub(crate) async fn serve(listener: TcpListener, state: OperationsState, stop: CancellationToken) {
-    let server = axum::serve(BoundedListener::new(listener, CONNECTIONS_MAX), router(state));
-    if let Err(error) = server.with_graceful_shutdown(stop.cancelled_owned()).await {
-        tracing::error!(%error, "operations port failed");
-    }
+    serve_small_requests(listener, router(state), CONNECTIONS_MAX, stop).await;
 }
 
 fn router(state: OperationsState) -> axum::Router {
@@ -362,7 +359,7 @@ async fn compare(State(state): State<OperationsState>) -> StatusCode {
 }
 
 async fn fault(State(state): State<OperationsState>, body: axum::body::Bytes) -> Response {
-    let fault: Partition = match serde_json::from_slice(&body) {
+    let fault: Partition = match proto::json::from_slice(&body) {
         Ok(fault) => fault,
         Err(error) => {
             return problem(StatusCode::BAD_REQUEST, "invalid_request", &error.to_string());

@@ -12,7 +12,7 @@ use axum::response::Response;
 use chat::AssetId;
 use proto::{Problem, ProblemCode};
 
-use super::caller::{Caller, mark_connection_authenticated};
+use super::caller::Caller;
 use super::extract::PathParam;
 use super::problems::ApiError;
 use super::throttle::RequestThrottle;
@@ -87,9 +87,8 @@ pub(super) async fn download(
     if device.is_some_and(|device| device.is_revoked(issued_at)) {
         return Err(Problem::from_code(ProblemCode::SessionEnded).into());
     }
-    mark_connection_authenticated(request.extensions(), identity.user.as_str());
-    if let Some(throttle) = request.extensions().get::<RequestThrottle>() {
-        throttle.charge_caller(&state, &identity)?;
+    if let Some(throttle) = request.extensions().get::<Arc<RequestThrottle>>() {
+        throttle.charge_user(&identity)?;
     }
     assets::serve(&state, &identity.user, asset, Consistency::Linearizable, request).await
 }

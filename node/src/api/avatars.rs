@@ -10,7 +10,7 @@ use api_types::reads::ConsistencyQuery;
 use api_types::scalars;
 use api_types::users::{StoredAvatar, avatar_version};
 use axum::Json;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::ApiState;
 use super::assets::{is_not_modified, set_user_content_headers, strong_etag};
 use super::caller::Caller;
-use super::extract::{ApiQuery, PathParam};
+use super::extract::{ApiQuery, PathParam, read_body};
 use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::shard::query::{HeldShard, Query, QueryError};
@@ -42,7 +42,11 @@ use crate::shard::query::{HeldShard, Query, QueryError};
         (FileContent = "image/webp"),
     )),
     responses((status = 200, description = "Avatar stored.", body = StoredAvatar)),
-    extensions(("x-problem-codes" = json!(["unsupported_media_type"]))),
+    extensions(("x-problem-codes" = json!([
+        "unsupported_media_type",
+        "quota_exceeded",
+        "message_rejected",
+    ]))),
 )]
 pub(super) async fn set(
     State(state): State<Arc<ApiState>>,
@@ -51,17 +55,14 @@ pub(super) async fn set(
     body: Body,
 ) -> Result<Json<StoredAvatar>, ApiError> {
     require_me(&user)?;
-    let Ok(image) = to_bytes(body, AVATAR_BYTES_MAX).await else {
-        let detail = format!("an avatar must be at most {AVATAR_BYTES_MAX} bytes; scale it down");
-        let problem = Problem::new(ProblemCode::TooLarge, detail);
-        return Err(problem.with_expected(AVATAR_BYTES_MAX as u64).into());
-    };
+    let image = read_body(body, AVATAR_BYTES_MAX).await?;
     if media_type(&image).is_none() {
         let detail = "an avatar must be a PNG, JPEG or WebP image";
         return Err(Problem::new(ProblemCode::UnsupportedMediaType, detail).into());
     }
     let avatar = avatar_version(&avatar_digest(&image));
-    let command = UserCommand::SetAvatar { image: image.into() };
+    let command = UserCommand::SetAvatar { image };
+    state.pipeline.check_profile(&caller, &command).await?;
     require_accepted(&state.propose_to_user(&caller.user, &command).await?.outcome)?;
     Ok(Json(StoredAvatar { avatar }))
 }

@@ -19,6 +19,7 @@ use super::invitations::require_group_admin;
 use super::messages::parse_limit;
 use super::problems::ApiError;
 use super::proposals::require_applied;
+use crate::auth::tokens::Identity;
 use crate::shard::history::{self, Consistency};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency};
 
@@ -40,6 +41,7 @@ use crate::shard::query::{HeldShard, Query, QueryError, Recency};
         "not_a_member",
         "not_allowed",
         "no_such_user",
+        "quota_exceeded",
     ]))),
 )]
 pub(super) async fn ban(
@@ -47,7 +49,7 @@ pub(super) async fn ban(
     Caller(caller): Caller,
     PathParams(group, user): PathParams,
 ) -> Result<StatusCode, ApiError> {
-    state.set_ban(caller.user, (&group, &user), true).await
+    state.set_ban(&caller, (&group, &user), true).await
 }
 
 /// Lift a ban.
@@ -75,7 +77,7 @@ pub(super) async fn unban(
     Caller(caller): Caller,
     PathParams(group, user): PathParams,
 ) -> Result<StatusCode, ApiError> {
-    state.set_ban(caller.user, (&group, &user), false).await
+    state.set_ban(&caller, (&group, &user), false).await
 }
 
 /// List a group's banned users.
@@ -118,16 +120,17 @@ pub(super) async fn list(
 impl ApiState {
     async fn set_ban(
         &self,
-        by: UserId,
+        caller: &Identity,
         (group, user): (&str, &str),
         banned: bool,
     ) -> Result<StatusCode, ApiError> {
         let id = ConversationId::group(&extract::parse_group_id("group", group)?);
         let user = extract::parse_user_id("user", user)?;
+        let command = Command::SetBan { by: caller.user.clone(), user: user.clone(), banned };
+        self.pipeline.check_management(caller, id, &command).await?;
         if history::find_account(&self.shards, &user).await?.is_none() {
             return Err(Problem::from_code(ProblemCode::NoSuchUser).into());
         }
-        let command = Command::SetBan { by, user: user.clone(), banned };
         let proposed = self.propose_to_conversation(id, &command).await?;
         require_applied(&proposed, self.has_ban_state(id, &user, banned)).await?;
         Ok(StatusCode::NO_CONTENT)

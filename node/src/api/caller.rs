@@ -1,23 +1,23 @@
-//! Axum extractors that identify the client: the authenticated user and device, the application's
-//! backend, and the source IP address.
+//! Who makes a request. [`Credential::verify`] authenticates it before its body is read, and the
+//! extractors [`Caller`] and [`Backend`] decide whether that credential opens a route.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts as RequestParts;
 use axum::http::{Extensions, HeaderMap, header};
-use cluster_config::{ApiScope, Command};
+use cluster_config::{ApiKey, ApiScope, Command};
 use proto::{Problem, ProblemCode};
-use transport::ConnectionPermit;
 use transport::client_listener::address_bucket;
 
 use super::ApiState;
 use super::extract::{invalid_field, parse_user_id};
 use super::problems::{self, ApiError};
-use super::throttle::RequestThrottle;
 use crate::auth::api_keys::is_api_key;
+use crate::auth::authenticator::VerifiedToken;
 use crate::auth::tokens::Identity;
+use crate::runtime::cost::Payer;
 
 /// The request header that names the user as whom an API key acts.
 pub(super) const USER_HEADER: &str = "Synod-User";
@@ -28,9 +28,90 @@ const AUDIT_CHARS_MAX: usize = 1024;
 #[derive(Clone, Copy)]
 pub(super) struct NeedsSession;
 
+/// A bearer token that was valid when the request's headers arrived.
+pub(super) enum Credential {
+    /// The token of a session of an active user.
+    User(VerifiedToken),
+    ApiKey {
+        token: String,
+        key: ApiKey,
+        /// The user of `Synod-User`, once [`Caller`] has accepted that header.
+        acts_as: OnceLock<Identity>,
+    },
+    Operator {
+        token: String,
+        name: String,
+    },
+}
+
+/// A request's credential, or why it has none. Every request has this extension.
+#[derive(Clone)]
+pub(super) struct Authentication(pub(super) Result<Arc<Credential>, Problem>);
+
+impl Authentication {
+    fn of(request: &RequestParts) -> Result<&Credential, Problem> {
+        match request.extensions.get() {
+            Some(Self(result)) => result.as_deref().map_err(Clone::clone),
+            None => Err(Problem::new(ProblemCode::Internal, "the route has no authentication")),
+        }
+    }
+}
+
+impl Credential {
+    /// Verifies the bearer token in `headers`.
+    ///
+    /// # Errors
+    /// If there is none, if it is invalid or revoked, or if that cannot be determined now.
+    pub(super) async fn verify(state: &ApiState, headers: &HeaderMap) -> Result<Self, Problem> {
+        let token = bearer_token(headers)
+            .ok_or_else(|| Problem::from_code(ProblemCode::Unauthenticated))?;
+        if is_api_key(token) {
+            let key = state.api_keys.verify(token).await?;
+            return Ok(Self::ApiKey { token: token.to_owned(), key, acts_as: OnceLock::new() });
+        }
+        match state.authenticator.verify_token(token).await {
+            Ok(verified) => {
+                state.authenticator.ensure_request_session(&verified).await?;
+                Ok(Self::User(verified))
+            }
+            Err(problem) => {
+                let name = state.api_keys.local_operator(token).ok_or(problem)?;
+                Ok(Self::Operator { token: token.to_owned(), name })
+            }
+        }
+    }
+
+    /// Checks that the credential has not been revoked since it was verified. It may have expired,
+    /// because an upload can outlast an access token.
+    ///
+    /// # Errors
+    /// The problem that a new request with this credential would get.
+    pub(super) async fn check_not_revoked(&self, state: &ApiState) -> Result<(), Problem> {
+        match self {
+            Self::User(verified) => state.authenticator.ensure_request_session(verified).await,
+            Self::ApiKey { token, acts_as, .. } => {
+                state.api_keys.verify(token).await?;
+                let Some(identity) = acts_as.get() else { return Ok(()) };
+                state.authenticator.check_request_session(identity).await
+            }
+            Self::Operator { token, .. } => match state.api_keys.local_operator(token) {
+                Some(_) => Ok(()),
+                None => Err(Problem::new(ProblemCode::Unauthenticated, "the operator was removed")),
+            },
+        }
+    }
+
+    pub(super) fn payer(&self) -> Payer {
+        match self {
+            Self::User(verified) => Payer::User(verified.identity().user.clone()),
+            Self::ApiKey { key, .. } => Payer::ApiKey(key.name.clone()),
+            Self::Operator { name, .. } => Payer::Operator(name.clone()),
+        }
+    }
+}
+
 /// The user and device behind a valid bearer token whose session still exists, or the backend
-/// device of the user whom an API key names in `Synod-User`. The account is active. Extracting it
-/// also applies the caller's rate limits.
+/// device of the user whom an API key names in `Synod-User`. The account is active.
 pub(crate) struct Caller(pub(super) Identity);
 
 impl FromRequestParts<Arc<ApiState>> for Caller {
@@ -40,32 +121,30 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
         request: &mut RequestParts,
         state: &Arc<ApiState>,
     ) -> Result<Self, ApiError> {
-        let token = bearer_token(&request.headers)
-            .ok_or_else(|| Problem::from_code(ProblemCode::Unauthenticated))?;
-        if is_api_key(token) {
-            let scope = request.extensions.get().copied().unwrap_or(ApiScope::Messages);
-            authenticate_key(request, state, token, scope).await?;
-            if request.extensions.get::<NeedsSession>().is_some() {
-                let detail = "this route acts on the caller's own session, and an API key has \
-                              none; use /v1/admin/users/{id} or the user's token";
-                return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+        match Authentication::of(request)? {
+            Credential::User(_) if request.headers.contains_key(USER_HEADER) => {
+                let detail = format!("only an API key may send the header {USER_HEADER}");
+                Err(Problem::new(ProblemCode::NotAllowed, detail).into())
             }
-            let identity = Identity::backend(named_user(&request.headers)?);
-            state.authenticator.check_request_session(&identity).await?;
-            return Ok(Self(identity));
+            Credential::User(verified) => Ok(Self(verified.identity().clone())),
+            Credential::ApiKey { key, acts_as, .. } => {
+                require_scope(
+                    key,
+                    request.extensions.get().copied().unwrap_or(ApiScope::Messages),
+                )?;
+                if request.extensions.get::<NeedsSession>().is_some() {
+                    let detail = "this route acts on the caller's own session, and an API key has \
+                                  none; use /v1/admin/users/{id} or the user's token";
+                    return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
+                }
+                let identity = Identity::backend(named_user(&request.headers)?);
+                state.authenticator.check_request_session(&identity).await?;
+                Ok(Self(acts_as.get_or_init(|| identity).clone()))
+            }
+            Credential::Operator { .. } => {
+                Err(Problem::from_code(ProblemCode::Unauthenticated).into())
+            }
         }
-        let verified = state.authenticator.verify_token(token).await?;
-        if request.headers.contains_key(USER_HEADER) {
-            let detail = format!("only an API key may send the header {USER_HEADER}");
-            return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
-        }
-        state.authenticator.ensure_request_session(&verified).await?;
-        let identity = verified.identity().clone();
-        mark_connection_authenticated(&request.extensions, identity.user.as_str());
-        if let Some(throttle) = request.extensions.get::<RequestThrottle>() {
-            throttle.charge_caller(state, &identity)?;
-        }
-        Ok(Self(identity))
     }
 }
 
@@ -95,7 +174,8 @@ impl Backend {
         headers: &HeaderMap,
     ) -> Result<Self, Problem> {
         let token = bearer_token(headers).unwrap_or_default();
-        let key = state.api_keys.verify(token, ApiScope::Users).await?;
+        let key = state.api_keys.verify(token).await?;
+        require_scope(&key, ApiScope::Users)?;
         Ok(Self { actor: format!("key:{}", key.name) })
     }
 }
@@ -112,35 +192,35 @@ impl FromRequestParts<Arc<ApiState>> for Backend {
         };
         let token =
             bearer_token(&request.headers).ok_or_else(|| refuse(ProblemCode::Unauthenticated))?;
-        if is_api_key(token) {
-            let Some(scope) = request.extensions.get::<ApiScope>().copied() else {
-                return Err(Problem::new(ProblemCode::Internal, "the route has no scope").into());
-            };
-            return Ok(Self { actor: authenticate_key(request, state, token, scope).await? });
+        match Authentication::of(request) {
+            Ok(Credential::ApiKey { key, .. }) => {
+                let Some(scope) = request.extensions.get::<ApiScope>().copied() else {
+                    return Err(
+                        Problem::new(ProblemCode::Internal, "the route has no scope").into()
+                    );
+                };
+                require_scope(key, scope)?;
+                Ok(Self { actor: format!("key:{}", key.name) })
+            }
+            Err(problem) if is_api_key(token) => Err(problem.into()),
+            _ if state.authenticator.verify_token(token).await.is_ok() => {
+                Err(refuse(ProblemCode::NotAllowed).into())
+            }
+            // Unlike the operator API, these routes do not trust a stale list of operators.
+            _ => {
+                let operator = state.api_keys.operator(token).await?;
+                Ok(Self { actor: operator.ok_or_else(|| refuse(ProblemCode::Unauthenticated))? })
+            }
         }
-        if state.authenticator.verify_token(token).await.is_ok() {
-            return Err(refuse(ProblemCode::NotAllowed).into());
-        }
-        let operator = state.api_keys.operator(token).await?;
-        let actor = operator.ok_or_else(|| refuse(ProblemCode::Unauthenticated))?;
-        mark_connection_authenticated(&request.extensions, &format!("operator {actor}"));
-        Ok(Self { actor })
     }
 }
 
-/// Verifies an API key, and returns its name for the audit log.
-async fn authenticate_key(
-    request: &RequestParts,
-    state: &ApiState,
-    token: &str,
-    scope: ApiScope,
-) -> Result<String, Problem> {
-    let key = state.api_keys.verify(token, scope).await?;
-    // No user id contains a space.
-    if let Some(permit) = request.extensions.get::<ConnectionPermit>() {
-        permit.authenticate_backend(&format!("key {}", key.name));
+fn require_scope(key: &ApiKey, scope: ApiScope) -> Result<(), Problem> {
+    if key.scopes.contains(&scope) {
+        return Ok(());
     }
-    Ok(format!("key:{}", key.name))
+    let detail = format!("this route requires an API key with the scope `{scope}`");
+    Err(Problem::new(ProblemCode::InsufficientScope, detail))
 }
 
 impl ApiState {
@@ -160,13 +240,6 @@ impl ApiState {
         }
         let recorded = self.meta.propose(&backend.actor, &Command::Audit { what }).await;
         recorded.map(drop).map_err(|error| problems::from_route(&error))
-    }
-}
-
-/// Tells the listener that this request's connection is authenticated as `account`.
-pub(crate) fn mark_connection_authenticated(request: &Extensions, account: &str) {
-    if let Some(permit) = request.get::<ConnectionPermit>() {
-        permit.authenticate(account);
     }
 }
 

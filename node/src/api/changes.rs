@@ -135,6 +135,7 @@ pub(super) async fn delete(
         "encrypted_only",
         "blocked",
         "conflict",
+        "message_rejected",
     ]))),
 )]
 pub(super) async fn react(

@@ -10,20 +10,19 @@ use api_types::encryption::{EncryptionState, KeyPackage, KeyPackageBytes, KeyPac
 use api_types::reads::ConsistencyQuery;
 use api_types::scalars;
 use axum::Json;
-use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chat::limits::KEY_PACKAGE_BYTES_MAX;
-use chat::{ConversationId, Refusal, UserCommand, UserId};
+use chat::{ConversationId, UserCommand, UserId};
 use proto::row::GroupInfo;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 
 use super::ApiState;
 use super::caller::Caller;
-use super::extract::{ApiQuery, PathParam, invalid_field};
+use super::extract::{ApiQuery, PathParam, invalid_field, read_body};
 use super::messages::parse_consistency;
 use super::problems::ApiError;
 use super::proposals::require_accepted;
@@ -49,13 +48,11 @@ pub(super) async fn upload_key_package(
     request: Request,
 ) -> Result<StatusCode, ApiError> {
     require_encryption_support((state.feature_level)())?;
-    let limit = KEY_PACKAGE_BYTES_MAX as u64;
-    let too_large = |_| Problem::from(Refusal::TooLarge { limit });
-    let package = to_bytes(request.into_body(), KEY_PACKAGE_BYTES_MAX).await.map_err(too_large)?;
+    let package = read_body(request.into_body(), KEY_PACKAGE_BYTES_MAX).await?;
     if package.is_empty() {
         return Err(invalid_field("body", "must contain a key package").into());
     }
-    let command = UserCommand::SetKeyPackage { device: caller.device, key_package: package.into() };
+    let command = UserCommand::SetKeyPackage { device: caller.device, key_package: package };
     require_accepted(&state.propose_to_user(&caller.user, &command).await?.outcome)?;
     Ok(StatusCode::NO_CONTENT)
 }

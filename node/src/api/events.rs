@@ -27,7 +27,7 @@ use crate::shard::proposals::propose;
 const LIMIT_DEFAULT: u32 = 100;
 /// Large enough for one consumer to keep up with a cluster at its top rate.
 const LIMIT_MAX: u32 = 10_000;
-/// A page ends with the event that makes it this long.
+/// Most bytes of events in a page.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 const WAIT_SECONDS_MAX: u64 = 60;
 const URL_BYTES_MAX: usize = 1024;

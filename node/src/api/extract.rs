@@ -3,7 +3,7 @@
 //! Bodies and query strings are deserialized into the types of `api_types`. An error names the
 //! invalid field.
 
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts as RequestParts;
 use bytes::Bytes;
@@ -44,13 +44,52 @@ pub(crate) fn parse_group_id(field: &str, text: &str) -> Result<GroupId, Problem
 /// A request body as a stream of chunks.
 pub(super) type BodyChunks = BoxStream<'static, Result<Bytes, Problem>>;
 
-/// Streams `body`. A body that breaks off or stalls ends with an `invalid_request` problem.
+/// Carries the reason why a request was refused while its body was being read.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", .0.detail)]
+pub(super) struct BodyError(pub(super) Problem);
+
+/// Streams `body`. A body that breaks off or stalls ends with an `invalid_request` problem, and one
+/// that exceeds a limit or outlasts its credential with the problem for that.
 pub(super) fn body_chunks(body: Body) -> BodyChunks {
-    let to_problem = |error: axum::Error| {
-        let detail = format!("the request body is incomplete: {error}");
-        Problem::new(ProblemCode::InvalidRequest, detail)
+    let to_problem = |error: axum::Error| match error.into_inner().downcast::<BodyError>() {
+        Ok(refusal) => refusal.0,
+        Err(error) => {
+            let detail = format!("the request body is incomplete: {error}");
+            Problem::new(ProblemCode::InvalidRequest, detail)
+        }
     };
     body.into_data_stream().map_err(to_problem).boxed()
+}
+
+pub(super) fn body_too_large(bytes_max: usize) -> Problem {
+    let detail = format!("the request body must be at most {bytes_max} bytes");
+    Problem::new(ProblemCode::TooLarge, detail).with_expected(bytes_max as u64)
+}
+
+/// Reads a whole body.
+///
+/// # Errors
+/// `too_large` above `bytes_max`, or as for [`body_chunks`].
+pub(super) async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>, Problem> {
+    let mut bytes = Vec::new();
+    read_body_into(body, bytes_max, &mut bytes).await.map(|()| bytes)
+}
+
+/// Chunks are copied, because each may keep a much larger buffer of its connection allocated.
+async fn read_body_into(body: Body, bytes_max: usize, bytes: &mut Vec<u8>) -> Result<(), Problem> {
+    let mut chunks = body_chunks(body);
+    while let Some(chunk) = chunks.try_next().await? {
+        if bytes.len() + chunk.len() > bytes_max {
+            return Err(body_too_large(bytes_max));
+        }
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(())
+}
+
+fn not_an_object() -> Problem {
+    Problem::new(ProblemCode::InvalidRequest, "the request body must be a JSON object")
 }
 
 /// A JSON object body whose type depends on one of its fields. Otherwise use [`ApiJson`].
@@ -73,10 +112,13 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _state: &S) -> Result<Self, ApiError> {
-        let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await.map_err(|_| {
-            let detail = format!("the request body must be at most {BODY_BYTES_MAX} bytes");
-            Problem::new(ProblemCode::TooLarge, detail).with_expected(BODY_BYTES_MAX as u64)
-        })?;
+        let mut body = Vec::new();
+        let read = read_body_into(request.into_body(), BODY_BYTES_MAX, &mut body).await;
+        // This comes before `too_large`, because a shorter array would not help.
+        if body.trim_ascii_start().starts_with(b"[") {
+            return Err(not_an_object().into());
+        }
+        read?;
         match proto::json::parse(&body) {
             // An empty body is equivalent to `{}`.
             _ if body.is_empty() => Ok(Self(Map::new())),
@@ -87,10 +129,7 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
                 }
                 Ok(Self(fields))
             }
-            Ok(_) => {
-                let detail = "the request body must be a JSON object";
-                Err(Problem::new(ProblemCode::InvalidRequest, detail).into())
-            }
+            Ok(_) => Err(not_an_object().into()),
             Err(error) => {
                 let detail = format!("the request body is not valid JSON: {error}");
                 Err(Problem::new(ProblemCode::InvalidRequest, detail).into())

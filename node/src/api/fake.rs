@@ -316,7 +316,6 @@ pub(crate) fn api_state(
         push_kinds: SupportedTargets::default(),
         push_key: VapidKeySource::default(),
         search: None,
-        user_searches: super::user_search::pool(),
         settings: Arc::new(move || cluster.settings.lock().clone()),
         web_transport: WebTransportInfo {
             identity: BrowserIdentity::generate(0).expect("generated"),

@@ -29,6 +29,7 @@ use super::extract::{self, ApiJson, PathParam, PathParams, invalid_field};
 use super::problems::ApiError;
 use super::proposals::Roster;
 use super::users::ReadAccounts;
+use crate::send::Permission;
 use crate::shard::history::Replica;
 use crate::shard::history::batch::{KeyRead, read_keys};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency};
@@ -55,6 +56,7 @@ use crate::shard::query::{HeldShard, Query, QueryError, Recency};
         "no_such_user",
         "too_many_members",
         "too_many_conversations",
+        "message_rejected",
     ]))),
 )]
 pub(super) async fn create(
@@ -75,18 +77,12 @@ pub(super) async fn create(
         None => HistoryVisibility::SinceJoin,
     };
     let custom = parse_custom(request.custom.as_ref())?;
-    state.pipeline.policies.check_new_group(&caller, request.group_id.is_some()).await?;
+    state.pipeline.policies.check_new_group(&caller, request.group_id.is_some())?;
     let members = state.parse_members(&request.members.unwrap_or_default(), channel).await?;
     let id = ConversationId::group(&group);
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     let all_members = members.iter().chain([&caller.user]).cloned().collect();
-    let names = &state.authenticator.names;
-    match request.group_id {
-        Some(_) if caller.is_backend() => names.reserve(&(&group).into()).await?,
-        Some(_) => names.claim(&(&group).into()).await?,
-        None => {}
-    }
     let command = Command::CreateGroup {
         group: group.clone(),
         name: name.clone(),
@@ -97,6 +93,13 @@ pub(super) async fn create(
         custom,
         channel,
     };
+    state.pipeline.check_management(&caller, id, &command).await?;
+    let names = &state.authenticator.names;
+    match request.group_id {
+        Some(_) if caller.is_backend() => names.reserve(&(&group).into()).await?,
+        Some(_) => names.claim(&(&group).into()).await?,
+        None => {}
+    }
     let proposed = state.propose_to_conversation(id, &command).await?;
     let by = &caller.user;
     let is_created = |conversation: &Roster| {
@@ -177,6 +180,7 @@ pub(super) async fn show(
         "too_many_members",
         "too_many_conversations",
         "quota_exceeded",
+        "message_rejected",
     ]))),
 )]
 pub(super) async fn add(
@@ -187,19 +191,17 @@ pub(super) async fn add(
 ) -> Result<Json<GroupIds>, ApiError> {
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
-    // The kind matters only if the request may exceed a limit.
-    let is_channel = request.members.len() > CHANNEL_BATCH_MAX
-        && state.shards.head(id).await?.is_some_and(|head| head.is_channel());
-    let members = state.parse_members(&request.members, is_channel).await?;
-    if members.is_empty() {
+    if request.members.is_empty() {
         return Err(invalid_field("members", "must not be empty").into());
     }
-    state.pipeline.policies.check_new_members(&caller, id).await?;
+    let head = state.pipeline.authorize(id, &caller.user, Permission::Manage).await?;
+    let members = state.parse_members(&request.members, head.is_channel()).await?;
     state.lists.check_group_list_capacity(id, &caller.user, &members).await?;
     state.check_not_blocked_by(&members, &caller.user, id).await?;
     let passive = !caller.is_backend();
     let command =
         Command::AddMembers { by: caller.user.clone(), members: members.clone(), passive };
+    state.pipeline.check_management(&caller, id, &command).await?;
     let proposed = state.propose_to_conversation(id, &command).await?;
     let are_members =
         |conversation: &Roster| members.iter().all(|member| conversation.is_member(member));
@@ -229,6 +231,8 @@ pub(super) async fn add(
         "not_a_member",
         "not_allowed",
         "too_large",
+        "quota_exceeded",
+        "message_rejected",
     ]))),
 )]
 pub(super) async fn update(
@@ -247,6 +251,7 @@ pub(super) async fn update(
     let data = parse_custom(custom.as_ref())?;
     let command =
         Command::UpdateGroup { by: caller.user.clone(), name: name.clone(), custom: data };
+    state.pipeline.check_management(&caller, id, &command).await?;
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_renamed =
         |conversation: &Roster| name.as_ref().is_some_and(|name| has_name(conversation, name));
@@ -274,6 +279,7 @@ pub(super) async fn update(
         "not_a_member",
         "not_allowed",
         "too_many_members",
+        "quota_exceeded",
     ]))),
 )]
 pub(super) async fn set_role(
@@ -287,6 +293,7 @@ pub(super) async fn set_role(
     let id = ConversationId::group(&group);
     let role = Role::from(request.role);
     let command = Command::SetRole { by: caller.user.clone(), member: member.clone(), role };
+    state.pipeline.check_management(&caller, id, &command).await?;
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_set = |conversation: &Roster| has_role(conversation, &member, role);
     state.check_applied(id, (&caller.user, slice::from_ref(&member)), &proposed, is_set).await?;

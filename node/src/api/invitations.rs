@@ -138,6 +138,7 @@ pub(super) async fn show(
         "not_allowed",
         "too_many_members",
         "no_such_conversation",
+        "quota_exceeded",
     ]))),
 )]
 pub(super) async fn accept(
@@ -156,6 +157,7 @@ pub(super) async fn accept(
     }
     let (user, inviter) = (caller.user.clone(), invitation.by.clone());
     let command = Command::AcceptInvitation { user, inviter, invitation: invitation.id() };
+    state.pipeline.check_management(&caller, id, &command).await?;
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_member = |conversation: &Roster| conversation.is_member(&caller.user);
     let users = std::slice::from_ref(&caller.user);

@@ -9,10 +9,6 @@ use api_types::scalars;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use chat::limits::{
-    ATTACHMENT_BYTES_MAX, ATTACHMENTS_MAX, ID_BYTES_MAX, REACTION_BYTES_MAX, REACTIONS_MAX,
-    TEXT_BYTES_MAX,
-};
 use chat::{CanonicalId, Change, ChangeNumber, ConversationView, Message, Overlay, Seq, UserId};
 use proto::spec_json::{self, MessageDetail, MessageView, NextPage};
 use proto::{Destination, Problem, ProblemCode};
@@ -22,31 +18,20 @@ use super::ApiState;
 use super::caller::Caller;
 use super::extract::{self, ApiQuery, PathParam, invalid_field};
 use super::problems::ApiError;
-use crate::shard::history::batch::part_len;
+use crate::shard::history::scan::PAGE_BYTES_MAX;
 use crate::shard::history::{
     self, Consistency, DeliveryStatuses, HistoryQuery, HistoryScope, LIMIT_DEFAULT, LIMIT_MAX,
     LIMIT_MIN, MessageRange, MessageRef, PagePosition,
 };
 use crate::shard::query::{HeldShard, Query, QueryError};
 
-/// Most message bytes in one page. Only a page with many MLS handshakes reaches this limit.
-const PAGE_BYTES_MAX: usize = 48 << 20;
-/// Size of the largest possible message, with the maximum number of reactions.
-const MESSAGE_BYTES_MAX: usize = TEXT_BYTES_MAX
-    + chat::limits::CUSTOM_BYTES_MAX
-    + ATTACHMENTS_MAX * ATTACHMENT_BYTES_MAX
-    + REACTIONS_MAX * (ID_BYTES_MAX + REACTION_BYTES_MAX);
-
 const _: () = assert!(LIMIT_MAX == 100 && LIMIT_DEFAULT == 50, "update `LimitQuery`");
-const _: () = assert!(
-    PAGE_BYTES_MAX > 2 * LIMIT_MAX as usize * MESSAGE_BYTES_MAX,
-    "a page of the largest messages must fit, even when it is read in two halves"
-);
 
 /// List the messages exchanged with a user or in a group.
 ///
 /// Returns messages in ascending order of sequence. Without a cursor, starts at the first message
-/// that the caller can see.
+/// that the caller can see. A page of large messages has fewer than `limit`; only a null cursor means
+/// the end.
 #[utoipa::path(
     get,
     path = "/messages/{name}",
@@ -135,7 +120,7 @@ async fn history_response(
         position: parse_position(cursor)?,
         limit: parse_limit(limit)?,
         consistency: parse_consistency(consistency),
-        bytes_max: Some(PAGE_BYTES_MAX),
+        bytes_max: PAGE_BYTES_MAX,
     };
     let (page, statuses) = state.history.page_with_statuses(user, &query).await?;
     let paging = match query.position {
@@ -177,7 +162,7 @@ pub(super) async fn show(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Response, ApiError> {
     let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
-    let StoredMessage { message, overlay, conversation, trail, .. } =
+    let StoredMessage { message, overlay, conversation, trail } =
         state.read_message(&caller.user, id, parse_consistency(&consistency)).await?;
     let to = Destination::for_sender(&conversation.head.kind, &message.sender);
     let lists_receipts = matches!(to, Destination::Group(_)) && !conversation.head.is_channel();
@@ -192,27 +177,16 @@ pub(super) async fn show(
 }
 
 impl ApiState {
-    /// Reads a message and its whole trail for `user`. Only many large edits need a second query.
+    /// Reads a message and its whole trail for `user`.
     pub(super) async fn read_message(
         &self,
         user: &UserId,
         id: CanonicalId,
         consistency: Consistency,
     ) -> Result<StoredMessage, Problem> {
-        let query = |trail_after| ReadMessage { user: user.clone(), id, trail_after };
-        let mut stored =
-            self.history.read(user, id.conversation, consistency, query(ChangeNumber(0))).await?;
-        while stored.is_trail_truncated {
-            let mut earlier = stored.trail;
-            let last = earlier.last().map_or(ChangeNumber(0), |change| change.number);
-            stored = self.shards.query(query(last)).await?;
-            // A reaction may have been replaced, or the message deleted, between the queries.
-            let current = stored.overlay.as_ref().map(Overlay::change_numbers).unwrap_or_default();
-            earlier.retain(|change| current.contains(&change.number));
-            earlier.append(&mut stored.trail);
-            stored.trail = earlier;
-        }
-        Ok(stored)
+        self.history
+            .read(user, id.conversation, consistency, ReadMessage { user: user.clone(), id })
+            .await
     }
 }
 
@@ -225,20 +199,19 @@ pub(super) struct StoredMessage {
     conversation: ConversationView,
     /// The changes to the message, in order.
     pub(super) trail: Vec<Change>,
-    /// Whether later changes did not fit the response.
-    is_trail_truncated: bool,
 }
 
-/// Reads a message that `user` may read, and its changes after `trail_after`.
+/// Reads a message that `user` may read, and its changes. The limit on edits keeps those below
+/// 5 MiB.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct ReadMessage {
     user: UserId,
     id: CanonicalId,
-    trail_after: ChangeNumber,
 }
 
 impl Query for ReadMessage {
     const NAME: &'static str = "message_detail";
+    const IS_BACKGROUND: bool = true;
     type Output = StoredMessage;
 
     fn slot(&self) -> u16 {
@@ -258,13 +231,10 @@ impl Query for ReadMessage {
         let overlay = readable.overlays(&**shard, std::slice::from_ref(&message))?.remove(&seq);
         let numbers = overlay.iter().flat_map(Overlay::change_numbers);
         let mut trail = Vec::new();
-        for number in numbers.filter(|number| *number > self.trail_after) {
+        for number in numbers {
             trail.extend(shard.changes(id, ChangeNumber(number.0 - 1), 1)?);
         }
-        let kept = part_len(trail.iter());
-        let is_trail_truncated = kept < trail.len();
-        trail.truncate(kept);
-        Ok(StoredMessage { message, overlay, conversation, trail, is_trail_truncated })
+        Ok(StoredMessage { message, overlay, conversation, trail })
     }
 }
 
@@ -272,7 +242,7 @@ impl Query for ReadMessage {
 /// message looks the same everywhere.
 pub(super) fn message_response(view: MessageView<'_>) -> messages::Message {
     let text = spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None });
-    let message = serde_json::from_str(&text).expect("`spec_json` writes messages as documented");
+    let message = proto::json::from_str(&text).expect("`spec_json` writes messages as documented");
     // Parsing has sorted its keys.
     messages::Message { custom: view.message.body.custom.as_ref().map(Into::into), ..message }
 }

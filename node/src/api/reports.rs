@@ -20,10 +20,11 @@ use super::caller::{Backend, Caller};
 use super::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
 use super::messages::parse_limit;
 use super::problems::ApiError;
-use crate::shard::history::batch::part_len;
+use crate::shard::history::scan::{PAGE_BYTES_MAX, PageSize, escape_bytes};
 use crate::shard::history::{self, MessageRange};
 use crate::shard::proposals::{ProposalResult, commit_info, propose};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::rpc::encoded_len;
 
 /// A report with its number and time.
 type StoredReport = (u64, Report, Timestamp);
@@ -94,10 +95,10 @@ pub(super) async fn list(
     let limit = parse_limit(&limit)? as usize;
     let after = cursor.after.map_or(Ok(0), |after| after.parse());
     let after = after.map_err(|_| invalid_field("after", "must be the next of a previous page"))?;
-    let stored = state.read_reports(after, limit + 1).await?;
-    let next = (stored.len() > limit).then(|| stored[limit - 1].0.to_string());
-    let reports = stored.into_iter().take(limit);
-    let reports = reports.map(|(number, report, at)| api::Report::new(number, report, at));
+    let (stored, has_more) = state.read_reports(after, limit).await?;
+    let next = stored.last().filter(|_| has_more).map(|(number, ..)| number.to_string());
+    let reports =
+        stored.into_iter().map(|(number, report, at)| api::Report::new(number, report, at));
     Ok(Json(ReportPage { reports: reports.collect(), next }))
 }
 
@@ -141,23 +142,14 @@ fn attachment_names(body: &Body) -> Vec<String> {
 }
 
 impl ApiState {
-    /// Returns up to `limit` reports with a number above `after`, as of a linearizable read.
+    /// Returns a page of up to `limit` reports with a number above `after`, as of a linearizable
+    /// read, and whether there are more.
     pub(super) async fn read_reports(
         &self,
-        mut after: u64,
+        after: u64,
         limit: usize,
-    ) -> Result<Vec<StoredReport>, Problem> {
-        let (mut reports, mut recency) = (Vec::new(), Recency::Linearizable);
-        loop {
-            let query = ReadReports { after, limit: limit - reports.len() };
-            let (part, is_truncated) = self.shards.query_with(recency, query).await?;
-            let last = part.last().map(|(number, ..)| *number);
-            reports.extend(part);
-            let Some(last) = last.filter(|_| is_truncated && reports.len() < limit) else {
-                return Ok(reports);
-            };
-            (after, recency) = (last, Recency::Monotonic);
-        }
+    ) -> Result<(Vec<StoredReport>, bool), Problem> {
+        self.shards.query_with(Recency::Linearizable, ReadReports { after, limit }).await
     }
 
     async fn propose_to_reports(&self, command: ReportCommand) -> Result<ProposalResult, Problem> {
@@ -217,7 +209,7 @@ pub(super) struct ReadReports {
 impl Query for ReadReports {
     const NAME: &'static str = "reports";
     const IS_BACKGROUND: bool = true;
-    /// The reports, and whether some did not fit the response.
+    /// The reports, and whether there are more.
     type Output = (Vec<StoredReport>, bool);
 
     fn slot(&self) -> u16 {
@@ -225,11 +217,14 @@ impl Query for ReadReports {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        let mut reports = shard.reports(self.after, self.limit)?;
-        let kept = part_len(reports.iter());
-        let is_truncated = kept < reports.len();
-        reports.truncate(kept);
-        Ok((reports, is_truncated))
+        let mut reports = shard.reports(self.after, self.limit + 1)?;
+        let (count, mut size) = (reports.len(), PageSize::new(PAGE_BYTES_MAX));
+        reports.truncate(self.limit);
+        reports.retain(|(_, report, _)| {
+            size.try_add(encoded_len(report) + escape_bytes(&report.text))
+        });
+        let has_more = reports.len() < count;
+        Ok((reports, has_more))
     }
 }
 

@@ -34,6 +34,7 @@ use crate::auth::tokens::Identity;
         "not_a_member",
         "not_allowed",
         "policy_denied",
+        "quota_exceeded",
     ]))),
 )]
 pub(super) async fn set_for_group(
@@ -63,6 +64,7 @@ pub(super) async fn set_for_group(
         "not_allowed",
         "blocked",
         "policy_denied",
+        "quota_exceeded",
     ]))),
 )]
 pub(super) async fn set_for_conversation(
@@ -85,6 +87,7 @@ impl ApiState {
         let retention = parse_retention(request)?;
         self.pipeline.policies.check_set_retention(caller)?;
         let command = Command::SetRetention { by: caller.user.clone(), retention };
+        self.pipeline.check_management(caller, id, &command).await?;
         let proposed = self.propose_to_conversation(id, &command).await?;
         self.check_applied(id, (&caller.user, &[]), &proposed, |conversation| {
             conversation.head.retention == retention

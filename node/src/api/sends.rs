@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use api_types::scalars;
 use api_types::sends::{MarkReadRequest, OutgoingMessage, PartialMessageRequest, SentMessage};
+use axum::Extension;
 use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::Response;
 use chat::limits::TEXT_BYTES_MAX;
 use chat::{
@@ -18,17 +19,18 @@ use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use super::ApiState;
-use super::caller::{Caller, bearer_token};
+use super::caller::Caller;
 use super::extract::{self, ApiJson, JsonObject, PathParam, invalid_field};
 use super::messages::json_response;
 use super::problems::ApiError;
 use super::proposals::require_accepted;
-use crate::auth::rate_limits::{SendPermits, Sender};
+use crate::auth::rate_limits::SendPermits;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::PartialMessage;
+use crate::runtime::cost::Payer;
 use crate::send::{
-    Proposal, ProposalError, SubmittedMessage, acknowledged_status, catch_up_for_duplicate,
-    commit_or_problem, record_stored, refuse_overloaded, send_counter,
+    Permission, Proposal, ProposalError, SubmittedMessage, acknowledged_status,
+    catch_up_for_duplicate, commit_or_problem, record_stored, refuse_overloaded, send_counter,
 };
 use crate::shard::router::CommandOrder;
 
@@ -70,7 +72,7 @@ use crate::shard::router::CommandOrder;
 pub(super) async fn send(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
-    headers: HeaderMap,
+    Extension(payer): Extension<Payer>,
     body: JsonObject,
 ) -> Result<(StatusCode, Response), ApiError> {
     let received_at = Instant::now();
@@ -80,9 +82,7 @@ pub(super) async fn send(
     let proposal = SubmittedMessage::from_item(0, item).into_proposal(&caller)?;
     state.charge_send(&caller)?;
     let conversation = proposal.conversation;
-    let api_key = bearer_token(&headers).and_then(|token| state.api_keys.local_name(token));
-    let sender = api_key.map_or_else(|| Sender::User(caller.user.clone()), Sender::ApiKey);
-    let mut permits = state.limits.send_permits(sender);
+    let mut permits = state.limits.send_permits(payer);
     let result = if permits.try_acquire(received_at) {
         state.propose_message(proposal, permits).await
     } else {
@@ -149,7 +149,7 @@ pub(super) async fn send_partial(
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
     state.charge_send(&caller)?;
-    let head = state.pipeline.require_sender(conversation, &caller.user).await?;
+    let head = state.pipeline.authorize(conversation, &caller.user, Permission::Post).await?;
     if head.encryption.is_some() {
         return Err(Problem::from_code(ProblemCode::EncryptedOnly).into());
     }

@@ -1,8 +1,12 @@
-//! Middleware that applies rate limits to HTTP requests.
+//! The middleware that every HTTP request passes: it finds out who pays, and admits the request if
+//! that payer is within its limits.
 //!
-//! It charges each request to its address, user and device, or else to its API key alone, and
-//! reports the remaining quota in `RateLimit` headers (draft-ietf-httpapi-ratelimit-headers-10). It
-//! delays the error responses to an address that keeps sending rejected requests.
+//! A request with a valid credential is charged to its user, API key or operator, and any other to
+//! its address, so a flood without a credential does not affect the users at the same address. The
+//! limits are on connections, memory, the number of requests, and their [`cost`]. `RateLimit`
+//! headers (draft-ietf-httpapi-ratelimit-headers-10) report what remains.
+
+mod body;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,19 +14,24 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, HeaderValue};
+use axum::http::{HeaderMap, HeaderValue, Method};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use parking_lot::Mutex;
-use proto::Problem;
-use tokio::time::{Instant, sleep};
+use proto::{Problem, ProblemCode};
+use tokio::time::{Instant, sleep, timeout};
+use transport::client_listener::ConnectionMeter;
+use transport::{ClientMemory, ConnectionPermit};
 
+use self::body::RequestBody;
 use super::ApiState;
-use super::caller::{ClientIp, bearer_token};
+use super::caller::{Authentication, ClientIp, Credential};
 use super::problems::ApiError;
-use crate::auth::rate_limits::{RateLimitDecision, RequestClass};
+use crate::auth::problems::memory_exhausted;
+use crate::auth::rate_limits::{RateLimitDecision, RateLimitError, RequestClass};
 use crate::auth::tokens::Identity;
 use crate::runtime::config::RateLimit;
+use crate::runtime::cost::{self, Payer};
 use crate::runtime::stats::{self, EndpointMetrics};
 
 const POLICY_HEADER: &str = "ratelimit-policy";
@@ -30,100 +39,171 @@ const RATE_LIMIT_HEADER: &str = "ratelimit";
 /// How long an error response is delayed beyond `limits.rejected`. A refusal costs the node as much
 /// as the rejection that it would replace, so only a delay slows a flood down.
 const REJECTION_DELAY: Duration = Duration::from_secs(1);
+/// How long a request waits for its payer's debts before it is refused.
+const DEBT_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The limits that one request was charged to. Stored as a request extension, so that the `Caller`
-/// extractor can add the user's limits after authentication.
-#[derive(Clone)]
-pub(crate) struct RequestThrottle(Arc<RequestCharges>);
-
-struct RequestCharges {
+/// The limits that one request is charged to. It is a request extension, for a handler that finds
+/// the credential elsewhere than in the headers.
+pub(crate) struct RequestThrottle {
+    state: Arc<ApiState>,
     class: RequestClass,
+    /// Whether `limits.log_bytes` applies. It never keeps a user from reading or deleting.
+    adds_data: bool,
+    address: Option<IpAddr>,
+    connection: Option<ConnectionPermit>,
+    meter: Option<Arc<dyn ConnectionMeter>>,
+    memory: ClientMemory,
     decisions: Mutex<Vec<RateLimitDecision>>,
-    /// The request was charged to a user or to an API key.
-    charged_to_caller: AtomicBool,
+    /// An account was charged, and was within its limits on connections and requests.
+    is_account_admitted: AtomicBool,
 }
 
-impl RequestThrottle {
-    /// Charges the request to its user and device.
-    ///
-    /// # Errors
-    /// `rate_limited` if either limit is exceeded.
-    pub(crate) fn charge_caller(
-        &self,
-        state: &ApiState,
-        identity: &Identity,
-    ) -> Result<(), Problem> {
-        for decision in
-            state.limits.charge_caller(Instant::now(), self.0.class, identity).into_iter().flatten()
-        {
-            self.0.decisions.lock().push(decision);
-            decision.remaining?;
-        }
-        self.0.charged_to_caller.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-}
-
-/// Charges an error response to `address`. If that exceeds its limit, waits and returns the
-/// decision, which the response reports.
-async fn delay_rejection(state: &ApiState, address: Option<IpAddr>) -> Option<RateLimitDecision> {
-    let decision = state.limits.charge_rejection(Instant::now(), address);
-    if decision.remaining.is_ok() {
-        return None;
-    }
-    stats::REJECTIONS_THROTTLED.increment(1);
-    sleep(REJECTION_DELAY).await;
-    Some(decision)
-}
-
-/// Middleware for every endpoint: applies the limit of the address or API key, records metrics and adds the
-/// `RateLimit` headers.
+/// Middleware for every endpoint. It adds the extensions [`Authentication`], [`Payer`] and
+/// `Arc<RequestThrottle>`.
 pub(crate) async fn limit_request(
     State((state, class, metrics)): State<(Arc<ApiState>, RequestClass, Arc<EndpointMetrics>)>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let started = Instant::now();
-    let ClientIp(address) = ClientIp::from_extensions(request.extensions());
-    let api_key =
-        bearer_token(request.headers()).and_then(|token| state.api_keys.local_name(token));
-    let has_api_key = api_key.is_some();
-    let decision = match api_key {
-        Some(name) => state.limits.charge_api_key(started, name),
-        None => state.limits.charge_address(started, class, address),
-    };
-    let charges = Arc::new(RequestCharges {
-        class,
-        decisions: Mutex::new(vec![decision]),
-        charged_to_caller: has_api_key.into(),
-    });
-    let mut response = match decision.remaining {
-        Ok(_) => {
-            request.extensions_mut().insert(RequestThrottle(Arc::clone(&charges)));
-            next.run(request).await
-        }
-        Err(error) => ApiError(Problem::from(error)).into_response(),
-    };
-    metrics.record(response.status().as_u16(), started.elapsed().as_secs_f64());
-    if response.status().is_client_error() && !charges.charged_to_caller.load(Ordering::Relaxed) {
-        let exceeded = delay_rejection(&state, address).await;
-        charges.decisions.lock().extend(exceeded);
-    }
-    write_headers(response.headers_mut(), &charges.decisions.lock());
-    response
-}
-
-/// Middleware for requests that match no route or method.
-pub(crate) async fn limit_unmatched(
-    State(state): State<Arc<ApiState>>,
-    ClientIp(address): ClientIp,
     request: Request,
     next: Next,
 ) -> Response {
-    let exceeded = delay_rejection(&state, address).await;
-    let mut response = next.run(request).await;
-    write_headers(response.headers_mut(), exceeded.as_slice());
+    let (started, extensions) = (Instant::now(), request.extensions());
+    let throttle = Arc::new(RequestThrottle {
+        state,
+        class,
+        adds_data: !request.method().is_safe() && request.method() != Method::DELETE,
+        address: ClientIp::from_extensions(extensions).0,
+        connection: extensions.get().cloned(),
+        meter: extensions.get().cloned(),
+        memory: extensions.get().cloned().unwrap_or_default(),
+        decisions: Mutex::default(),
+        is_account_admitted: AtomicBool::new(false),
+    });
+    let served = cost::metered(None, throttle.serve(request, next)).await;
+    let mut response = served.unwrap_or_else(|problem| ApiError(problem).into_response());
+    metrics.record(response.status().as_u16(), started.elapsed().as_secs_f64());
+    if response.status().is_client_error() && !throttle.is_account_admitted.load(Ordering::Relaxed)
+    {
+        throttle.delay_rejection().await;
+    }
+    write_headers(response.headers_mut(), &throttle.decisions.lock());
     response
+}
+
+impl RequestThrottle {
+    async fn serve(self: &Arc<Self>, request: Request, next: Next) -> Result<Response, Problem> {
+        let (mut head, body) = request.into_parts();
+        let verified = Box::pin(Credential::verify(&self.state, &head.headers)).await.map(Arc::new);
+        let credential = verified.as_ref().ok().cloned();
+        let payer = credential.as_ref().map_or(Payer::Address(self.address), |it| it.payer());
+        let identity = match credential.as_deref() {
+            Some(Credential::User(token)) => Some(token.identity()),
+            _ => None,
+        };
+        self.admit(&payer, identity)?;
+        // Kept until the response is ready, because the handler may hold the body so long.
+        let body_memory = Arc::new(Mutex::new(self.memory.reservation()));
+        let body = RequestBody::new(body, Arc::clone(self), credential, Arc::clone(&body_memory));
+        let body = body.admit().await?;
+        head.extensions.insert(Authentication(verified));
+        head.extensions.insert(payer);
+        head.extensions.insert(Arc::clone(self));
+        let response = next.run(Request::from_parts(head, body)).await;
+        Ok(response.map(body::charge_response))
+    }
+
+    /// Charges the rest of the request to the user and device of `identity`.
+    ///
+    /// # Errors
+    /// `rate_limited` or `overloaded` if they are above a limit.
+    pub(crate) fn charge_user(&self, identity: &Identity) -> Result<(), Problem> {
+        self.admit(&Payer::User(identity.user.clone()), Some(identity))
+    }
+
+    /// Charges the request, its memory and its connection to `payer`.
+    fn admit(&self, payer: &Payer, identity: Option<&Identity>) -> Result<(), Problem> {
+        let (limits, now) = (&self.state.limits, Instant::now());
+        cost::set_budget(limits.budgets.of(payer));
+        match payer {
+            Payer::User(user) => {
+                self.connection.iter().try_for_each(|it| it.authenticate(user.as_str()))?;
+                self.memory.charge_to_account(user.as_str());
+            }
+            Payer::ApiKey(name) => self.authenticate_backend(&format!("key {name}")),
+            Payer::Operator(name) => self.authenticate_backend(&format!("operator {name}")),
+            Payer::Address(_) => {}
+        }
+        let is_account = !matches!(payer, Payer::Address(_));
+        if let Some(meter) = self.meter.as_deref().filter(|_| is_account) {
+            cost::pay_for_connection(meter);
+        }
+        if !self.memory.is_within_budget() {
+            return Err(memory_exhausted());
+        }
+        let hashes_password = matches!(self.class, RequestClass::SignIn | RequestClass::Register);
+        let decisions = match (payer, identity) {
+            (Payer::ApiKey(name), _) => [Some(limits.charge_api_key(now, name.clone())), None],
+            (Payer::Operator(_), _) => [None, None],
+            (_, Some(identity)) if !hashes_password => {
+                limits.charge_caller(now, self.class, identity)
+            }
+            _ => [Some(limits.charge_address(now, self.class, self.address)), None],
+        };
+        for decision in decisions.into_iter().flatten() {
+            self.decisions.lock().push(decision);
+            decision.remaining?;
+        }
+        self.is_account_admitted.store(is_account, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// `account` contains a space, which no user id does.
+    fn authenticate_backend(&self, account: &str) {
+        self.connection.iter().for_each(|connection| connection.authenticate_backend(account));
+        self.memory.charge_to_backend(account);
+    }
+
+    /// Waits until the payer has paid for its earlier work. Returns whether it had to wait.
+    ///
+    /// # Errors
+    /// `rate_limited`, with the name of the limit, if that takes longer than [`DEBT_TIMEOUT`].
+    async fn wait_for_budget(&self) -> Result<bool, Problem> {
+        let Some(budget) = cost::current_budget() else { return Ok(false) };
+        let log_available_at = || budget.log_available_at().filter(|_| self.adds_data);
+        if log_available_at().or(budget.cpu_available_at()).is_none() {
+            return Ok(false);
+        }
+        let paid = async {
+            if self.adds_data {
+                budget.wait_for_log().await;
+            }
+            budget.wait_for_cpu().await;
+        };
+        if Box::pin(timeout(DEBT_TIMEOUT, paid)).await.is_ok() {
+            return Ok(true);
+        }
+        let limits = self.state.limits.budgets.limits();
+        let (name, rate, resource, available_at) = match log_available_at() {
+            Some(at) => ("log-bytes", limits.log_bytes, "the log", Some(at)),
+            None => ("cpu-ms", limits.cpu_ms, "CPU time", budget.cpu_available_at()),
+        };
+        let debt = available_at.map(|at| at.saturating_duration_since(Instant::now()));
+        let retry_after = debt.unwrap_or_default().max(REJECTION_DELAY);
+        let remaining = Err(RateLimitError { retry_after });
+        self.decisions.lock().push(RateLimitDecision { name, rate, remaining });
+        let detail =
+            format!("this caller has used its share of {resource}; send fewer or smaller requests");
+        Err(Problem::new(ProblemCode::RateLimited, detail).with_retry_after(retry_after))
+    }
+
+    /// Charges an error response to the address, and waits if that exceeds its limit.
+    async fn delay_rejection(&self) {
+        let decision = self.state.limits.charge_rejection(Instant::now(), self.address);
+        // Waiting would hold memory.
+        if decision.remaining.is_err() && self.memory.is_within_budget() {
+            stats::REJECTIONS_THROTTLED.increment(1);
+            self.decisions.lock().push(decision);
+            sleep(REJECTION_DELAY).await;
+        }
+    }
 }
 
 /// Writes the headers that list all applied policies and the limit that is closest to exhaustion.

@@ -351,6 +351,10 @@ async fn append_body(
         let chunk = body.next().await;
         let (ended, chunk) = match chunk {
             Some(Ok(chunk)) => (None, chunk),
+            // A refusal, such as that of a revoked credential, must not complete the upload.
+            Some(Err(problem)) if problem.code != ProblemCode::InvalidRequest => {
+                return Err(problem);
+            }
             Some(Err(problem)) => (Some(Err(problem)), Bytes::new()),
             None => (Some(Ok(())), Bytes::new()),
         };

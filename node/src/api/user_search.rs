@@ -25,7 +25,6 @@ use super::caller::Caller;
 use super::extract::{ApiQuery, invalid_field};
 use super::problems::ApiError;
 use super::users::ReadAccounts;
-use crate::runtime::pool::FairPool;
 use crate::search::{name_matches, name_prefixes};
 use crate::shard::history::batch::read_available;
 use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
@@ -39,13 +38,6 @@ const CANDIDATES_MAX: usize = 100;
 const ACCOUNTS_PER_SHARD_MIN: usize = 64;
 /// Slots that one query scans.
 const SLOTS_PER_STEP: u16 = 256;
-/// Most scans that a node coordinates at once.
-const SCANS_MAX: usize = 16;
-
-/// Creates the pool that limits a node's scans, and each user's share of them.
-pub(crate) fn pool() -> FairPool {
-    FairPool::new("searches for users", SCANS_MAX)
-}
 
 /// Find users.
 ///
@@ -77,7 +69,6 @@ pub(super) async fn find(
     let search_enabled = (state.settings)().user_search;
     let mut candidates = Candidates::default();
     if search_enabled {
-        let _permit = state.user_searches.try_acquire(&caller.user)?;
         candidates = scan_all_shards(&state.shards, &NamePattern::new(text)).await?;
     }
     candidates.add_spellings(&state.shards, text).await?;

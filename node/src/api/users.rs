@@ -90,6 +90,7 @@ pub(super) async fn profile(
     tag = "Users",
     request_body = SetProfileRequest,
     responses((status = 204, description = "Profile updated.")),
+    extensions(("x-problem-codes" = json!(["quota_exceeded", "message_rejected"]))),
 )]
 pub(super) async fn set_profile(
     State(state): State<Arc<ApiState>>,
@@ -98,6 +99,7 @@ pub(super) async fn set_profile(
 ) -> Result<StatusCode, ApiError> {
     let command =
         UserCommand::SetProfile { display_name: display_name::normalize(&request.display_name) };
+    state.pipeline.check_profile(&caller, &command).await?;
     require_accepted(&state.propose_to_user(&caller.user, &command).await?.outcome)?;
     Ok(StatusCode::NO_CONTENT)
 }

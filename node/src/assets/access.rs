@@ -128,6 +128,24 @@ impl AssetService {
         result
     }
 
+    /// Describes `assets`, each of which `user` must be allowed to read. Writes nothing.
+    ///
+    /// # Errors
+    /// `asset_not_accessible`, or a routing or storage error.
+    pub(crate) async fn describe_attachments(
+        &self,
+        user: &UserId,
+        assets: &BTreeSet<AssetId>,
+    ) -> Result<Vec<Attachment>, Problem> {
+        let mut attachments = Vec::new();
+        for id in assets {
+            let asset = self.authorize_read(user, *id, Consistency::Linearizable).await;
+            let Asset { name, media_type, size, .. } = asset.map_err(mask_not_found)?;
+            attachments.push(Attachment { asset: *id, name, media_type, size });
+        }
+        Ok(attachments)
+    }
+
     /// Grants `assets` to a conversation on behalf of `user`, who must be allowed to read each of
     /// them.
     ///

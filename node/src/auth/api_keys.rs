@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use cluster_config::{ApiKey, ApiScope, ClusterConfig, Fingerprint};
+use cluster_config::{ApiKey, ClusterConfig, Fingerprint};
 use parking_lot::Mutex;
 use proto::{Problem, ProblemCode};
 use ring::digest::{SHA256, digest};
@@ -57,29 +57,21 @@ impl ApiKeys {
     /// Returns the API key `token`.
     ///
     /// # Errors
-    /// `unauthenticated` if there is no such key, `insufficient_scope` if it lacks `scope`, or
-    /// `unavailable` if this node cannot confirm that its config is recent.
-    pub(crate) async fn verify(&self, token: &str, scope: ApiScope) -> Result<ApiKey, Problem> {
+    /// `unauthenticated` if there is no such key, or `unavailable` if this node cannot confirm that
+    /// its config is recent.
+    pub(crate) async fn verify(&self, token: &str) -> Result<ApiKey, Problem> {
         let secret = fingerprint(token);
-        let key = self.find(|config| config.api_key(secret).cloned()).await?.ok_or_else(|| {
+        self.find(|config| config.api_key(secret).cloned()).await?.ok_or_else(|| {
             let detail =
                 "the API key is unknown or revoked; create one with `synod api-key create`";
             Problem::new(ProblemCode::Unauthenticated, detail)
-        })?;
-        if !key.scopes.contains(&scope) {
-            let detail = format!("this route requires an API key with the scope `{scope}`");
-            return Err(Problem::new(ProblemCode::InsufficientScope, detail));
-        }
-        Ok(key)
+        })
     }
 
-    /// Returns the name of the API key `token` in the local config, which may be stale. This selects
-    /// a rate limit and must not grant access.
-    pub(crate) fn local_name(&self, token: &str) -> Option<String> {
-        if !is_api_key(token) {
-            return None;
-        }
-        self.meta.config().api_key(fingerprint(token)).map(|key| key.name.clone())
+    /// Like [`Self::operator`] in the local config, which may be stale. It needs no quorum, so that
+    /// an operator can examine a cluster that has lost it.
+    pub(crate) fn local_operator(&self, token: &str) -> Option<String> {
+        Some(self.meta.config().admission.operator(fingerprint(token))?.name.clone())
     }
 
     /// Returns the name of the operator with this token, if any.
@@ -120,8 +112,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn partitioned_node_stops_accepting_a_key_within_five_seconds() {
         let (fake, state) = fake_node();
-        let token = fake.create_api_key("backend", &[ApiScope::Users]);
-        let verify = || state.api_keys.verify(&token, ApiScope::Users);
+        let token = fake.create_api_key("backend", &[cluster_config::ApiScope::Users]);
+        let verify = || state.api_keys.verify(&token);
         verify().await.expect("the key is valid");
         fake.partitioned.store(true, Ordering::Relaxed);
         verify().await.expect("the local config is recent");

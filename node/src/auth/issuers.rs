@@ -18,9 +18,9 @@ use chat::{DeviceId, IssuerName, Timestamp, UserId};
 use futures::future::join_all;
 use jsonwebtoken::Validation;
 use parking_lot::RwLock;
+use proto::json::AnyValue;
 use ring::digest::{Context, SHA256};
 use serde::Deserialize;
-use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use self::keys::IssuerKey;
@@ -83,8 +83,8 @@ impl ExternalToken {
 
 #[derive(Debug, Deserialize)]
 struct Claims {
-    sub: Option<Value>,
-    name: Option<Value>,
+    sub: Option<AnyValue>,
+    name: Option<AnyValue>,
     aud: Option<Audience>,
     /// Seconds since the Unix epoch (RFC 7519); may be fractional.
     exp: f64,
@@ -256,7 +256,7 @@ impl TrustedIssuer {
         if is_expired || is_premature {
             return Err(TokenError::Expired);
         }
-        let sub = sub.as_ref().and_then(Value::as_str).ok_or(TokenError::NoSubject)?;
+        let sub = sub.as_ref().and_then(|claim| claim.0.as_str()).ok_or(TokenError::NoSubject)?;
         let user = UserId::parse(sub).map_err(TokenError::BadSubject)?;
         let device_name = device.unwrap_or_else(|| self.issuer.clone());
         if device_name.len() > NAME_BYTES_MAX {
@@ -264,7 +264,7 @@ impl TrustedIssuer {
         }
         let device = self.device_id(&user, &device_name);
         let timestamp = |seconds: f64| Timestamp((seconds.max(0.0) * 1000.0) as u64);
-        let name = name.as_ref().and_then(Value::as_str).map(|name| {
+        let name = name.as_ref().and_then(|claim| claim.0.as_str()).map(|name| {
             let mut name = display_name::normalize(name);
             // The user cannot shorten the claim, so a long name must not lock them out.
             name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
@@ -303,7 +303,7 @@ fn unverified_issuer(token: &str) -> Option<String> {
     }
     let claims = token.split('.').nth(1)?;
     let claims = URL_SAFE_NO_PAD.decode(claims).ok()?;
-    serde_json::from_slice::<Claim>(&claims).ok().map(|claim| claim.iss)
+    proto::json::from_slice::<Claim>(&claims).ok().map(|claim| claim.iss)
 }
 
 /// Accepts only the key's algorithm. Expiry and audience are checked in `validate_claims`, with the

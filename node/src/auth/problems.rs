@@ -38,6 +38,13 @@ pub(crate) fn from_token(error: TokenError) -> Problem {
     }
 }
 
+/// The refusal of a request that does not fit in the memory budget.
+pub(crate) fn memory_exhausted() -> Problem {
+    let detail = "too many requests of this caller, or of all callers, are in progress; wait for \
+                  their responses and retry";
+    Problem::new(ProblemCode::Overloaded, detail).with_retry_after(Duration::from_secs(1))
+}
+
 impl From<HashQueueFull> for Problem {
     fn from(error: HashQueueFull) -> Self {
         Self::new(ProblemCode::Overloaded, "too many sign-ins are in progress")

@@ -1,5 +1,6 @@
 //! Rate limits for messages (per user), HTTP requests (per address, user and device, or per API
-//! key) and password attempts, and admission control for messages.
+//! key) and password attempts, and admission control for messages. These count operations; what an
+//! operation costs is charged by [`crate::runtime::cost`].
 //!
 //! The limits are deliberately generous: they stop a runaway client, not a busy one. A client within
 //! them is refused only by [`admission`], while the node is short of capacity. All limits use
@@ -19,13 +20,14 @@ use thiserror::Error;
 use tokio::time::Instant;
 
 use self::admission::Admission;
-pub(crate) use self::admission::{OVERLOAD_RETRY_AFTER, SendPermits, Sender};
+pub(crate) use self::admission::{OVERLOAD_RETRY_AFTER, SendPermits};
 use self::bucket::KeyedLimiter;
 pub(crate) use self::bucket::{RemainingQuota, TokenBucket};
 use self::password_attempts::PasswordAttempts;
 pub(crate) use self::password_attempts::{AttemptOrigin, address_digest};
 use super::tokens::Identity;
 use crate::runtime::config::{self, RateLimit};
+use crate::runtime::cost::{Budgets, Payer};
 
 /// Most keys tracked per limit. The least recently used one is evicted, which can only favour that
 /// key.
@@ -80,7 +82,9 @@ impl ClassLimiters {
 
 /// All rate limiters and the admission control of a node.
 pub(crate) struct RateLimits {
+    pub(crate) budgets: Arc<Budgets>,
     sends: KeyedLimiter<UserId>,
+    typing: KeyedLimiter<UserId>,
     sign_in: ClassLimiters,
     register: ClassLimiters,
     read: ClassLimiters,
@@ -100,6 +104,8 @@ impl RateLimits {
     pub(crate) fn new(limits: &config::LimitsConfig) -> Self {
         Self {
             sends: KeyedLimiter::new("sends", limits.sends),
+            typing: KeyedLimiter::new("typing", limits.typing),
+            budgets: Arc::new(Budgets::new(limits)),
             sign_in: ClassLimiters::per_address("sign-in-address", limits.sign_in),
             register: ClassLimiters::per_address("register-address", limits.register),
             read: ClassLimiters::new(["read-address", "read-user", "read-device"], limits.read),
@@ -126,6 +132,8 @@ impl RateLimits {
     /// consumed.
     pub(crate) fn set_rates(&self, rates: &config::LimitsConfig) {
         self.sends.set_rate(rates.sends);
+        self.typing.set_rate(rates.typing);
+        self.budgets.set_limits(rates);
         self.api_keys.set_rate(rates.api_key);
         self.rejected.set_rate(rates.rejected);
         self.admission.set_target_delay(rates.queue_delay());
@@ -155,6 +163,11 @@ impl RateLimits {
     /// node.
     pub(crate) fn send_bucket(&self, user: &UserId) -> Arc<TokenBucket> {
         self.sends.bucket(user.clone())
+    }
+
+    /// Charges a typing indicator to `user`. Returns false if it must be dropped.
+    pub(crate) fn try_charge_typing(&self, now: Instant, user: &UserId) -> bool {
+        self.typing.take(now, user.clone()).remaining.is_ok()
     }
 
     /// Charges one request to `address`. Requests without a known address share one bucket.
@@ -198,7 +211,7 @@ impl RateLimits {
 
     /// Returns the handle with which one connection or request of `sender` gets its messages
     /// admitted.
-    pub(crate) fn send_permits(&self, sender: Sender) -> SendPermits {
+    pub(crate) fn send_permits(&self, sender: Payer) -> SendPermits {
         self.admission.permits(sender)
     }
 

@@ -274,6 +274,7 @@ fn initial_admission(
         secret: Fingerprint::try_from(secret.clone())
             .expect("validated when the config was loaded"),
         expires_at_ms: clock.expiry_after(identity::CLAIM_TTL),
+        created_by: None,
     });
     let backup_key = Some(identity::backup_key::for_new_cluster(config, entropy)?);
     Ok(AdmissionState {

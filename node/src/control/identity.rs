@@ -169,7 +169,7 @@ impl NodeIdentity {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(IdentityError::File { path, source }),
         };
-        match serde_json::from_slice::<Self>(&text) {
+        match proto::json::from_slice::<Self>(&text) {
             Ok(identity) if identity.schema == SCHEMA => Ok(Some(identity)),
             Ok(identity) => {
                 let problem =

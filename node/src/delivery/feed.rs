@@ -13,6 +13,7 @@
 //! * A shard that cannot confirm a linearizable read is left out, and keeps its position. An empty
 //!   page is returned only if no shard was left out.
 
+mod batch_sizer;
 mod cursor;
 mod merge;
 mod render;
@@ -57,7 +58,7 @@ pub(crate) struct PageQuery<'a> {
     pub(crate) types: &'a BTreeSet<EventType>,
     /// Most events to move over.
     pub(crate) limit: usize,
-    /// The page ends with the event that makes it this long.
+    /// Most bytes of JSON. A longer event gets a page of its own.
     pub(crate) bytes_max: usize,
 }
 

@@ -5,13 +5,19 @@
 //! no rows.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chat::{ConversationId, UserId};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 
 use crate::delivery::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
+use crate::runtime::cost;
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Shards};
+
+/// What the sender is charged for each recipient, whose session is woken on some node and writes a
+/// frame. That work cannot be measured here.
+const RECIPIENT_COST: Duration = Duration::from_micros(10);
 
 /// Answers this module's queries for other nodes.
 pub(crate) fn register_queries(server: &QueryServer) {
@@ -82,7 +88,10 @@ impl TypingNotifier {
         conversation: ConversationId,
         from: &UserId,
     ) -> Result<Vec<UserId>, Problem> {
-        self.shards.query(ReadRecipients { conversation, from: from.clone() }).await
+        let recipients =
+            self.shards.query(ReadRecipients { conversation, from: from.clone() }).await?;
+        cost::charge_cpu(RECIPIENT_COST * recipients.len() as u32);
+        Ok(recipients)
     }
 
     /// Posts the indicator to the local sessions of `recipients`.

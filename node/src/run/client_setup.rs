@@ -93,6 +93,7 @@ impl RunningNode {
             browser_identity: api_state.web_transport.identity.clone(),
             limits: self.connection_limits(),
             proxies: self.config.listen.proxies().map_err(Error::Config)?,
+            meters: Some(api_state.limits.budgets.clone()),
             background_runtime: self.background.handle(),
         };
         let (peers, raft) = (self.node.peers.clone(), self.node.raft.clone());
@@ -342,7 +343,6 @@ impl RunningNode {
         let config_rx = meta.watch_config();
         ApiState {
             api_keys: ApiKeys::new(Arc::new(meta.clone())),
-            user_searches: crate::api::user_search::pool(),
             meta: Arc::new(meta.clone()),
             node: context.node,
             background: context.background.clone(),

@@ -21,6 +21,7 @@ use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::runtime::blocking::join_or_unwind;
+use crate::runtime::cost;
 
 /// How much higher the nice value of background threads is. On a contended core they still get
 /// about a quarter of the time, so a node that is busy with messages keeps answering requests.
@@ -73,12 +74,13 @@ impl BackgroundRuntime {
     }
 
     /// Runs `work` on the background runtime. Blocking tasks that it spawns also get the low
-    /// priority. Dropping the future cancels the work.
+    /// priority. Dropping the future cancels the work. The current task's payer is charged.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> T {
         let Some(state) = &self.0 else { return work.await };
+        let work = cost::metered(cost::current_budget(), work);
         join_or_unwind(AbortOnDropHandle::new(state.handle.spawn(work))).await
     }
 
@@ -134,7 +136,8 @@ pub(crate) async fn run_in_foreground(
     request: Request,
     next: Next,
 ) -> Response {
-    join_or_unwind(AbortOnDropHandle::new(foreground.spawn(next.run(request)))).await
+    let work = cost::metered(cost::current_budget(), next.run(request));
+    join_or_unwind(AbortOnDropHandle::new(foreground.spawn(work))).await
 }
 
 /// Runs long CPU-bound `work` on half of the cores that this thread may use.

@@ -5,9 +5,19 @@ use std::panic::resume_unwind;
 
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Runs `work` on the blocking thread pool.
+use super::cost::{self, CpuStopwatch};
+
+/// Runs `work` on the blocking thread pool, at the cost of the current task's payer.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    join_or_unwind(spawn_blocking(work)).await
+    let budget = cost::current_budget();
+    // The thread itself charges, because it finishes the work even if the caller has gone.
+    let charged = move || {
+        let stopwatch = CpuStopwatch::start();
+        let output = work();
+        budget.inspect(|budget| budget.charge_cpu(stopwatch.finish()));
+        output
+    };
+    join_or_unwind(spawn_blocking(charged)).await
 }
 
 /// Awaits a spawned task and resumes its panic, if any. Never completes if the task was cancelled.

@@ -11,7 +11,8 @@ use chat::UserId;
 use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
 use proto::{Problem, ProblemCode};
-use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+use tokio::sync::{Mutex as AsyncMutex, Notify, OwnedMutexGuard};
+use tokio::time::{Instant, timeout_at};
 
 /// An account may take a slot while more than this many are free for each slot that it holds. A
 /// single account gets a quarter of the pool, and shares shrink as the pool fills.
@@ -31,6 +32,8 @@ pub(crate) struct FairPool {
 struct Usage {
     free: usize,
     held: BTreeMap<UserId, usize>,
+    /// Wakes the callers of [`FairPool::acquire`] that wait, by account.
+    waiting: BTreeMap<UserId, Weak<Notify>>,
 }
 
 /// One slot of a [`FairPool`], returned when dropped.
@@ -42,7 +45,7 @@ pub(crate) struct PoolPermit {
 impl FairPool {
     /// Creates a pool of `capacity` slots for `subject`, such as "uploads".
     pub(crate) fn new(subject: &'static str, capacity: usize) -> Self {
-        let usage = Usage { free: capacity, held: BTreeMap::new() };
+        let usage = Usage { free: capacity, held: BTreeMap::new(), waiting: BTreeMap::new() };
         Self { subject, usage: Arc::new(Mutex::new(usage)) }
     }
 
@@ -65,6 +68,35 @@ impl FairPool {
         usage.held.insert(account.clone(), held + 1);
         Ok(PoolPermit { usage: Arc::clone(&self.usage), account: account.clone() })
     }
+
+    /// Like [`Self::try_acquire`], but waits up to `timeout` for a slot.
+    ///
+    /// # Errors
+    /// As [`Self::try_acquire`].
+    pub(crate) async fn acquire(
+        &self,
+        account: &UserId,
+        timeout: Duration,
+    ) -> Result<PoolPermit, Problem> {
+        if let Ok(permit) = self.try_acquire(account) {
+            return Ok(permit);
+        }
+        let (deadline, released) = (Instant::now() + timeout, self.release_signal(account));
+        loop {
+            let result = self.try_acquire(account);
+            if result.is_ok() || timeout_at(deadline, released.notified()).await.is_err() {
+                return result;
+            }
+        }
+    }
+
+    /// Returns a signal that wakes one waiter of `account` whenever any slot is returned.
+    fn release_signal(&self, account: &UserId) -> Arc<Notify> {
+        let mut usage = self.usage.lock();
+        let signal = usage.waiting.get(account).and_then(Weak::upgrade).unwrap_or_default();
+        usage.waiting.insert(account.clone(), Arc::downgrade(&signal));
+        signal
+    }
 }
 
 impl PoolPermit {
@@ -84,6 +116,7 @@ impl Drop for PoolPermit {
             Some(held) if *held > 1 => *held -= 1,
             _ => drop(usage.held.remove(&self.account)),
         }
+        usage.waiting.retain(|_, signal| signal.upgrade().map(|it| it.notify_one()).is_some());
     }
 }
 
@@ -140,6 +173,18 @@ mod tests {
         drop(held);
         assert!(pool.usage.lock().held.is_empty());
         assert_eq!(take_all(&pool, "user-13").len(), 16);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_account_waits_for_its_share_without_delaying_others() {
+        let (pool, timeout) = (FairPool::new("calls", 8), Duration::from_secs(1));
+        let (mallory, mut held) = (user("mallory"), take_all(&pool, "mallory"));
+        assert!(pool.acquire(&mallory, timeout).await.is_err());
+        let mut waiting = Box::pin(pool.acquire(&mallory, timeout));
+        assert!(waiting.as_mut().now_or_never().is_none());
+        assert!(matches!(pool.acquire(&user("alice"), timeout).now_or_never(), Some(Ok(_))));
+        held.pop();
+        assert!(waiting.await.is_ok());
     }
 
     #[test]

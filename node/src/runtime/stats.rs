@@ -27,6 +27,12 @@ pub(crate) static SENDS_THROTTLED: LazyLock<Counter> =
 /// Error responses delayed because their address exceeded `limits.rejected`.
 pub(crate) static REJECTIONS_THROTTLED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_throttled_total", "reason" => "rejected_requests"));
+/// Waits of callers above `limits.cpu_ms`.
+pub(crate) static CPU_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "cpu"));
+/// Waits of callers above `limits.log_bytes`.
+pub(crate) static LOG_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "log_bytes"));
 /// Assets stored on this node's disk, whether uploaded here or replicated.
 pub(crate) static ASSETS_STORED: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_assets_stored_total"));

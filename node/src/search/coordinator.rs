@@ -15,18 +15,21 @@ use chat::{ConversationId, Timestamp, UserId};
 use futures::future::join_all;
 use proto::Problem;
 use raft::NodeId;
-use tokio::task::yield_now;
 
 use super::queries::{ReadScope, SearchMatch, VerifyHits};
 use super::source::{FindHits, FoundHits, Freshness, HITS_PER_QUERY};
 use super::{INDEX_LAG_MAX, Search, SearchHit, SearchQuery, SearchScope};
+use crate::runtime::cost;
 use crate::shard::history::Consistency;
 use crate::shard::history::batch::{read_available, read_keys};
+use crate::shard::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
 use crate::shard::peers::PeerClient;
 use crate::shard::query::{Recency, Shards};
 
 /// How long another node may take for its read barriers, its wait for the index and its query.
 const REMOTE_TIMEOUT: Duration = INDEX_LAG_MAX.saturating_add(Duration::from_secs(2));
+/// Most hits whose messages are read at once, before their size is known.
+const HITS_PER_VERIFICATION: usize = 32;
 
 /// Returns the other nodes that serve the shard of a slot.
 pub(crate) type OtherReplicas = Arc<dyn Fn(u16) -> Vec<NodeId> + Send + Sync>;
@@ -132,26 +135,30 @@ impl SearchCoordinator {
         // would reveal hits on deleted or edited text. The loop repeats only for such stale hits
         // and for texts that have all terms of a word but in another order.
         let (mut has_more, mut unavailable) = (true, scope.unavailable.clone());
-        while has_more && matches.len() <= limit {
+        let (mut has_next, mut size) = (false, PageSize::new(PAGE_BYTES_MAX));
+        while has_more && !has_next {
             let answers = self.ask_sources(&find, &scope.visible, &mut unavailable).await?;
             let times = answers.iter().map(|answer| answer.indexed_through);
             indexed_through = times.fold(indexed_through, Ord::min);
             let mut hits;
             (hits, has_more) = merge(answers);
             (find.before, find.freshness) = (hits.last().copied(), Freshness::Any);
-            while !hits.is_empty() && matches.len() <= limit {
-                let count = hits.len().min(limit + 1 - matches.len());
+            while !hits.is_empty() && !has_next {
+                let count = hits.len().min(limit + 1 - matches.len()).min(HITS_PER_VERIFICATION);
                 let newest: Vec<SearchHit> = hits.drain(..count).collect();
                 let verified =
                     read_keys(&self.shards, Recency::Monotonic, &verify, &newest).await?;
                 for (hit, found) in newest.into_iter().zip(verified) {
-                    matches.extend(found.map(|found| (hit, found)));
+                    let Some(found) = found else { continue };
+                    has_next = matches.len() == limit
+                        || !size.try_add(message_bytes(&found.message, found.overlay.as_ref()));
+                    if has_next {
+                        break;
+                    }
+                    matches.push((hit, found));
                 }
-                yield_now().await;
             }
         }
-        let has_next = matches.len() > limit;
-        matches.truncate(limit);
         Ok(MatchPage { matches, has_next, indexed_through, unavailable })
     }
 
@@ -231,7 +238,9 @@ impl SearchCoordinator {
         let Some(node) = node else {
             return self.local.find_hits(&self.shards, find, BTreeSet::new()).await.map(Some);
         };
-        match self.peers.request(node, &find, REMOTE_TIMEOUT).await {
+        let response = self.peers.request(node, &find, REMOTE_TIMEOUT).await;
+        let response = response.inspect(|(_, cpu_time)| cost::charge_cpu(*cpu_time));
+        match response.map(|(result, _)| result) {
             Ok(Ok(answer)) => return Ok(Some(answer)),
             Ok(Err(problem)) => {
                 tracing::debug!(%node, code = %problem.code, "a node refused a search")

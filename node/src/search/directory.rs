@@ -106,7 +106,7 @@ impl BlobDirectory {
     fn drop_orphans(&self) {
         let managed = self.atomic_read(Path::new(MANAGED_FILE)).ok();
         let managed =
-            managed.and_then(|list| serde_json::from_slice::<BTreeSet<PathBuf>>(&list).ok());
+            managed.and_then(|list| proto::json::from_slice::<BTreeSet<PathBuf>>(&list).ok());
         let managed = managed.unwrap_or_default();
         let mut files = self.0.files.lock();
         // The next [`DirectorySnapshot::persist`] deletes them from the disk.

@@ -5,6 +5,7 @@
 //! hits.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use chat::{ConversationId, Timestamp, UserId};
 use futures::future::join_all;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Search, SearchHit, SearchQuery, SearchScope};
 use crate::runtime::background::BackgroundRuntime;
+use crate::runtime::cost;
 use crate::shard::history::LIMIT_MAX;
 use crate::shard::query::{HeldShard, Shards};
 use crate::shard::rpc::{PeerRequest, RpcHandlers};
@@ -59,7 +61,8 @@ pub(super) struct FoundHits {
 
 impl PeerRequest for FindHits {
     const NAME: &'static str = "find_search_hits";
-    type Response = Result<FoundHits, Problem>;
+    /// With the CPU time that it took.
+    type Response = (Result<FoundHits, Problem>, Duration);
 }
 
 impl Search {
@@ -75,7 +78,7 @@ impl Search {
         handlers.register(move |_from, request: FindHits| {
             let answer = search.clone().answer_peer(shards.clone(), request);
             let background = background.clone();
-            async move { background.run(answer).await }
+            async move { cost::measure(background.run(answer)).await }
         });
     }
 

@@ -4,7 +4,6 @@
 //! the behaviour of the MLS library. It verifies no signature: members do that, and reset the group
 //! after an invalid handshake (decision 55).
 
-use chat::limits::HANDSHAKE_BYTES_MAX;
 use chat::{ConversationId, EncryptedPayload, Epoch, mls_base_epoch};
 use openmls::messages::group_info::VerifiableGroupInfo;
 use openmls::prelude::tls_codec::Deserialize as _;
@@ -15,7 +14,7 @@ use proto::{Problem, ProblemCode};
 const SUITE: Ciphersuite = Ciphersuite::MLS_128_DHKEMX25519_AES128GCM_SHA256_Ed25519;
 
 /// Checks that a handshake is well-formed and belongs to `conversation` and to the epoch that it
-/// names. Application messages pass, as do oversized handshakes, which the state machine refuses.
+/// names. Application messages pass.
 ///
 /// # Errors
 /// `invalid_request`, with the malformed part as the field.
@@ -23,8 +22,7 @@ pub(super) fn validate_handshake(
     conversation: ConversationId,
     encrypted: &EncryptedPayload,
 ) -> Result<(), Problem> {
-    let handshake = encrypted.handshake().filter(|_| encrypted.byte_len() <= HANDSHAKE_BYTES_MAX);
-    let Some(handshake) = handshake else { return Ok(()) };
+    let Some(handshake) = encrypted.handshake() else { return Ok(()) };
     let info = validate_group_info(conversation, encrypted.epoch, &handshake.group_info)
         .map_err(|reason| malformed("group_info", reason))?;
     validate_commit(&info, &handshake.commit).map_err(|reason| malformed("commit", reason))?;

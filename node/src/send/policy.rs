@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chat::limits::ROW_OVERHEAD_BYTES;
-use chat::{Command, ConversationId, DeviceId, LinkTarget, MessageOp, Refusal, UserId};
+use chat::{
+    Command, ConversationId, ConversationKind, Departure, DeviceId, LinkTarget, MessageOp, Refusal,
+    Role, UserId,
+};
 use cluster_config::Policy;
 use futures::future::{try_join, try_join3};
 use parking_lot::Mutex;
@@ -15,7 +18,7 @@ use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 
 use super::Proposal;
-use super::queries::{AreBothMembers, HasReacted};
+use super::queries::{AreBothMembers, HasReacted, ReadOwners};
 use crate::auth::tokens::Identity;
 use crate::shard::config_watch::SettingsSource;
 use crate::shard::history::batch::read_each;
@@ -26,6 +29,8 @@ use crate::shard::query::{Recency, Shards};
 /// How long a user's usage is estimated from one read. This also bounds the cache, to the users who
 /// wrote through this node in that time.
 const USAGE_CACHE_TTL: Duration = Duration::from_secs(1);
+/// Most owners whose usage is read to let one without quota step down.
+const SUCCESSORS_MAX: usize = 8;
 
 /// The usage of recent writers as last read, plus what this node has admitted since.
 #[derive(Default)]
@@ -55,8 +60,8 @@ impl Policies {
     /// Checks that `caller` may create a group, with an id of their own if `chooses_id`.
     ///
     /// # Errors
-    /// `policy_denied` or `quota_exceeded`.
-    pub(crate) async fn check_new_group(
+    /// `policy_denied`.
+    pub(crate) fn check_new_group(
         &self,
         caller: &Identity,
         chooses_id: bool,
@@ -74,29 +79,77 @@ impl Policies {
                           omit it, and the server generates one";
             return Err(denied(detail).with_field("groupId"));
         }
-        self.require_space(&caller.user, settings.storage_quota_bytes).await.map(drop)
+        Ok(())
     }
 
-    /// Checks that `caller` has quota left if `id` is a channel, whose members can take far more
-    /// space than a group's.
+    /// Checks that `caller` has quota left.
     ///
     /// # Errors
     /// `quota_exceeded`, or an error that prevented the check.
-    pub(crate) async fn check_new_members(
-        &self,
-        caller: &Identity,
-        id: ConversationId,
-    ) -> Result<(), Problem> {
+    pub(super) async fn check_quota(&self, caller: &Identity) -> Result<(), Problem> {
         if caller.is_backend() {
             return Ok(());
         }
-        let Err(problem) = self.require_space(&caller.user, self.quota_bytes(caller)).await else {
-            return Ok(());
-        };
-        match self.shards.head(id).await?.is_some_and(|head| head.is_channel()) {
-            true => Err(problem),
-            false => Ok(()),
+        self.require_space(&caller.user, self.quota_bytes(caller)).await.map(drop)
+    }
+
+    /// Returns whether a user without quota may still manage conversation `id` with `command`: it
+    /// hands over, removes someone, or is in effect already, as a retry is. No cycle of such commands
+    /// stores anything. The answer reveals the conversation's state, so authorise the user first.
+    pub(super) async fn is_quota_exempt(
+        &self,
+        id: ConversationId,
+        command: &Command,
+    ) -> Result<bool, Problem> {
+        self.linearize(id.slot()).await?;
+        let Some(head) = self.shards.head(id).await? else { return Ok(false) };
+        Ok(match command {
+            Command::AddMembers { members, .. } => {
+                for user in members {
+                    if self.shards.member(id, user).await?.is_none() {
+                        return Ok(false);
+                    }
+                }
+                true
+            }
+            Command::AcceptInvitation { user, .. } => self.shards.member(id, user).await?.is_some(),
+            Command::UpdateGroup { name: Some(new), custom: None, .. } => {
+                matches!(&head.kind, ConversationKind::Group { name, .. } if name == new)
+            }
+            Command::SetRetention { retention, .. } => head.retention == *retention,
+            Command::SetBan { user, banned, .. } => {
+                !banned
+                    || self.shards.member(id, user).await?.is_some()
+                    || self.shards.departure(id, user).await? != Departure::default()
+            }
+            Command::SetRole { by, member, role } => {
+                let current =
+                    self.shards.member(id, member).await?.map_or(Role::Member, |it| it.role);
+                *role >= current || (by == member && self.other_owners_have_space(id, by).await?)
+            }
+            _ => false,
+        })
+    }
+
+    /// Returns whether everyone who could promote `user` again has quota left to pay for that.
+    /// Otherwise two full accounts could hand a group back and forth for ever.
+    async fn other_owners_have_space(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<bool, Problem> {
+        let mut owners = self.shards.query(ReadOwners(id)).await?;
+        owners.retain(|owner| owner != user);
+        if owners.len() > SUCCESSORS_MAX {
+            return Ok(false);
         }
+        let limit = (self.settings)().storage_quota_bytes;
+        for owner in &owners {
+            if self.shards.storage(owner).await?.total() >= limit {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     /// Checks that `caller` may set retention periods at all.
@@ -131,6 +184,11 @@ impl Policies {
             _ => return Ok(()),
         };
         let settings = (self.settings)();
+        if settings.start_encryption != Policy::Anyone
+            && matches!(&proposal.command, Command::Send(message) if message.body.starts_encryption())
+        {
+            return Err(denied("this cluster does not allow turning on end-to-end encryption"));
+        }
         let is_backend = || device == DeviceId::backend(user);
         if let Some(receiver) = new_peer
             && settings.start_direct != Policy::Anyone
@@ -211,7 +269,7 @@ impl Policies {
                 "a direct conversation can only be started with a member of one of your groups \
                  (channels do not count); join a group with this user first",
             )),
-            Policy::Backend => Err(denied(
+            Policy::Backend | Policy::Nobody => Err(denied(
                 "only the application's backend may start a direct conversation; ask it to send \
                  the first message",
             )),

@@ -16,8 +16,9 @@ use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
 /// Answers these queries for other nodes.
 pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<IsStored>();
-    server.register::<ReadHeadForSender>();
+    server.register::<Authorize>();
     server.register::<HasReacted>();
+    server.register::<ReadOwners>();
     server.register::<ReadStatus>();
     server.register::<Batch<AreBothMembers>>();
 }
@@ -48,15 +49,27 @@ impl Query for IsStored {
     }
 }
 
-/// Reads a conversation's head, and refuses a user who may not send as a message would be refused.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ReadHeadForSender {
-    pub(super) id: ConversationId,
-    pub(super) user: UserId,
+/// What a request needs of its user in a conversation.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Permission {
+    /// Being a member.
+    Member,
+    /// Being a member, and in a channel an owner or admin.
+    Post,
+    /// Being an owner or admin.
+    Manage,
 }
 
-impl Query for ReadHeadForSender {
-    const NAME: &'static str = "send_head_for_sender";
+/// Reads a conversation's head, and refuses a user without the permission as its shard would.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Authorize {
+    pub(super) id: ConversationId,
+    pub(super) user: UserId,
+    pub(super) permission: Permission,
+}
+
+impl Query for Authorize {
+    const NAME: &'static str = "send_authorize";
     type Output = ConversationHead;
 
     fn slot(&self) -> u16 {
@@ -65,14 +78,17 @@ impl Query for ReadHeadForSender {
 
     fn run(&self, shard: &HeldShard) -> Result<ConversationHead, QueryError> {
         let role = shard.member(self.id, &self.user)?.map(|member| member.role);
+        let lacks = |permission| self.permission == permission && role == Some(Role::Member);
         let code = match shard.head(self.id)? {
-            Some(head) if head.is_channel() && role == Some(Role::Member) => {
+            Some(head) if head.deleted => ProblemCode::NoSuchConversation,
+            Some(_) if lacks(Permission::Manage) => ProblemCode::NotAllowed,
+            Some(head) if head.is_channel() && lacks(Permission::Post) => {
                 ProblemCode::PostingNotAllowed
             }
             Some(head) if role.is_some() => return Ok(head),
-            Some(ConversationHead {
-                kind: ConversationKind::Group { .. }, deleted: false, ..
-            }) => ProblemCode::NotAMember,
+            Some(ConversationHead { kind: ConversationKind::Group { .. }, .. }) => {
+                ProblemCode::NotAMember
+            }
             _ => ProblemCode::NoSuchConversation,
         };
         Err(Problem::from_code(code).into())
@@ -98,6 +114,24 @@ impl Query for HasReacted {
     fn run(&self, shard: &HeldShard) -> Result<bool, QueryError> {
         let overlays = shard.overlays(self.id, self.seq, self.seq)?;
         Ok(overlays.values().any(|overlay| overlay.reactions.contains_key(&self.user)))
+    }
+}
+
+/// Reads the owners of a group.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadOwners(pub(super) ConversationId);
+
+impl Query for ReadOwners {
+    const NAME: &'static str = "send_owners";
+    type Output = Vec<UserId>;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &HeldShard) -> Result<Vec<UserId>, QueryError> {
+        let members = shard.members(self.0)?.into_iter();
+        Ok(members.filter(|(_, member)| member.role == Role::Owner).map(|(user, _)| user).collect())
     }
 }
 

@@ -101,7 +101,8 @@ impl SendAdmission {
 mod tests {
     use super::*;
     use crate::api::fake::user;
-    use crate::auth::rate_limits::{RateLimits, Sender};
+    use crate::auth::rate_limits::RateLimits;
+    use crate::runtime::cost::Payer;
 
     struct TestConnection {
         limits: RateLimits,
@@ -113,7 +114,7 @@ mod tests {
     impl TestConnection {
         fn new() -> Self {
             let limits = RateLimits::default();
-            let admission = SendAdmission::new(limits.send_permits(Sender::User(user("alice"))));
+            let admission = SendAdmission::new(limits.send_permits(Payer::User(user("alice"))));
             Self { limits, admission, now: Instant::now(), last_ticket: 0 }
         }
 
@@ -126,7 +127,7 @@ mod tests {
 
         /// Sends a message while another connection holds all of the user's permits.
         fn send_while_overloaded(&mut self, to: &str, id: &str) {
-            let mut other = self.limits.send_permits(Sender::User(user("alice")));
+            let mut other = self.limits.send_permits(Payer::User(user("alice")));
             while other.try_acquire(self.now) {}
             assert!(!self.send(to, id));
         }

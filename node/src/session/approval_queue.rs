@@ -3,11 +3,11 @@
 //! attachments.
 //!
 //! This preserves send order without affecting other conversations. Queued proposals are
-//! unanswered, so the session's in-flight limits bound the queues.
+//! unanswered, so the session's in-flight limits bound their number, and the driver their bytes.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use chat::{Command, ConversationId};
+use chat::{ChangeMessage, Command, ConversationId, MessageOp};
 
 use super::protocol::Ticket;
 use crate::send::Proposal;
@@ -16,6 +16,19 @@ use crate::send::Proposal;
 pub(super) struct QueuedProposal {
     pub(super) ticket: Ticket,
     pub(super) proposal: Proposal,
+    /// The size of its content when it arrived.
+    pub(super) bytes: usize,
+}
+
+impl QueuedProposal {
+    pub(super) fn new(ticket: Ticket, proposal: Proposal) -> Self {
+        let bytes = match &proposal.command {
+            Command::Send(message) => message.body.byte_len(),
+            Command::Change(ChangeMessage { op: MessageOp::Edit(text), .. }) => text.len(),
+            _ => 0,
+        };
+        Self { ticket, proposal, bytes }
+    }
 }
 
 /// The queues of one connection. A conversation has one, possibly empty, while an approval is
@@ -54,7 +67,7 @@ impl ApprovalQueues {
 
 #[cfg(test)]
 mod tests {
-    use chat::{ChangeMessage, DeviceId, MessageId, MessageOp, Seq};
+    use chat::{DeviceId, MessageId, Seq};
 
     use super::*;
     use crate::api::fake::user;
@@ -71,7 +84,7 @@ mod tests {
             seq: Seq(1),
             op: MessageOp::Delete,
         };
-        QueuedProposal { ticket, proposal: Proposal::new(with(peer), Command::Change(change)) }
+        QueuedProposal::new(ticket, Proposal::new(with(peer), Command::Change(change)))
     }
 
     #[test]

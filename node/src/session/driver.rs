@@ -4,6 +4,8 @@
 //! actions, and writes all output at once. No task is spawned per message. Proposals are submitted
 //! in frame order, because submitting fixes their position in the queue.
 //!
+//! The user pays for all of this task's work, and it is [paced](cost::pace) before each action.
+//!
 //! A hint is a best-effort notification of something that a shard has just applied.
 
 mod inbound;
@@ -19,6 +21,7 @@ use reading::UnavailableShards;
 use statuses::MissedStatus;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,9 +34,10 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use proto::Problem;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use transport::client_listener::{ConnectionMeter, address_bucket};
 use transport::{
-    CloseReason, ConnectionPermit, Encoding, FrameReader, FrameWriter, FramedConnection,
-    TransportError,
+    ClientMemory, CloseReason, ConnectionPermit, Encoding, FrameReader, FrameWriter,
+    FramedConnection, MemoryReservation, TransportError,
 };
 
 use super::admission::SendAdmission;
@@ -49,6 +53,7 @@ use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
 use crate::delivery::presence::{PresenceUpdate, WatchHandle};
 use crate::delivery::resume::{AppliedIndexes, ResumeToken};
+use crate::runtime::cost::{self, Payer};
 use crate::send::ProposalError;
 use crate::session::SessionContext;
 use crate::shard::history::{HistoryPage, SeqRanges};
@@ -83,7 +88,10 @@ enum Completion {
     Readable(u16),
     /// The approval of this proposal has succeeded or failed.
     Approved(Box<QueuedProposal>, Result<(), Problem>),
-    History(Ticket, Result<HistoryPage, Problem>),
+    /// With the memory that was reserved for the page.
+    History(Ticket, Result<HistoryPage, Problem>, MemoryReservation),
+    /// The user is within `limits.log_bytes` again.
+    LogAvailable,
     /// The node is stopping.
     Stop,
     /// A drain of this node was started or cancelled.
@@ -153,6 +161,13 @@ struct Driver {
     identity: Option<Identity>,
     /// The admission permit; held here until the client has authenticated.
     permit: Option<ConnectionPermit>,
+    /// Likewise.
+    http_meter: Option<Arc<dyn ConnectionMeter>>,
+    /// The address that pays if the client never authenticates.
+    address: Option<IpAddr>,
+    memory: ClientMemory,
+    /// No frame is read, because the user is above `limits.log_bytes`.
+    waits_for_log: bool,
     mailbox: Option<Mailbox>,
     /// Set once the client watches any user's presence.
     presence_watch: Option<WatchHandle>,
@@ -167,6 +182,8 @@ struct Driver {
     background: FuturesUnordered<BoxFuture<'static, Completion>>,
     /// Proposals that wait for the approval of an earlier one.
     approval_queues: ApprovalQueues,
+    /// The size of those proposals and of the ones that they wait for.
+    unapproved_bytes: usize,
     /// Keeps this connection's proposals in order across leader changes.
     proposal_order: CommandOrder,
     /// Set once the client sends a message. Boxed, because most connections are idle.
@@ -192,13 +209,17 @@ pub(super) fn run(
         bearer,
         resume_token: resume,
         permit,
+        peer,
+        memory,
+        http_meter,
         ..
     } = conn;
     // The driver waits for the stop signal itself, among its background futures.
     reader.ignore_stop();
     let credentials = bearer.map(|token| (token, resume));
     let mut driver = Driver::new(context, encoding, credentials, &signals);
-    driver.permit = permit;
+    (driver.permit, driver.memory, driver.http_meter) = (permit, memory, http_meter);
+    driver.address = peer.map(|peer| address_bucket(peer.ip()));
     async move {
         let end = driver.serve(&mut reader, &mut writer, &signals).await;
         Box::pin(close(driver, (reader, writer), end, signals)).await;
@@ -212,6 +233,9 @@ async fn close(
     end: Disconnect,
     signals: NodeSignals,
 ) {
+    if cost::current_budget().is_none() {
+        cost::set_budget(driver.context.limits.budgets.of(&Payer::Address(driver.address)));
+    }
     // Drop the driver first, so that a client that does not answer the close does not keep the user
     // online.
     let (identity, context) = (driver.identity.take(), Arc::clone(&driver.context));
@@ -280,6 +304,10 @@ impl Driver {
             context,
             identity: None,
             permit: None,
+            http_meter: None,
+            address: None,
+            memory: ClientMemory::default(),
+            waits_for_log: false,
             mailbox: None,
             presence_watch: None,
             drain_timer: DrainTimer::default(),
@@ -288,6 +316,7 @@ impl Driver {
             outcomes: FuturesUnordered::new(),
             background,
             approval_queues: ApprovalQueues::default(),
+            unapproved_bytes: 0,
             proposal_order: CommandOrder::default(),
             admission: None,
             out: FrameBuffer::default(),
@@ -334,7 +363,7 @@ impl Driver {
             let event = self.next_event(reader, more).await;
             let end = match event {
                 DriverEvent::Frame(Ok(None)) => Some(Disconnect::ByClient),
-                DriverEvent::Frame(Ok(Some(frame))) => self.handle_frames(frame, reader),
+                DriverEvent::Frame(Ok(Some(frame))) => self.handle_frames(frame, reader).await,
                 DriverEvent::Frame(Err(error)) => self.handle_read_error(error),
                 DriverEvent::Completed(Completion::Stop) => {
                     let resume = self.resume_token();
@@ -389,7 +418,7 @@ impl Driver {
     }
 
     async fn next_event(&mut self, reader: &mut FrameReader, more: bool) -> DriverEvent {
-        let can_read = self.session.wants_frames();
+        let can_read = self.can_read();
         let timeouts = [
             self.session.poll_timeout(),
             self.codec.poll_timeout(),
@@ -485,9 +514,8 @@ impl Driver {
                 if !(self.binary || self.wants_resume_tokens) {
                     self.session.skip_old_changes();
                 }
-                if let Some(permit) = self.permit.take() {
-                    permit.authenticate(client.identity.user.as_str());
-                }
+                self.http_meter.take().inspect(|meter| cost::pay_for_connection(&**meter));
+                self.memory.charge_to_account(client.identity.user.as_str());
                 self.identity = Some(client.identity.clone());
                 self.session.handle_authenticated(Ok(client));
             }
@@ -504,7 +532,10 @@ impl Driver {
             Completion::Readable(end) => self.handle_readable(end),
             Completion::Approved(queued, result) => self.handle_approved(*queued, result),
             Completion::Fresh(slot) => self.session.handle_fresh(&[slot].into()),
-            Completion::History(ticket, result) => self.session.handle_history(ticket, result),
+            Completion::LogAvailable => self.waits_for_log = false,
+            Completion::History(ticket, result, _memory) => {
+                self.session.handle_history(ticket, result)
+            }
             Completion::DrainChanged(mut drain) => {
                 let window = *drain.borrow_and_update();
                 self.schedule_drain(window);
@@ -523,6 +554,7 @@ impl Driver {
     /// the close reason if the session closed.
     async fn execute_actions(&mut self) -> Option<CloseReason> {
         while self.out.bytes < FLUSH_THRESHOLD_BYTES && !self.should_yield {
+            cost::pace().await;
             if self.missed_status.is_some() {
                 Box::pin(self.recover_missed_status()).await;
             }
@@ -559,9 +591,15 @@ impl Driver {
                     // Binary clients count messages by seq, so they are sent their own messages
                     // again.
                     let (skip_own, is_background) = (!self.binary, self.session.is_background());
-                    let context = Arc::clone(&self.context);
-                    let setup =
-                        setup::authenticate(context, token, resume, skip_own, is_background);
+                    let (context, permit) = (Arc::clone(&self.context), self.permit.take());
+                    let setup = setup::authenticate(
+                        context,
+                        token,
+                        resume,
+                        skip_own,
+                        is_background,
+                        permit,
+                    );
                     self.background.push(setup.map(Completion::Authenticated).boxed());
                 }
                 Action::Reauthenticate { identity, token } => {

@@ -10,8 +10,8 @@ pub(super) mod positions;
 use std::collections::BTreeSet;
 
 use chat::{
-    Change, ChangeNumber, ConversationId, ConversationView, DeviceId, Message, Overlay,
-    ReceiptFloors, Seq, UserId,
+    Change, ChangeNumber, ConversationId, ConversationView, DeviceId, Message, ReceiptFloors, Seq,
+    UserId,
 };
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -19,15 +19,12 @@ use serde::{Deserialize, Serialize};
 use super::deliveries::StoredPage;
 use super::status_resend::{ReadMissedStatus, ReadNewestConfirmed};
 use crate::delivery::resume::RecentChanges;
+use crate::shard::history::scan::{MessageScan, PAGE_BYTES_MAX, read_change_page};
 use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange, SendCounters};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Shards};
-use crate::shard::rpc::encoded_len;
 
-/// Messages or changes per read while filling a gap. Enough for a page of small ones, without too
-/// many bytes of large ones.
+/// Most messages or changes per read while filling a gap.
 const PAGE_SIZE: usize = 64;
-/// A page ends with the item that takes it to this size.
-const PAGE_BYTES: usize = 1 << 20;
 
 /// Answers the reads of other nodes' sessions. `recent` is this node's record of changes.
 pub(crate) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
@@ -45,16 +42,6 @@ pub(crate) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
 /// Returns whether a read failed because of a storage error, so that a retry would not help.
 pub(super) fn is_permanent(problem: &Problem) -> bool {
     problem.code == ProblemCode::Internal
-}
-
-/// Shortens `items` to [`PAGE_BYTES`].
-fn truncate_page<T>(items: &mut Vec<T>, size: impl Fn(&T) -> usize) {
-    let mut bytes = 0;
-    items.retain(|item| {
-        let is_below_limit = bytes < PAGE_BYTES;
-        bytes += size(item);
-        is_below_limit
-    });
 }
 
 /// Reads the next messages that `user` may see. Returns `None` if they are not a member.
@@ -82,13 +69,8 @@ impl Query for ReadMessages {
         let (after, before) = (self.after.max(Seq(visible_from.0 - 1)), Some(head.last_seq.next()));
         let range =
             MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
-        let mut messages = shard.messages(self.id, range)?;
-        let mut overlays = history::overlays(&**shard, self.id, &head, &messages)?;
-        truncate_page(&mut messages, |message| {
-            message.body.byte_len() + overlays.get(&message.seq).map_or(0, Overlay::byte_len)
-        });
-        let last = messages.last().map(|message| message.seq);
-        overlays.retain(|seq, _| Some(*seq) <= last);
+        let MessageScan { messages, overlays, .. } =
+            MessageScan::read_page(&**shard, self.id, range, head.last_change, PAGE_BYTES_MAX)?;
         let statuses = match self.with_status {
             true => Box::new(DeliveryStatuses::read(&**shard, &messages)?),
             false => Box::default(),
@@ -118,9 +100,8 @@ impl Query for ReadChanges {
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
         let last_hidden = history::changes_visible_from(&head.kind, &member).0.saturating_sub(1);
         let after = self.after.max(ChangeNumber(last_hidden));
-        let mut changes = shard.changes(self.id, after, PAGE_SIZE)?;
+        let mut changes = read_change_page(&**shard, self.id, after, PAGE_SIZE)?;
         changes.retain(|change| change.number <= head.last_change);
-        truncate_page(&mut changes, encoded_len);
         Ok(Some(changes))
     }
 }
@@ -179,9 +160,10 @@ impl Query for ReadOwnMessages {
     fn run(&self, shard: &HeldShard) -> Result<OwnMessages, QueryError> {
         let (before, direction) = (Some(self.up_to.next()), Direction::NewestFirst);
         let range = MessageRange { after: self.after, before, limit: self.limit, direction };
-        let mut messages = shard.messages(self.id, range)?;
+        let MessageScan { mut messages, is_partial, .. } =
+            MessageScan::read(&**shard, self.id, range, PAGE_BYTES_MAX)?;
         let read_count = messages.len();
-        let stopped_at = messages.last().filter(|_| read_count == self.limit).map(|it| it.seq);
+        let stopped_at = messages.last().filter(|_| is_partial).map(|it| it.seq);
         messages.retain(|message| message.sender == self.user);
         messages.reverse();
         messages.iter_mut().for_each(|message| message.body = chat::Body::default());

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use chat::{ConversationId, Seq};
 use proto::{Problem, ProblemCode};
 use tokio::time::{Instant, sleep};
+use transport::ConnectionPermit;
 
 use super::core::{AuthenticatedClient, TokenExpiry};
 use super::deliveries::DevicePosition;
@@ -24,6 +25,7 @@ use super::reads::positions::{
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::Mailbox;
 use crate::delivery::resume::{AppliedIndexes, ResumeToken};
+use crate::runtime::cost::{self, Payer};
 use crate::session::SessionContext;
 use crate::shard::query::Recency;
 
@@ -37,7 +39,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) const RECENT_CONVERSATIONS_MAX: usize = 64;
 
 /// Authenticates `token` and evaluates the resume token. The mailbox is registered and subscribed
-/// before anything is read, so that no event in between is missed, such as the end of the session.
+/// before the reads that the session relies on, so that no event in between is missed, such as
+/// the end of the session.
 ///
 /// With `skip_own`, also reads the [`InitialHeads`].
 ///
@@ -50,11 +53,16 @@ pub(super) async fn authenticate(
     resume: Option<String>,
     skip_own: bool,
     is_background: bool,
+    permit: Option<ConnectionPermit>,
 ) -> Result<SessionSetup, Problem> {
     let claimed = context.authenticator.verify_token(&token).await?;
     let lifetime = claimed.lifetime(context.clock.now());
     let expiry = lifetime.map(|lifetime| TokenExpiry { token, at: Instant::now() + lifetime });
     let identity = claimed.identity().clone();
+    // The user pays for the reads below, so a revoked token must not get that far.
+    context.authenticator.ensure_request_session(&claimed).await?;
+    cost::set_budget(context.limits.budgets.of(&Payer::User(identity.user.clone())));
+    permit.iter().try_for_each(|permit| permit.authenticate(identity.user.as_str()))?;
     let mailbox = context.session_registry.register(&identity);
     mailbox.set_background(is_background);
     context.changefeed.subscribe().await;

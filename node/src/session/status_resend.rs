@@ -18,6 +18,7 @@ use super::reads::batch::{ConversationRead, read_conversations};
 use super::setup::RECENT_CONVERSATIONS_MAX;
 use crate::auth::tokens::Identity;
 use crate::delivery::resume::{AppliedIndexes, RecentChanges};
+use crate::shard::history::scan::find_message;
 use crate::shard::history::{Direction, MessageRange, Replica, SeqRanges};
 use crate::shard::query::{HeldShard, Recency};
 
@@ -26,8 +27,6 @@ const NEWEST_PER_CONVERSATION_MAX: u64 = 64;
 const NEWEST_TOTAL_MAX: u64 = 256;
 /// How far to look for a message of the user, back from where all other members have confirmed.
 const LOOKBACK_MAX: u64 = 1024;
-/// Messages per read while looking. Most searches end within the first few.
-const LOOKBACK_PAGE_SIZE: usize = 16;
 
 /// The user's newest delivered and newest read message, by conversation.
 pub(super) type NewestConfirmed = BTreeMap<ConversationId, SeqRanges>;
@@ -70,7 +69,6 @@ pub(super) struct ReadNewestConfirmed {
 
 impl ConversationRead for ReadNewestConfirmed {
     const NAME: &'static str = "session_newest_confirmed";
-    const YIELD_EVERY: usize = 1;
     type Input = ();
     type Output = Vec<Seq>;
 
@@ -123,17 +121,9 @@ fn newest_own(
     id: ConversationId,
     up_to: Seq,
 ) -> Result<Option<Seq>, StoreError> {
-    let (after, mut before) = (Seq(up_to.0.saturating_sub(LOOKBACK_MAX)), up_to.next());
-    loop {
-        let (limit, direction) = (LOOKBACK_PAGE_SIZE, Direction::NewestFirst);
-        let page =
-            replica.messages(id, MessageRange { after, before: Some(before), limit, direction })?;
-        let own = page.iter().find(|message| message.sender == *user);
-        match page.last().filter(|_| own.is_none() && page.len() == limit) {
-            Some(oldest) => before = oldest.seq,
-            None => return Ok(own.map(|message| message.seq)),
-        }
-    }
+    let (before, direction) = (Some(up_to.next()), Direction::NewestFirst);
+    let range = MessageRange { after: Seq(0), before, limit: LOOKBACK_MAX as usize, direction };
+    Ok(find_message(replica, id, range, |message| message.sender == *user)?.map(|own| own.seq))
 }
 
 /// Returns the messages to report, given the last seq of each conversation, most recent conversation

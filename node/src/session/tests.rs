@@ -410,9 +410,15 @@ async fn run_of_own_messages_is_skipped_whatever_its_length() {
         fake.apply(direct(), &confirm);
         let next = async |skip_own: bool| {
             let access_token = token(&context, &alice);
-            let authenticated =
-                setup::authenticate(Arc::clone(&context), access_token, None, skip_own, false)
-                    .await;
+            let authenticated = setup::authenticate(
+                Arc::clone(&context),
+                access_token,
+                None,
+                skip_own,
+                false,
+                None,
+            )
+            .await;
             let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
                 panic!("authentication failed")
             };
@@ -436,7 +442,7 @@ async fn own_message_sent_during_setup_is_not_skipped() {
     fake.send_direct(&alice, "bob", "before");
     let access_token = token(&context, &alice);
     let authenticated =
-        setup::authenticate(Arc::clone(&context), access_token, None, true, false).await;
+        setup::authenticate(Arc::clone(&context), access_token, None, true, false, None).await;
     fake.send_direct(&alice, "bob", "meanwhile");
     let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
         panic!("authentication failed")
@@ -481,7 +487,7 @@ async fn lagging_node_skips_the_devices_earlier_messages() {
     let context = Arc::new(session_context(&fake, Default::default(), route));
     let access_token = token(&context, &alice);
     let authenticated =
-        setup::authenticate(Arc::clone(&context), access_token, None, true, false).await;
+        setup::authenticate(Arc::clone(&context), access_token, None, true, false, None).await;
     let Ok(setup::SessionSetup { initial_heads, .. }) = authenticated else {
         panic!("authentication failed")
     };

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use store::StoreError;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 pub(crate) use listing::{ConversationSummary, LastMessage, ListEntry, SortKey};
 
@@ -35,6 +35,7 @@ use super::history::batch::{Batch, KeyRead, read_available, read_keys};
 use super::history::{self, Replica};
 use super::query::{QueryServer, Recency, Shards};
 use crate::runtime::clock::Clock;
+use crate::runtime::cost::paced_timeout;
 use crate::runtime::pool::AccountLocks;
 use listing::ReadUserList;
 
@@ -291,7 +292,7 @@ impl ConversationLists {
                 join_all(proposals).await;
             }
         };
-        if timeout(UPDATE_TIMEOUT, all).await.is_err() {
+        if paced_timeout(UPDATE_TIMEOUT, all).await.is_err() {
             tracing::debug!(conversation = %id, "responding before all conversation lists were updated");
         }
     }
@@ -323,7 +324,8 @@ impl ConversationLists {
             unread.extend(start.is_none().then_some(id));
         }
         let stale = read_available(&self.shards, Recency::Monotonic, &read, &unread);
-        let stale = timeout(STALE_START_TIMEOUT, stale).await.unwrap_or_else(|_| Ok(Vec::new()))?;
+        let stale =
+            paced_timeout(STALE_START_TIMEOUT, stale).await.unwrap_or_else(|_| Ok(Vec::new()))?;
         starts.extend(unread.into_iter().zip(stale).filter_map(|(id, start)| Some((id, start?))));
         Ok(starts)
     }

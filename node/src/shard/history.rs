@@ -15,6 +15,7 @@ mod lookup;
 mod moderation;
 mod page;
 mod replica;
+pub(crate) mod scan;
 mod send_counters;
 mod seq_ranges;
 mod unread;
@@ -53,8 +54,7 @@ pub(crate) use user_content::{Participation, SentMessages, conversations_ever_jo
 
 use crate::shard::problems;
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
-use crate::shard::router::UNAVAILABLE;
-use page::{PagePart, ReadChanges, ReadPage};
+use page::{ReadChanges, ReadPage};
 
 /// Smallest page size.
 pub(crate) const LIMIT_MIN: u32 = 1;
@@ -68,8 +68,6 @@ const AT_LEAST_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The first pause before an `at_least` read asks another node again. It doubles each time.
 const REMOTE_POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
-/// Messages read for each further part of a page. Only large messages need more than one part.
-const MESSAGES_PER_PART: usize = 16;
 
 /// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,9 +117,8 @@ pub(crate) struct HistoryQuery {
     pub(crate) position: PagePosition,
     pub(crate) limit: u32,
     pub(crate) consistency: Consistency,
-    /// Size limit for responses that must fit a frame. The page is shortened to fit, but has at
-    /// least one message.
-    pub(crate) bytes_max: Option<usize>,
+    /// The page is shortened to this size, but has at least one message.
+    pub(crate) bytes_max: usize,
 }
 
 /// A page of messages in ascending order.
@@ -234,16 +231,19 @@ pub(crate) fn visible_history(
 }
 
 /// Returns whether a response to `viewer` may depend on whether `user` is a member of `id`. A
-/// channel reveals that only to the user and to its owners and admins.
+/// user may know that of themselves. Otherwise only members may, and in a channel only its owners
+/// and admins.
 pub(crate) fn may_see_membership(
     replica: &dyn Replica,
     id: ConversationId,
     viewer: &UserId,
     user: &UserId,
 ) -> Result<bool, StoreError> {
-    Ok(viewer == user
-        || !replica.head(id)?.is_some_and(|head| head.is_channel())
-        || replica.member(id, viewer)?.is_some_and(|member| member.role >= Role::Admin))
+    if viewer == user {
+        return Ok(true);
+    }
+    let Some(member) = replica.member(id, viewer)? else { return Ok(false) };
+    Ok(member.role >= Role::Admin || replica.head(id)?.is_some_and(|head| !head.is_channel()))
 }
 
 /// Returns whether `id` is a group that `user` is in and that makes its members contacts, which a
@@ -383,7 +383,7 @@ impl HistoryReader {
             HistoryScope::Name(name) => self.resolve(user, name, query.consistency).await?,
             HistoryScope::Conversation(id) => *id,
         };
-        let first = ReadPage {
+        let read = ReadPage {
             user: user.clone(),
             id,
             is_named: matches!(query.target, HistoryScope::Name(_)),
@@ -392,40 +392,7 @@ impl HistoryReader {
             bytes_max: query.bytes_max,
             with_statuses,
         };
-        let PagePart { mut page, omitted, statuses } =
-            self.read(user, id, query.consistency, first).await?;
-        self.complete_page(user, &mut page, omitted).await?;
-        Ok((page, statuses))
-    }
-
-    /// Appends the `omitted` messages that did not fit the first response.
-    async fn complete_page(
-        &self,
-        user: &UserId,
-        page: &mut HistoryPage,
-        mut omitted: usize,
-    ) -> Result<(), Problem> {
-        while omitted > 0 {
-            let after = page.messages.last().map_or(Seq(0), |last| last.seq);
-            let rest = ReadPage {
-                user: user.clone(),
-                id: page.conversation,
-                is_named: false,
-                position: PagePosition::After(Some(MessageRef::Seq(after))),
-                limit: omitted.min(MESSAGES_PER_PART),
-                bytes_max: None,
-                with_statuses: false,
-            };
-            let part = self.shards.query(rest).await?.page;
-            // The next message has expired meanwhile, and a page must not skip any.
-            if part.messages.first().is_none_or(|first| first.seq != after.next()) {
-                return Err(problems::from_route(&UNAVAILABLE));
-            }
-            omitted = omitted.saturating_sub(part.messages.len());
-            page.messages.extend(part.messages);
-            page.overlays.extend(part.overlays);
-        }
-        Ok(())
+        self.read(user, id, query.consistency, read).await
     }
 
     /// Returns up to `limit` changes after `after` that `user` may see, and the cursor for the next
@@ -441,17 +408,7 @@ impl HistoryReader {
         (after, limit): (ChangeNumber, usize),
         consistency: Consistency,
     ) -> Result<(Vec<Change>, Option<ChangeNumber>), Problem> {
-        let query = |after, limit| ReadChanges { user: user.clone(), id, after, limit };
-        let mut part = self.read(user, id, consistency, query(after, limit)).await?;
-        let mut changes = Vec::new();
-        loop {
-            let last = part.changes.last().map(|change| change.number);
-            changes.append(&mut part.changes);
-            let Some(last) = last.filter(|_| part.omitted > 0 && changes.len() < limit) else {
-                return Ok((changes, part.next));
-            };
-            part = self.shards.query(query(last, limit - changes.len())).await?;
-        }
+        self.read(user, id, consistency, ReadChanges { user: user.clone(), id, after, limit }).await
     }
 
     /// Runs [`visible_history`] at `consistency`.

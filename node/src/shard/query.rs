@@ -31,6 +31,7 @@ use super::local_shards::Holding;
 use super::remote_shards::{RemoteShards, Routed, ShardRead};
 use super::router::{ROUTE_TIMEOUT, Router};
 use super::{problems, rpc};
+use crate::runtime::cost;
 
 /// A read of the rows of one shard. [`QueryServer::register`] makes it available to other nodes.
 ///
@@ -225,7 +226,8 @@ impl Shards {
     }
 
     /// Answers `request` with `answer` if this node holds its shard, and otherwise sends it to a
-    /// node that does. `answer` runs again if the shard is split or moved meanwhile.
+    /// node that does. `answer` runs again if the shard is split or moved meanwhile. Either way
+    /// the current task's payer is charged, and waits here while it is over its limit.
     ///
     /// # Errors
     /// As [`Shards::query_with`].
@@ -241,12 +243,16 @@ impl Shards {
         debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
         let (slot, linearize) = (request.target_slot(), recency == Recency::Linearizable);
         loop {
+            cost::pace().await;
             let shard = match self.held(slot).or_else(|| self.planted_replica(slot)) {
                 Some(shard) if !linearize => shard,
                 _ => {
                     let encode = || rpc::encode(request);
                     let read = ShardRead { slot, name: R::NAME, encode: &encode, linearize };
-                    match Box::pin(self.route(read)).await? {
+                    let routed = Box::pin(self.route(read)).await?;
+                    // All reads that have waited for one barrier continue at the same moment.
+                    cost::pace().await;
+                    match routed {
                         Routed::Local(shard) => shard,
                         Routed::Remote(result) => {
                             return rpc::decode(&result).unwrap_or_else(|| Err(malformed(R::NAME)));

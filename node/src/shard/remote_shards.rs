@@ -21,6 +21,7 @@ use super::local_shards::{HeldShard, Holding, LocalShards};
 use super::peers::PeerClient;
 use super::router::{RouteError, SlotOwners, UNAVAILABLE};
 use super::rpc;
+use crate::runtime::cost;
 
 /// The name of the request that only runs a read barrier.
 pub(super) const READ_BARRIER: &str = "read_barrier";
@@ -51,8 +52,8 @@ pub(super) struct RequestHeader {
 /// Precedes an encoded result.
 #[derive(Serialize, Deserialize)]
 pub(super) enum ResponseHeader {
-    /// The replica had applied `index` after the read.
-    Served { group: u32, slots: Range<u16>, index: u64 },
+    /// The replica had applied `index` after the read, which took `cpu_time`.
+    Served { group: u32, slots: Range<u16>, index: u64, cpu_time: Duration },
     /// The node does not hold the slot, lags, or could not complete the read barrier.
     Unavailable,
 }
@@ -219,12 +220,13 @@ impl RemoteShards {
                 return Ok(None);
             }
         };
-        let Ok((ResponseHeader::Served { group: served, slots, index }, result)) =
+        let Ok((ResponseHeader::Served { group: served, slots, index, cpu_time }, result)) =
             postcard::take_from_bytes(&response)
         else {
             self.skip_source(group, node);
             return Ok(None);
         };
+        cost::charge_cpu(cpu_time);
         let served = GroupId(served);
         // The answer is from a new group that this node's cluster config lacks. Accepting it would
         // route later reads to a group whose replicas are unknown.

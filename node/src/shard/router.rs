@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use chat::Outcome;
+use chat::{ConversationId, Outcome, Refusal};
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use raft::{LOW_DISK_RETRY_DELAY, NodeId};
 use thiserror::Error;
@@ -26,6 +27,12 @@ pub(crate) use order::CommandOrder;
 pub(crate) use owners::SlotOwners;
 pub(crate) use raft::Certainty;
 pub(crate) use raft_router::RaftRouter;
+
+use crate::runtime::cost;
+
+/// How many times a refused command is charged. It stays in the log and its archive, but no storage
+/// quota covers it.
+const REFUSED_COMMAND_WEIGHT: usize = 16;
 
 /// Why a command produced no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -124,7 +131,14 @@ pub(crate) trait RouterBackend: Send + Sync + 'static {
     }
 }
 
+fn refuse(refusal: Refusal) -> OutcomeFuture {
+    Box::pin(std::future::ready(Ok(Outcome::Refused(refusal))))
+}
+
 /// A handle to the node's router. Cheap to clone.
+///
+/// Every request reaches a shard through it. It refuses an oversized command as the shard would,
+/// without proposing it.
 #[derive(Clone)]
 pub(crate) struct Router(Arc<dyn RouterBackend>);
 
@@ -135,17 +149,24 @@ impl Router {
 
     /// See [`RouterBackend::submit`].
     pub(crate) fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
-        self.0.submit(slot, command)
+        match proto::decode_command(&command).map(|decoded| decoded.check_size()) {
+            Ok(Err(refusal)) => refuse(refusal),
+            _ => charge_command(command.len(), self.0.submit(slot, command)),
+        }
     }
 
-    /// See [`RouterBackend::submit_ordered`].
+    /// Encodes and submits a command for conversation `id`; see [`RouterBackend::submit_ordered`].
     pub(crate) fn submit_ordered(
         &self,
         order: &CommandOrder,
-        slot: u16,
-        command: Bytes,
+        id: ConversationId,
+        command: &chat::Command,
     ) -> OutcomeFuture {
-        self.0.submit_ordered(order, slot, command)
+        if let Err(refusal) = command.check_size() {
+            return refuse(refusal);
+        }
+        let command = proto::encode_conversation_command(id, command);
+        charge_command(command.len(), self.0.submit_ordered(order, id.slot(), command))
     }
 
     /// See [`RouterBackend::linearize`].
@@ -187,4 +208,15 @@ impl Router {
     pub(crate) fn is_fresh_within(&self, slot: u16, age: Duration) -> bool {
         self.0.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)
     }
+}
+
+/// Charges a submitted command of this many `bytes` to the current task's payer, if it has one.
+fn charge_command(bytes: usize, outcome: OutcomeFuture) -> OutcomeFuture {
+    let Some(budget) = cost::current_budget() else { return outcome };
+    budget.charge_log(bytes);
+    Box::pin(outcome.inspect_ok(move |outcome| {
+        if !matches!(outcome, Outcome::Accepted(_) | Outcome::Duplicate(_)) {
+            budget.charge_log(bytes * (REFUSED_COMMAND_WEIGHT - 1));
+        }
+    }))
 }

@@ -210,7 +210,7 @@ pub fn decode_manifest(bytes: &[u8]) -> Result<Manifest, DecodeError> {
     // Check the version first, so that a newer format is reported as such and not as a missing
     // field.
     let found: Version =
-        serde_json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
+        crate::json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
     if found.schema != SCHEMA || found.version != FORMAT_VERSION {
         let found = format!(
             "found {} version {}, expected {SCHEMA} version {FORMAT_VERSION}: use the release \
@@ -220,7 +220,7 @@ pub fn decode_manifest(bytes: &[u8]) -> Result<Manifest, DecodeError> {
         return Err(DecodeError::new("manifest.version", found));
     }
     let manifest: Manifest =
-        serde_json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
+        crate::json::from_slice(bytes).map_err(DecodeError::for_field("manifest"))?;
     manifest.validate()?;
     Ok(manifest)
 }

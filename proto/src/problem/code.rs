@@ -173,7 +173,7 @@ codes! {
     /// The node is not configured for this kind of push target, or is not allowed to connect to
     /// this target.
     TargetNotAllowed = "target_not_allowed", 422, false, "The push target is not allowed";
-    /// The application's before-send hook rejected the message.
+    /// The application's before-send hook rejected the request.
     MessageRejected = "message_rejected", 422, false, "The message was rejected";
     /// An upload chunk does not match its checksum and was discarded.
     ChecksumMismatch = "checksum_mismatch", 460, false, "The checksum does not match";

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use chat::{ConversationId, GroupId, UserId};
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
 use super::PAYLOAD_ITEMS_MAX;
 use super::change::{self, ChangeItem, InvalidChange};
 use super::item::{self, InvalidItem, JsonError, PayloadItem, Recipient};
 use super::presence;
-use crate::json::raw_field;
+use crate::json::{raw_field, raw_items};
 
 /// A parsed text frame from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,10 +89,10 @@ fn keep_custom_text(frame: &str, fields: &mut Map<String, Value>) {
         return;
     }
     let payload = raw_field(frame.as_bytes(), "payload").unwrap_or_default();
-    let texts: Vec<&RawValue> = serde_json::from_str(&payload).unwrap_or_default();
+    let texts = raw_items(&payload);
     for (index, item) in items.iter_mut().enumerate() {
         if let Some(custom) = item.get_mut("custom").filter(|custom| !custom.is_null()) {
-            let text = texts.get(index).and_then(|item| raw_field(item.get().as_bytes(), "custom"));
+            let text = texts.get(index).and_then(|item| raw_field(item.as_bytes(), "custom"));
             *custom = text.unwrap_or_default().into();
         }
     }

@@ -35,6 +35,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
     match target {
         "client_frame" | "server_frame" | "session_binary" => golden_encodings("frames"),
         "spec_json" | "session_text" => json_seeds(),
+        "nested_json" | "nested_binary" => nesting_seeds(),
         "websocket" => websocket_seeds(),
         "web_transport" => web_transport_seeds(),
         "token" => token_seeds(),
@@ -65,6 +66,13 @@ fn json_seeds() -> Vec<Vec<u8>> {
         "0f5de558f20cf9d55647a4429142231f-300",
         "00000000deadbeef",
     ])
+}
+
+/// Recipes for `targets::nesting`: each kind of layer once, very often, and between other layers.
+fn nesting_seeds() -> Vec<Vec<u8>> {
+    (0..5)
+        .flat_map(|kind| [vec![1, kind, 1], vec![255, kind, 255], vec![110, kind, 1, 0, 120]])
+        .collect()
 }
 
 fn websocket_seeds() -> Vec<Vec<u8>> {

@@ -2,6 +2,7 @@
 
 mod frames;
 mod log;
+mod nesting;
 mod peer_messages;
 mod rows;
 
@@ -29,6 +30,8 @@ pub const TARGETS: &[Target] = &[
     target_of("spec_json", frames::spec_json),
     target_of("session_text", frames::session_text),
     target_of("session_binary", frames::session_binary),
+    target_of("nested_json", nesting::json),
+    target_of("nested_binary", nesting::binary),
     target_of("websocket", frames::websocket),
     target_of("web_transport", frames::web_transport),
     target_of("token", frames::token),

@@ -158,6 +158,8 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
         &[
             "POST /v1/cluster/join-tokens",
             "POST /v1/cluster/claims",
+            "GET /v1/cluster/admission-secrets",
+            "DELETE /v1/cluster/admission-secrets/{id}",
             "DELETE /v1/cluster/operators/{name}",
             "GET /v1/cluster/api-keys",
             "POST /v1/cluster/api-keys",

@@ -25,18 +25,15 @@ const PARTIAL_FRAME_CONNECTIONS: u64 = 64;
 /// allocator retains.
 const OVERHEAD_MIB: u64 = 32;
 
-/// Floods the node with pings, which closes the connection, and with unsolicited pongs, which are
-/// ignored.
+/// Floods the node with pings, and with unsolicited pongs. Either closes the connection.
 pub(crate) async fn pings(node: &NodeProcess) {
     let attacker = ExternalClient::register(node.plain_address(), "pinger").await;
-    let (stream, _) =
-        upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), "").await;
-    let received =
-        send_until_closed(stream, &masked_frame(0x9, b"are you there?").repeat(50_000)).await;
-    assert!(closes_with(&received, 4429), "a ping flood closes the connection");
-    let (mut stream, _) =
-        upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), "").await;
-    stream.write_all(&masked_frame(0xa, b"yes").repeat(50_000)).await.expect("pongs are accepted");
+    for opcode in [0x9, 0xa] {
+        let (stream, _) =
+            upgrade_websocket(connect_plain(node).await, "text", Some(&attacker.token), "").await;
+        let flood = masked_frame(opcode, b"are you there?").repeat(50_000);
+        assert!(closes_with(&send_until_closed(stream, &flood).await, 4429), "opcode {opcode}");
+    }
 }
 
 /// Sends a message with an endless series of continuation frames.

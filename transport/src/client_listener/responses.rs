@@ -1,10 +1,11 @@
 //! Memory accounting for HTTP responses.
 //!
-//! A large response is charged to the memory budget and handed to hyper in small chunks, so it
+//! A response is charged to the memory budget and handed to hyper in small chunks, so it
 //! stays charged until it has been written.
 
 use std::{
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -16,11 +17,11 @@ use hyper::{
 };
 use proto::problem::ProblemCode;
 
-use super::websocket_upgrade::retry_response;
-use crate::memory_budget::{MemoryReservation, UNCOUNTED_BYTES};
+use super::{requests::OpenRequest, websocket_upgrade::retry_response};
+use crate::memory_budget::MemoryReservation;
 
 /// Bytes handed to hyper at a time; it takes no more until they are written. Responses up to this
-/// size are not charged.
+/// size are covered by the charge for their request.
 const WRITE_CHUNK_BYTES: usize = 16 << 10;
 /// Maximum chunk size of a streamed response body, such as a file, which has no known length and
 /// buffers one chunk at a time.
@@ -34,22 +35,20 @@ pub const BODY_CHUNK_BYTES_MAX: usize = 256 << 10;
 pub(super) fn charge_response(
     method: &Method,
     response: Response,
-    mut reservation: MemoryReservation,
+    request: Arc<OpenRequest>,
 ) -> Response {
     let length = response.body().size_hint().exact();
     let length = length.and_then(|length| usize::try_from(length).ok());
     let bytes = length.unwrap_or(BODY_CHUNK_BYTES_MAX);
-    if bytes <= WRITE_CHUNK_BYTES {
-        return response;
-    }
-    let code = if method.is_safe() {
-        ProblemCode::Overloaded
-    } else {
-        reservation.allow_headroom();
-        ProblemCode::UnknownOutcome
+    let mut reservation = request.memory.reservation();
+    let refusal = match method.is_safe() {
+        _ if bytes <= WRITE_CHUNK_BYTES => None,
+        true => (!reservation.try_resize(bytes)).then_some(ProblemCode::Overloaded),
+        false => {
+            (!reservation.try_resize_with_headroom(bytes)).then_some(ProblemCode::UnknownOutcome)
+        }
     };
-    // Cancel out the uncounted allowance: one HTTP/2 connection can have many responses in flight.
-    if !reservation.try_resize(bytes + UNCOUNTED_BYTES) {
+    if let Some(code) = refusal {
         let detail = "too many large responses are waiting to be read; read them and retry";
         return retry_response(code, detail);
     }
@@ -59,6 +58,7 @@ pub(super) fn charge_response(
             unsent: Bytes::new(),
             remaining: length,
             _reservation: reservation,
+            _request: request,
         })
     })
 }
@@ -71,6 +71,7 @@ struct ReservedBody {
     /// Total bytes not yet handed to hyper, if known.
     remaining: Option<usize>,
     _reservation: MemoryReservation,
+    _request: Arc<OpenRequest>,
 }
 
 impl hyper::body::Body for ReservedBody {

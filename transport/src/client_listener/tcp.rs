@@ -7,10 +7,11 @@
 //! WebSockets. Nagle's algorithm is off because frames are already batched before they are written.
 
 use std::{
+    future::poll_fn,
     net::SocketAddr,
     pin::pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -22,6 +23,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto,
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -31,13 +33,15 @@ use tokio_rustls::TlsAcceptor;
 use tower::ServiceExt;
 
 use super::{
-    Error, ListenerState, count_refusal,
-    requests::{self, DrainOnDrop},
+    Error, Limits, ListenerState, count_refusal,
+    meter::{ReadPacer, poll_metered},
+    requests::{DrainOnDrop, OpenRequest},
     responses,
-    timeouts::WriteTimeoutStream,
+    timeouts::HttpStream,
 };
 use crate::{
-    ConnectionPermit, ServerIdentity, TlsError, public_certificates::ALPN_ACME, tls::ALPN_H2,
+    ConnectionPermit, ServerIdentity, TlsError, memory_budget::ALLOWANCE_BYTES,
+    public_certificates::ALPN_ACME, tls::ALPN_H2,
 };
 
 /// Maximum size of a request's headers. The smallest HTTP/1.1 buffer that hyper allows is half of
@@ -98,7 +102,25 @@ pub(super) struct TcpConnection {
     saw_request: AtomicBool,
     /// Whether the connection uses HTTP/2, and so may multiplex requests and WebSockets.
     is_http2: AtomicBool,
+    /// Whether a WebSocket is using `permit`. Further ones on HTTP/2 need permits of their own.
+    pub(super) has_websocket: AtomicBool,
+    /// The request that has this connection's memory allowance.
+    allowance_holder: Mutex<Weak<OpenRequest>>,
     pub(super) permit: ConnectionPermit,
+}
+
+impl TcpConnection {
+    /// Starts counting the memory of a request. One small request at a time is always served, so
+    /// that a flood from an address does not keep its other clients from signing in.
+    fn open_request(&self, state: &ListenerState, client: SocketAddr) -> Arc<OpenRequest> {
+        let mut holder = self.allowance_holder.lock();
+        if holder.strong_count() > 0 {
+            return OpenRequest::new(state.memory_budget.track(client.ip(), 0));
+        }
+        let request = OpenRequest::new(state.memory_budget.track(client.ip(), ALLOWANCE_BYTES));
+        *holder = Arc::downgrade(&request);
+        request
+    }
 }
 
 /// Accepts connections until shutdown, spawning a task for each.
@@ -135,8 +157,9 @@ pub(super) async fn accept(
             None
         };
         let Some(permit) = permit else { continue };
-        let (saw_request, is_http2) = Default::default();
-        let connection = TcpConnection { peer, saw_request, is_http2, permit };
+        let (saw_request, is_http2, has_websocket, allowance_holder) = Default::default();
+        let connection =
+            TcpConnection { peer, saw_request, is_http2, has_websocket, allowance_holder, permit };
         let task = handshake_and_serve(
             Arc::clone(&state),
             connection,
@@ -247,11 +270,17 @@ async fn serve<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let builder = http_builder(&state);
+    let builder = http_builder(&state.limits);
     let stall_timeout = state.limits.response_stall_timeout;
+    let meters = state.meters.as_ref().filter(|_| !state.proxies.contains(connection.peer.ip()));
+    let meter = meters.map(|meters| meters.open(connection.peer.ip()));
     let service = hyper::service::service_fn({
         let (state, connection) = (Arc::clone(&state), Arc::clone(&connection));
-        move |request| {
+        let meter = meter.clone();
+        move |mut request: Request<Incoming>| {
+            if let Some(meter) = &meter {
+                request.extensions_mut().insert(Arc::clone(meter));
+            }
             let (router, state) = (router.clone(), Arc::clone(&state));
             let connection = Arc::clone(&connection);
             let handle = move |request| handle_request(router, state, connection, request);
@@ -259,7 +288,7 @@ async fn serve<S>(
             futures::FutureExt::map(response, Ok::<_, std::convert::Infallible>)
         }
     });
-    let io = TokioIo::new(WriteTimeoutStream::new(stream, stall_timeout));
+    let io = TokioIo::new(HttpStream::new(stream, stall_timeout, ReadPacer::new(meter.clone())));
     let mut serving = pin!(builder.serve_connection_with_upgrades(io, service));
     let mut deadline = pin!(sleep(state.limits.first_request_timeout));
     let mut stop = pin!(state.stop.cancelled());
@@ -269,7 +298,7 @@ async fn serve<S>(
         tokio::select! {
             biased;
             () = evicted.as_mut() => return,
-            result = serving.as_mut() => {
+            result = poll_fn(|cx| poll_metered(meter.as_deref(), serving.as_mut(), cx)) => {
                 if let Err(error) = result {
                     tracing::debug!(%error, peer = %connection.peer, "HTTP connection failed");
                 }
@@ -318,13 +347,13 @@ enum TimeoutPhase {
     ShuttingDown,
 }
 
-fn http_builder(state: &ListenerState) -> auto::Builder<TokioExecutor> {
+pub(super) fn http_builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
         .http1()
         .timer(TokioTimer::new())
         // This timer starts at the previous response, so it must include the idle time.
-        .header_read_timeout(state.limits.idle_timeout * 2 + state.limits.header_timeout)
+        .header_read_timeout(limits.idle_timeout * 2 + limits.header_timeout)
         .max_buf_size(HEADER_BYTES_MAX)
         .max_headers(HEADERS_MAX);
     builder
@@ -347,21 +376,17 @@ async fn handle_request(
     connection: Arc<TcpConnection>,
     request: Request<Incoming>,
 ) -> Response {
-    let mut request = DrainOnDrop::wrap(request, state.limits.body_stall_timeout);
     connection.saw_request.store(true, Ordering::Relaxed);
     connection.is_http2.store(request.version() == Version::HTTP_2, Ordering::Relaxed);
     let client = state.proxies.request_client(connection.peer, request.headers());
-    let (mut request_reservation, response_reservation) = (
-        state.memory_budget.reservation_for(client.ip()),
-        state.memory_budget.reservation_for(client.ip()),
-    );
-    if !requests::try_reserve(request.body(), &mut request_reservation) {
-        return requests::reject_overloaded();
-    }
+    let open = connection.open_request(&state, client);
+    let mut request =
+        DrainOnDrop::wrap(request, Arc::clone(&open), state.limits.body_stall_timeout);
+    request.extensions_mut().insert(open.memory.clone());
     request.extensions_mut().insert(ConnectInfo(client));
     request.extensions_mut().insert(connection.permit.clone());
     request.extensions_mut().insert(connection);
     let method = request.method().clone();
     let Ok(response) = router.oneshot(request.map(Body::new)).await;
-    responses::charge_response(&method, response, response_reservation)
+    responses::charge_response(&method, response, open)
 }

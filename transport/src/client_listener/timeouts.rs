@@ -8,7 +8,7 @@ use std::{
     future::Future,
     io,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -18,6 +18,8 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Sleep, sleep},
 };
+
+use super::meter::ReadPacer;
 
 /// A timer that runs while an I/O operation is pending.
 #[derive(Debug)]
@@ -48,16 +50,18 @@ impl StallTimer {
     }
 }
 
-/// A byte stream whose writes fail if they make no progress within the timeout.
+/// A byte stream whose writes fail if they make no progress within the timeout, and whose reads are
+/// paced.
 #[derive(Debug)]
-pub(super) struct WriteTimeoutStream<S> {
+pub(super) struct HttpStream<S> {
     stream: S,
+    pacer: ReadPacer,
     timer: StallTimer,
 }
 
-impl<S> WriteTimeoutStream<S> {
-    pub(super) fn new(stream: S, timeout: Duration) -> Self {
-        Self { stream, timer: StallTimer::new(timeout) }
+impl<S> HttpStream<S> {
+    pub(super) fn new(stream: S, timeout: Duration, pacer: ReadPacer) -> Self {
+        Self { stream, pacer, timer: StallTimer::new(timeout) }
     }
 
     pub(super) fn into_inner(self) -> S {
@@ -65,17 +69,18 @@ impl<S> WriteTimeoutStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeoutStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for HttpStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(self.pacer.poll_ready(cx));
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeoutStream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for HttpStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -244,9 +244,9 @@ async fn run_stream(
     let stop = StopSignal::child_of(&state.stop);
     let (mut reader, mut writer) =
         quic::new_halves(connection.clone(), stream, session, state.limits.write_timeout, stop);
-    let reservation = || state.memory_budget.reservation_for(connection.remote_address().ip());
-    reader.set_reservation(reservation());
-    writer.set_reservation(reservation());
+    let memory = state.memory_budget.track(connection.remote_address().ip(), 0);
+    reader.set_reservation(memory.buffer_reservation());
+    writer.set_reservation(memory.buffer_reservation());
     let framed = FramedConnection {
         reader: FrameReader::new(ReaderKind::Quic(Box::new(reader))),
         writer: FrameWriter::new(WriterKind::Quic(writer)),
@@ -256,6 +256,8 @@ async fn run_stream(
         bearer: None,
         resume_token: None,
         permit: Some(permit.clone()),
+        memory,
+        http_meter: None,
     };
     state.run_connection(framed).await;
     CloseReason::Normal

@@ -5,7 +5,11 @@
 //! extension or subprotocol is ever negotiated, so compression stays off. Authentication is left to
 //! the connection handler.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use axum::{
     Router,
@@ -32,10 +36,11 @@ use tokio_rustls::server::TlsStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::{
-    ListenerState, TaskGuard, count_refusal, tcp::TcpConnection, timeouts::WriteTimeoutStream,
+    ConnectionMeter, ListenerState, TaskGuard, count_refusal, tcp::TcpConnection,
+    timeouts::HttpStream,
 };
 use crate::{
-    Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
+    ConnectionPermit, Encoding, FrameReader, FrameWriter, FramedConnection, TransportKind,
     connection::{
         ConnectionTimeouts, ReaderKind, WriterKind,
         stop::StopSignal,
@@ -85,49 +90,87 @@ async fn upgrade(State(state): State<Arc<ListenerState>>, mut request: Request) 
         return problem_response(&Problem::new(ProblemCode::Internal, "no connection to upgrade"));
     };
     let client = state.proxies.request_client(connection.peer, request.headers());
-    // After an upgrade on HTTP/1.1 a proxy's connection carries this one client.
-    let is_dedicated = client != connection.peer && request.version() != Version::HTTP_2;
-    if is_dedicated && !connection.permit.reassign(client.ip()) {
-        count_refusal("address");
+    let Some(slot) = WebSocketSlot::acquire(&state, connection, client, request.version()) else {
         let detail = "this address has too many connections; close one and try again";
-        return overloaded_response(detail);
-    }
-    let params = UpgradeParams::from_headers(request.headers(), encoding, client);
+        return retry_response(ProblemCode::Overloaded, detail);
+    };
+    let params = UpgradeParams::from_request(&request, encoding, client);
     let upgrade = hyper::upgrade::on(&mut request);
-    state.spawn_connection(|guard| run_upgraded(guard, connection, upgrade, params));
+    state.spawn_connection(|guard| run_upgraded(guard, slot, upgrade, params));
     accepted
+}
+
+/// A WebSocket's place under the caps on connections.
+struct WebSocketSlot {
+    connection: Arc<TcpConnection>,
+    /// `None` for the one WebSocket that is counted as its TCP connection.
+    own_permit: Option<ConnectionPermit>,
+}
+
+impl WebSocketSlot {
+    /// Returns `None` if a cap is reached.
+    fn acquire(
+        state: &ListenerState,
+        connection: Arc<TcpConnection>,
+        client: SocketAddr,
+        version: Version,
+    ) -> Option<Self> {
+        // After an upgrade on HTTP/1.1 a proxy's connection carries this one client.
+        let is_dedicated = client != connection.peer && version != Version::HTTP_2;
+        if is_dedicated && !connection.permit.reassign(client.ip()) {
+            count_refusal("address");
+            return None;
+        }
+        let own_permit = match connection.has_websocket.swap(true, Ordering::Relaxed) {
+            true => Some(state.admit(client.ip())?),
+            false => None,
+        };
+        Some(Self { connection, own_permit })
+    }
+
+    fn permit(&self) -> &ConnectionPermit {
+        self.own_permit.as_ref().unwrap_or(&self.connection.permit)
+    }
+}
+
+impl Drop for WebSocketSlot {
+    fn drop(&mut self) {
+        if self.own_permit.is_none() {
+            self.connection.has_websocket.store(false, Ordering::Relaxed);
+        }
+    }
 }
 
 /// Waits for hyper to complete the upgrade, then runs the connection until it ends or is evicted.
 async fn run_upgraded(
     guard: TaskGuard,
-    connection: Arc<TcpConnection>,
+    slot: WebSocketSlot,
     upgrade: OnUpgrade,
     params: UpgradeParams,
 ) {
     let state = &*guard.state;
     let Ok(Ok(upgraded)) = timeout(state.limits.first_request_timeout, upgrade).await else {
-        tracing::debug!(peer = %connection.peer, "WebSocket upgrade failed or timed out");
+        tracing::debug!(peer = %slot.connection.peer, "WebSocket upgrade failed or timed out");
         return;
     };
-    let framed = framed_connection(state, upgraded, params, &connection);
+    let framed = framed_connection(state, upgraded, params, slot.permit());
     let running = state.run_connection(framed);
     tokio::select! {
         biased;
-        () = connection.permit.evicted() => {}
+        () = slot.permit().evicted() => {}
         () = running => {}
     }
     // The admission permit is held until here.
-    drop(connection);
+    drop(slot);
 }
 
 fn framed_connection(
     state: &ListenerState,
     upgraded: Upgraded,
     params: UpgradeParams,
-    connection: &TcpConnection,
+    permit: &ConnectionPermit,
 ) -> FramedConnection {
-    let UpgradeParams { encoding, client, bearer, resume } = params;
+    let UpgradeParams { encoding, client, bearer, resume, http_meter } = params;
     let (io, buffered) = unwrap_io(upgraded);
     let stop = StopSignal::child_of(&state.stop);
     let timeouts = ConnectionTimeouts {
@@ -136,8 +179,9 @@ fn framed_connection(
     };
     let (reader, mut writer) =
         websocket::new_halves(io, &buffered, Role::Server, encoding, timeouts, stop);
-    reader.set_reservation(state.memory_budget.reservation_for(client.ip()));
-    writer.set_reservation(state.memory_budget.reservation_for(client.ip()));
+    let memory = state.memory_budget.track(client.ip(), 0);
+    reader.set_reservation(memory.buffer_reservation());
+    writer.set_reservation(memory.buffer_reservation());
     if bearer.is_none() {
         reader.limit_first_message();
     }
@@ -149,7 +193,9 @@ fn framed_connection(
         peer: Some(client),
         bearer,
         resume_token: resume,
-        permit: Some(connection.permit.clone()),
+        permit: Some(permit.clone()),
+        memory,
+        http_meter,
     }
 }
 
@@ -159,14 +205,17 @@ struct UpgradeParams {
     client: SocketAddr,
     bearer: Option<String>,
     resume: Option<String>,
+    http_meter: Option<Arc<dyn ConnectionMeter>>,
 }
 
 impl UpgradeParams {
-    fn from_headers(headers: &HeaderMap, encoding: Encoding, client: SocketAddr) -> Self {
+    fn from_request(request: &Request, encoding: Encoding, client: SocketAddr) -> Self {
+        let (headers, is_http_2) = (request.headers(), request.version() == Version::HTTP_2);
         let resume = headers.get(RESUME_HEADER).and_then(|value| value.to_str().ok());
         Self {
             encoding,
             client,
+            http_meter: request.extensions().get().filter(|_| is_http_2).cloned(),
             bearer: bearer_token(headers),
             resume: resume.map(|text| text.trim().to_owned()),
         }
@@ -176,8 +225,8 @@ impl UpgradeParams {
 /// Extracts the underlying stream from hyper's wrappers, with any bytes that hyper read past the
 /// handshake.
 fn unwrap_io(upgraded: Upgraded) -> (WebSocketIo, bytes::Bytes) {
-    type Tls = TokioIo<WriteTimeoutStream<TlsStream<TcpStream>>>;
-    type Plain = TokioIo<WriteTimeoutStream<TcpStream>>;
+    type Tls = TokioIo<HttpStream<TlsStream<TcpStream>>>;
+    type Plain = TokioIo<HttpStream<TcpStream>>;
     let upgraded = match downcast::<Tls>(upgraded) {
         Ok(parts) => {
             return (
@@ -267,11 +316,6 @@ pub(super) fn problem_response(problem: &Problem) -> Response {
         .expect("the list of problem codes holds valid statuses");
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(Problem::MEDIA_TYPE));
     response
-}
-
-/// Returns an `overloaded` response, which tells the client that its request had no effect.
-pub(super) fn overloaded_response(detail: &str) -> Response {
-    retry_response(ProblemCode::Overloaded, detail)
 }
 
 /// Returns a problem response that asks the client to retry after a second, the shortest non-zero

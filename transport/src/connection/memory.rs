@@ -50,6 +50,8 @@ fn connection_end(receiver: mpsc::Receiver<Item>, sender: mpsc::Sender<Item>) ->
         bearer: None,
         resume_token: None,
         permit: None,
+        memory: Default::default(),
+        http_meter: None,
     }
 }
 

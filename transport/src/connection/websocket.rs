@@ -263,7 +263,13 @@ impl Socket {
         loop {
             match self.decoder.decode(&mut self.inbound) {
                 Ok(Some(Event::Message(frame))) => return Poll::Ready(Ok(Some(frame))),
-                Ok(Some(Event::Pong)) => self.write_progress_at = Instant::now(),
+                Ok(Some(Event::Pong)) => {
+                    self.write_progress_at = Instant::now();
+                    // An unsolicited pong is a heartbeat (RFC 6455, 5.5.3), and is limited like one.
+                    if !self.encoder.match_pong() {
+                        self.keepalive.record_ping()?;
+                    }
+                }
                 Ok(Some(Event::Ping(payload))) => {
                     // A node pings in proportion to the data that it sends.
                     if self.role == Role::Server {

@@ -68,6 +68,8 @@ pub(super) fn framed_connection(
         bearer: None,
         resume_token: None,
         permit: None,
+        memory: Default::default(),
+        http_meter: None,
     }
 }
 

@@ -85,6 +85,8 @@ async fn dial(
         bearer: None,
         resume_token: None,
         permit: None,
+        memory: Default::default(),
+        http_meter: None,
     })
 }
 

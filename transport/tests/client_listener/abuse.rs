@@ -329,7 +329,7 @@ const BUDGET_BYTES: usize = 3 << 20;
 #[tokio::test]
 async fn partial_websocket_frames_are_bounded_by_the_memory_budget() {
     let mut server = start_with_limits(Limits {
-        buffered_bytes_per_address_max: BUDGET_BYTES,
+        buffered_bytes_per_client_max: BUDGET_BYTES,
         ..Limits::default()
     })
     .await;
@@ -350,7 +350,7 @@ async fn partial_websocket_frames_are_bounded_by_the_memory_budget() {
 #[tokio::test]
 async fn partial_quic_frames_are_bounded_by_the_memory_budget() {
     let mut server = start_with_limits(Limits {
-        buffered_bytes_per_address_max: BUDGET_BYTES,
+        buffered_bytes_per_client_max: BUDGET_BYTES,
         ..Limits::default()
     })
     .await;

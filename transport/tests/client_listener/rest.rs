@@ -44,6 +44,9 @@ fn router() -> Router {
         .route("/large", get(|| async { vec![0_u8; (16 << 20) + 1] }))
 }
 
+/// Room in the memory budget for two requests without their bodies.
+const OVERHEAD: usize = 64 << 10;
+
 #[tokio::test]
 async fn request_carries_bearer_token_and_json() {
     let server = start_with(Limits::default(), router()).await;
@@ -92,7 +95,8 @@ async fn unread_responses_hold_the_memory_budget_until_disconnect() {
     let router = Router::new().route("/long", get(|| async { vec![7_u8; LONG] }));
     let router = router.route("/made", get(streamed));
     for (path, budget_bytes) in [("/long", LONG), ("/made", BODY_CHUNK_BYTES_MAX)] {
-        let limits = Limits { buffered_bytes_per_address_max: budget_bytes, ..Limits::default() };
+        let limits =
+            Limits { buffered_bytes_per_client_max: budget_bytes + OVERHEAD, ..Limits::default() };
         let server = start_with(limits, router.clone()).await;
         let mut idle = raw_tls_stream(&server, &["http/1.1"]).await;
         let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n");
@@ -124,11 +128,11 @@ async fn unread_responses_hold_the_memory_budget_until_disconnect() {
 async fn response_to_a_write_is_never_replaced_with_overloaded() {
     /// Larger than all buffers of a connection together.
     const LONG: usize = 15 << 20;
-    const SHORT: usize = 32 << 10;
+    const SHORT: usize = 128 << 10;
     let (long, short) = (|| async { vec![7_u8; LONG] }, || async { vec![7_u8; SHORT] });
     let router = Router::new().route("/long", get(long).post(long));
     let router = router.route("/short", get(short).post(short));
-    let limits = Limits { buffered_bytes_per_address_max: LONG, ..Limits::default() };
+    let limits = Limits { buffered_bytes_per_client_max: LONG + OVERHEAD, ..Limits::default() };
     let server = start_with(limits, router).await;
     let mut idle = raw_tls_stream(&server, &["http/1.1"]).await;
     idle.write_all(b"GET /long HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
@@ -148,35 +152,6 @@ async fn response_to_a_write_is_never_replaced_with_overloaded() {
     let problem: Value = serde_json::from_slice(&dropped.body).unwrap();
     assert_eq!(problem["code"], "unknown_outcome");
     assert_eq!(problem["retry_after_ms"], 1000);
-}
-
-#[tokio::test]
-async fn large_requests_in_flight_hold_the_per_address_memory_budget() {
-    let limits =
-        Limits { buffered_bytes_per_address_max: BODY_CHUNK_BYTES_MAX, ..Limits::default() };
-    let server = start_with(limits, router()).await;
-    let mut slow = raw_tls_stream(&server, &["http/1.1"]).await;
-    let body = format!("Content-Type: application/json\r\nContent-Length: {BODY_CHUNK_BYTES_MAX}");
-    let head = format!("POST /mirror HTTP/1.1\r\nHost: x\r\n{body}\r\n\r\n");
-    slow.write_all(head.as_bytes()).await.unwrap();
-    slow.flush().await.unwrap();
-
-    let client = Client::new(server.tls.clone());
-    let body = Bytes::from(json!({ "text": "x".repeat(BODY_CHUNK_BYTES_MAX / 4) }).to_string());
-    let retry_until = async |status: u16| loop {
-        let body = Some(body.clone());
-        let pending = client.request(Method::POST, server.address, "/mirror", Some("t0ken"), body);
-        let response = pending.await.unwrap();
-        if response.status == status {
-            break response.body;
-        }
-    };
-    let refused = wait_for("a refusal", retry_until(503)).await;
-    let problem: Value = serde_json::from_slice(&refused).unwrap();
-    assert_eq!(problem["code"], "overloaded");
-    assert_eq!(problem["retry_after_ms"], 1000);
-    drop(slow);
-    wait_for("the budget to be released", retry_until(201)).await;
 }
 
 /// Sends a request whose body is larger than all socket buffers, and only then reads the response.
@@ -420,6 +395,7 @@ async fn plain_http_requires_a_loopback_address() {
         browser_identity: transport::BrowserIdentity::generate(NOW_MS).unwrap(),
         limits: Limits::default(),
         proxies: Default::default(),
+        meters: None,
         background_runtime: None,
     };
     let on_connection: transport::ConnectionHandler = std::sync::Arc::new(|_| Box::pin(async {}));

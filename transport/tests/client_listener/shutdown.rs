@@ -36,6 +36,7 @@ async fn serve(
         browser_identity: browsers,
         limits,
         proxies,
+        meters: None,
         background_runtime: None,
     };
     let handle = client_listener::serve(config, axum::Router::new(), on_connection, stop.clone())

@@ -94,7 +94,7 @@ pub(crate) async fn start_with_runtime(
     let on_connection: ConnectionHandler = Arc::new(move |conn| {
         let (opened, closed) = (opened_tx.clone(), closed_tx.clone());
         async move {
-            conn.permit.as_ref().unwrap().authenticate("echo");
+            conn.permit.as_ref().unwrap().authenticate_backend("echo");
             let _ = opened.send(ConnectionInfo {
                 kind: conn.kind,
                 encoding: conn.encoding,
@@ -119,6 +119,7 @@ pub(crate) async fn start_with_runtime(
         browser_identity: browser_identity.clone(),
         limits,
         proxies: Default::default(),
+        meters: None,
         background_runtime,
     };
     let handle = client_listener::serve(config, router, on_connection, stop.clone()).await.unwrap();

@@ -17,6 +17,7 @@ export const SETTINGS: Record<SettingName, Setting> = {
   user_search: SWITCH,
   start_direct: { choices: ['anyone', 'contacts', 'backend'] },
   create_group: { choices: ['anyone', 'backend'] },
+  start_encryption: { choices: ['anyone', 'nobody'] },
   set_retention: { choices: ['anyone', 'backend'] },
   storage_quota_bytes: { units: SIZE_UNITS },
   message_retention: { units: TIME_UNITS, erases: true },

@@ -38,7 +38,7 @@ pub(super) fn check(source: &SourceFile) -> Vec<Finding> {
 }
 
 /// Returns whether the line contains `word`, other than as part of a longer identifier.
-fn contains_word(line: &str, word: &str) -> bool {
+pub(super) fn contains_word(line: &str, word: &str) -> bool {
     line.match_indices(word).any(|(at, _)| {
         let before = line[..at].chars().next_back();
         let after = line[at + word.len()..].chars().next();

@@ -170,7 +170,7 @@ impl<'a> Provisioner<'a> {
             }
             None => self.call(Method::POST, node, "/v1/sessions", None, &body).await?,
         };
-        let session: SessionTokens = serde_json::from_slice(&response)
+        let session: SessionTokens = proto::json::from_slice(&response)
             .map_err(|e| Failure::internal(format!("{node} returned an invalid session: {e}")))?;
         Ok(Account { user, token: session.access_token, node })
     }
@@ -223,7 +223,7 @@ impl<'a> Provisioner<'a> {
     async fn post_group(&self, owner: &Account, body: &impl Serialize) -> Result<String, Failure> {
         let response =
             self.call(Method::POST, owner.node, "/v1/groups", Some(&owner.token), body).await?;
-        let ids: GroupIds = serde_json::from_slice(&response).map_err(|e| {
+        let ids: GroupIds = proto::json::from_slice(&response).map_err(|e| {
             Failure::internal(format!("{} returned an invalid group: {e}", owner.node))
         })?;
         Ok(ids.group_id.0)
@@ -266,7 +266,7 @@ impl<'a> Provisioner<'a> {
             match response.status {
                 200..=299 => return Ok(response.body),
                 429 | 503 if retries < RETRIES_MAX => {
-                    let problem = serde_json::from_slice::<Problem>(&response.body).ok();
+                    let problem = proto::json::from_slice::<Problem>(&response.body).ok();
                     let delay = problem.and_then(|it| it.retry_after_ms).map(Duration::from_millis);
                     sleep(delay.unwrap_or(RETRY_DELAY)).await;
                 }

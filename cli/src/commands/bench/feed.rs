@@ -87,7 +87,7 @@ impl FeedConsumer {
         let response =
             self.http.request(Method::GET, self.node, &path, Some(&self.key), None).await;
         let body = response.map_err(|error| error.to_string())?.body;
-        let page: Page = serde_json::from_slice(&body)
+        let page: Page = proto::json::from_slice(&body)
             .map_err(|_| String::from_utf8_lossy(&body).into_owned())?;
         self.cursor = page.cursor;
         Ok(page.events)

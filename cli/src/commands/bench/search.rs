@@ -89,7 +89,7 @@ impl SearchProbe {
     async fn search(&self, node: SocketAddr, word: &str) -> Option<SearchPage> {
         let (path, token) = (format!("/v1/search?q={word}"), self.receiver.token.as_str());
         let response = self.http.request(Method::GET, node, &path, Some(token), None).await.ok()?;
-        serde_json::from_slice(&response.body).ok()
+        proto::json::from_slice(&response.body).ok()
     }
 }
 

@@ -301,7 +301,7 @@ fn record_run(
         Failure::new(Exit::Rejected, format!("{}: {e}", file.display()))
     };
     let mut state = match fs::read(&file) {
-        Ok(bytes) => serde_json::from_slice::<DemoState>(&bytes).map_err(|e| rejected(&e))?,
+        Ok(bytes) => proto::json::from_slice::<DemoState>(&bytes).map_err(|e| rejected(&e))?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => DemoState {
             schema: SCHEMA.to_owned(),
             port_base,

@@ -185,7 +185,7 @@ impl HistoryRead<'_> {
         let response = self.http.request(Method::GET, self.node, &path, Some(&bearer), None).await;
         let response = response.map_err(|e| e.to_string())?;
         match response.status {
-            200 => serde_json::from_slice(&response.body).map_err(|e| e.to_string()),
+            200 => proto::json::from_slice(&response.body).map_err(|e| e.to_string()),
             status => {
                 let body = String::from_utf8_lossy(&response.body);
                 Err(format!("{status}: {}", body.trim()))

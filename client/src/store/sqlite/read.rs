@@ -78,7 +78,7 @@ pub(super) fn progress(connection: &Connection) -> Result<Vec<ConversationProgre
         let seq = |column: usize| row.get(column).map(Seq);
         let unreadable: String = row.get(11).map_err(store_error)?;
         Ok(ConversationProgress {
-            unreadable: serde_json::from_str(&unreadable).map_err(|e| corrupt("status", e))?,
+            unreadable: proto::json::from_str(&unreadable).map_err(|e| corrupt("status", e))?,
             conversation: decode_conversation_id(row, 0)?,
             next_order: row.get(1).map_err(store_error)?,
             highest_order: row.get(10).map_err(store_error)?,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api_types::cluster::{
-    ClaimRequest, ClaimResponse, ClaimSecret, CreateJoinTokenRequest, DryRunQuery, JoinPeer,
-    JoinRequest, JoinResponse, JoinTokenResponse,
+    AdmissionSecret, AdmissionSecretList, ClaimRequest, ClaimResponse, ClaimSecret,
+    CreateJoinTokenRequest, DryRunQuery, JoinPeer, JoinRequest, JoinResponse, JoinTokenResponse,
 };
 use axum::Json;
 use axum::extract::State;
@@ -213,14 +213,19 @@ pub(super) async fn create_join_token(
         Problem::from_code(ProblemCode::Internal)
     })?;
     let expires_at_ms = admin.api.clock.expiry_after(ttl);
-    let record =
-        cluster_config::JoinToken { secret: token.fingerprint(), uses, expires_at_ms, replaces };
+    let record = cluster_config::JoinToken {
+        secret: token.fingerprint(),
+        uses,
+        expires_at_ms,
+        replaces,
+        created_by: Some(operator_name.clone()),
+    };
     admin
         .execute_or_simulate(&operator_name, &config, &Command::AddJoinToken(record), dry_run)
         .await?;
     // A dry-run token is not stored in the metadata group, so it would be useless.
-    let token = (!dry_run).then(|| token.reveal());
-    let body = JoinTokenResponse { token, uses, expires_at_ms, dry_run };
+    let (token, id) = (!dry_run).then(|| (token.reveal(), token.fingerprint().short_id())).unzip();
+    let body = JoinTokenResponse { token, id, uses, expires_at_ms, dry_run };
     Ok((StatusCode::CREATED, Json(body)))
 }
 
@@ -250,15 +255,75 @@ pub(super) async fn create_claim(
 ) -> Result<(StatusCode, Json<ClaimSecret>), ApiError> {
     let secret = generate_claim_secret(&*admin.api.entropy);
     let expires_at_ms = admin.api.clock.expiry_after(CLAIM_TTL);
-    let claim = OperatorClaim { secret: sha256_fingerprint(secret.as_bytes()), expires_at_ms };
+    let claim = OperatorClaim {
+        secret: sha256_fingerprint(secret.as_bytes()),
+        expires_at_ms,
+        created_by: Some(operator_name.clone()),
+    };
+    let id = claim.secret.short_id();
     admin.execute(&operator_name, &Command::AddClaim(claim)).await?;
-    let body = ClaimSecret { secret, expires_at_ms };
+    let body = ClaimSecret { secret, id, expires_at_ms };
     Ok((StatusCode::CREATED, Json(body)))
+}
+
+/// List the claims and join tokens
+///
+/// Lists those that can still be used, without their secrets.
+#[utoipa::path(
+    get, path = "/v1/cluster/admission-secrets",
+    operation_id = "listAdmissionSecrets",
+    responses((status = 200, description = "OK", body = AdmissionSecretList)),
+)]
+pub(super) async fn list_secrets(
+    State(admin): State<Arc<AdminState>>,
+    _operator: Operator,
+) -> Result<Json<AdmissionSecretList>, ApiError> {
+    let config = latest_config(&admin).await?;
+    let claims = config.admission.claims.iter().map(|claim| AdmissionSecret {
+        id: claim.secret.short_id(),
+        created_by: claim.created_by.clone(),
+        uses: 1,
+        expires_at_ms: claim.expires_at_ms,
+    });
+    let join_tokens = config.admission.join_tokens.iter().map(|token| AdmissionSecret {
+        id: token.secret.short_id(),
+        created_by: token.created_by.clone(),
+        uses: token.uses,
+        expires_at_ms: token.expires_at_ms,
+    });
+    let is_valid = |secret: &AdmissionSecret| secret.expires_at_ms > admin.api.clock.now().0;
+    Ok(Json(AdmissionSecretList {
+        claims: claims.filter(is_valid).collect(),
+        join_tokens: join_tokens.filter(is_valid).collect(),
+    }))
+}
+
+/// Revoke a claim or a join token
+///
+/// Takes effect at once. Nodes that have joined with the token remain.
+#[utoipa::path(
+    delete, path = "/v1/cluster/admission-secrets/{id}",
+    operation_id = "revokeAdmissionSecret",
+    params(("id" = String, Path, description = "The id of the claim or join token")),
+    responses((status = 204, description = "Done")),
+)]
+pub(super) async fn revoke_secret(
+    State(admin): State<Arc<AdminState>>,
+    Operator(operator_name): Operator,
+    PathParam(id): PathParam,
+) -> Result<StatusCode, ApiError> {
+    // Simulate first, so that a secret that is passed instead of its id does not reach the log.
+    let command = Command::RevokeSecret { id };
+    super::outcomes::simulate(&*latest_config(&admin).await?, &command)?;
+    admin.execute(&operator_name, &command).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Remove an operator
 ///
-/// Revokes an operator's rights. With `dryRun` in the query, only checks that this is possible.
+/// Revokes an operator's rights, and the claims and join tokens that they created. Their API keys
+/// and the operators whom they invited remain.
+/// With `dryRun` in the query, only checks that this is possible.
 #[utoipa::path(
     delete, path = "/v1/cluster/operators/{name}",
     operation_id = "removeOperator",

@@ -46,7 +46,13 @@ pub(super) async fn create(
     }
     let key = api_keys::generate(&*admin.api.entropy);
     let (secret, created_at_ms) = (api_keys::fingerprint(&key), admin.api.clock.now().0);
-    let record = ApiKey { name: name.clone(), secret, scopes, created_at_ms };
+    let record = ApiKey {
+        name: name.clone(),
+        secret,
+        scopes,
+        created_at_ms,
+        created_by: Some(operator_name.clone()),
+    };
     let created = CreatedApiKey { name, key, scopes: scope_names(&record) };
     admin.execute(&operator_name, &Command::AddApiKey(record)).await?;
     Ok((StatusCode::CREATED, Json(created)))
@@ -67,6 +73,7 @@ pub(super) async fn list(
         name: key.name.clone(),
         scopes: scope_names(key),
         created_at_ms: key.created_at_ms,
+        created_by: key.created_by.clone(),
     });
     Ok(Json(ApiKeyList { keys: keys.collect() }))
 }

@@ -84,7 +84,7 @@ pub(super) async fn list_of_node(
         return Ok(Json(own_backups(&admin).await?));
     }
     let answer = admin.peers.request(id, &ListRequest, LIST_TIMEOUT).await.ok().flatten();
-    let backups = answer.and_then(|json| serde_json::from_str::<NodeBackups>(&json).ok());
+    let backups = answer.and_then(|json| proto::json::from_str::<NodeBackups>(&json).ok());
     let detail = format!("node {} did not list its backups; check that it runs, and its log", id.0);
     backups.map(Json).ok_or_else(|| Problem::new(ProblemCode::Unavailable, detail).into())
 }

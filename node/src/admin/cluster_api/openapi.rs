@@ -17,6 +17,8 @@ use super::{
         admission::claim,
         admission::create_join_token,
         admission::create_claim,
+        admission::list_secrets,
+        admission::revoke_secret,
         admission::remove_operator,
         api_keys::list,
         api_keys::create,

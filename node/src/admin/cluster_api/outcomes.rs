@@ -53,6 +53,7 @@ pub(super) fn refusal_problem(refusal: &Refusal) -> Problem {
         R::NoSuchNode(_)
         | R::NoSuchKey(_)
         | R::NoSuchOperator(_)
+        | R::NoSuchSecret
         | R::NoSuchApiKey(_)
         | R::NoSuchGroup(_) => ProblemCode::NotFound,
         R::NoSuchJoinToken | R::NoSuchClaim => ProblemCode::NotAllowed,

@@ -48,6 +48,11 @@ pub(super) async fn cluster(
         nodes: describe_nodes(&admin, &config),
         shards: config.shards.keys().map(|group| shard_placement(&config, *group)).collect(),
         operators: admission.operators.iter().map(|operator| operator.name.clone()).collect(),
+        invited_by: admission
+            .operators
+            .iter()
+            .filter_map(|operator| Some((operator.name.clone(), operator.invited_by.clone()?)))
+            .collect(),
         open_join_tokens: admission.join_tokens.len(),
         supported_fields: SUPPORTED_FIELDS.map(str::to_owned).into(),
     }))
@@ -195,6 +200,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         start_direct: settings.start_direct.into(),
         create_group: settings.create_group.into(),
         set_retention: settings.set_retention.into(),
+        start_encryption: settings.start_encryption.into(),
         user_search: settings.user_search,
         message_retention: settings.message_retention.as_secs(),
         storage_quota_bytes: settings.storage_quota_bytes,
@@ -232,6 +238,8 @@ pub(super) async fn change_settings(
             Setting::CreateGroup(_) | Setting::SetRetention(_) => {
                 "must be anyone or backend".to_owned()
             }
+            Setting::StartDirect(_) => "must be anyone, contacts or backend".to_owned(),
+            Setting::StartEncryption(_) => "must be anyone or nobody".to_owned(),
             _ => "is out of bounds".to_owned(),
         });
         return Err(invalid_field(out_of_bounds.name(), reason).into());
@@ -257,6 +265,7 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
         request.start_direct.map(|who| Setting::StartDirect(who.into())),
         request.create_group.map(|who| Setting::CreateGroup(who.into())),
         request.set_retention.map(|who| Setting::SetRetention(who.into())),
+        request.start_encryption.map(|who| Setting::StartEncryption(who.into())),
         request.message_retention.map(Duration::from_secs).map(Setting::MessageRetention),
         request.storage_quota_bytes.map(Setting::StorageQuotaBytes),
         request.user_search.map(Setting::UserSearch),
@@ -278,7 +287,7 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 15] = [
+    const SETTING_TESTS: [(&str, &str, &str); 16] = [
         (
             "user_search",
             "node/src/api/tests/user_search.rs",
@@ -308,6 +317,11 @@ mod tests {
             "set_retention",
             "node/src/api/tests/policies.rs",
             "policies_bind_users_but_not_the_backend",
+        ),
+        (
+            "start_encryption",
+            "cli/tests/rest_messages.rs",
+            "hook_and_policy_guard_everything_that_reaches_another_user",
         ),
         (
             "storage_quota_bytes",

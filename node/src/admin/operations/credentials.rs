@@ -76,7 +76,7 @@ pub(super) async fn drain(State(state): State<OperationsState>) -> Response {
 /// `POST /claim`: opens an operator claim. The route needs no bearer token, but the body must be
 /// signed with this node's key.
 pub(super) async fn claim(State(state): State<OperationsState>, body: Bytes) -> Response {
-    let Ok(signed) = serde_json::from_slice::<NodeSignedClaim>(&body) else {
+    let Ok(signed) = proto::json::from_slice::<NodeSignedClaim>(&body) else {
         let detail =
             "the body is not a valid claim; create one with `synod operator invite --config FILE`";
         return problem(StatusCode::BAD_REQUEST, "invalid_request", detail);

@@ -46,6 +46,7 @@ impl FakeCluster {
             secret: api_keys::fingerprint(&token),
             scopes: scopes.iter().copied().collect(),
             created_at_ms: 0,
+            created_by: None,
         };
         self.apply_to_meta("test", &Command::AddApiKey(key));
         token

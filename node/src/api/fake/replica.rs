@@ -132,6 +132,16 @@ impl Replica for FakeCluster {
         Ok(found.map(|((_, seq), overlay)| (*seq, overlay.clone())).collect())
     }
 
+    fn newest_overlays(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+        limit: usize,
+    ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
+        Ok(self.overlays(id, from, to)?.into_iter().rev().take(limit).collect())
+    }
+
     fn changes(
         &self,
         id: ConversationId,

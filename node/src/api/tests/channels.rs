@@ -77,7 +77,12 @@ async fn sharing_a_channel_allows_no_direct_conversation() {
 async fn only_owners_and_admins_pass_the_check_before_the_hook() {
     let (_fake, state, [alice, bob, _, dave]) = news("channel").await;
     let refusal = async |by: &Identity| {
-        state.pipeline.require_sender(news_id(), &by.user).await.err().map(|problem| problem.code)
+        state
+            .pipeline
+            .authorize(news_id(), &by.user, crate::send::Permission::Post)
+            .await
+            .err()
+            .map(|problem| problem.code)
     };
     assert_eq!(refusal(&alice).await, None);
     assert_eq!(refusal(&bob).await, Some(ProblemCode::PostingNotAllowed));
@@ -106,12 +111,12 @@ async fn long_unread_count_starts_at_the_read_marker() {
 }
 
 #[tokio::test]
-async fn adding_members_to_a_channel_needs_quota() {
-    for (kind, status) in [("group", 200), ("channel", 422)] {
+async fn adding_members_needs_quota() {
+    for kind in ["group", "channel"] {
         let (fake, state, [alice, ..]) = news(kind).await;
         fake.settings.lock().storage_quota_bytes = 1;
         let dave = json!({ "members": ["dave"] });
         let added = call(&state, &alice, "POST /v1/groups/news/members", dave).await;
-        assert_eq!(added.status, status, "{}", added.body);
+        assert_problem(&added, 422, "quota_exceeded");
     }
 }

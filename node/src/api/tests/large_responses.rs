@@ -1,4 +1,4 @@
-//! Results that exceed the size of one shard query's response are read in parts.
+//! Large results arrive complete, in one response or in several pages.
 
 use chat::limits::TEXT_BYTES_MAX;
 use chat::{CanonicalId, ChangeMessage, Command, MessageId, MessageOp, Report, ReportCommand, Seq};
@@ -6,7 +6,7 @@ use chat::{CanonicalId, ChangeMessage, Command, MessageId, MessageOp, Report, Re
 use super::*;
 use crate::shard::history::Consistency;
 
-/// This many texts of the largest size need two responses.
+/// This many texts of the largest size need several pages.
 const TEXTS: u64 = 40;
 
 #[tokio::test]
@@ -32,7 +32,7 @@ async fn trail_of_many_large_edits_is_complete() {
 }
 
 #[tokio::test]
-async fn page_of_many_large_reports_is_complete() {
+async fn pages_of_many_large_reports_are_complete() {
     let (_fake, state, alice, _) = alice_and_bob();
     let conversation = ConversationId::direct(&alice.user, &user("bob"));
     for seq in 1..=TEXTS {
@@ -48,7 +48,13 @@ async fn page_of_many_large_reports_is_complete() {
         let command = proto::Command::Report(ReportCommand::Create(report)).encode();
         state.router.submit(chat::REPORTS_SLOT, command).await.expect("the shard is available");
     }
-    let reports = state.read_reports(1, TEXTS as usize - 2).await.expect("the shard is available");
-    let numbers: Vec<u64> = reports.iter().map(|(number, ..)| *number).collect();
-    assert_eq!(numbers, Vec::from_iter(2..TEXTS));
+    let (mut numbers, mut has_more) = (vec![1], true);
+    while has_more {
+        let page;
+        let after = numbers[numbers.len() - 1];
+        (page, has_more) = state.read_reports(after, 100).await.expect("the shard is available");
+        assert!(page.len() <= 8);
+        numbers.extend(page.iter().map(|(number, ..)| *number));
+    }
+    assert_eq!(numbers, Vec::from_iter(1..=TEXTS));
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::*;
-use crate::auth::rate_limits::Sender;
 use crate::runtime::config::{LimitsConfig, RateLimit};
+use crate::runtime::cost::Payer;
 
 #[tokio::test]
 async fn rest_send_is_refused_only_for_the_heavy_user_or_api_key() {
@@ -24,8 +24,8 @@ async fn rest_send_is_refused_only_for_the_heavy_user_or_api_key() {
         send(&state, request.body(Body::from(body.to_string())).expect("a valid request")).await
     };
     for (sender, heavy, other, id) in [
-        (Sender::User(user("alice")), &alice_token, &key, "m1"),
-        (Sender::ApiKey("backend".to_owned()), &key, &alice_token, "m2"),
+        (Payer::User(user("alice")), &alice_token, &key, "m1"),
+        (Payer::ApiKey("backend".to_owned()), &key, &alice_token, "m2"),
     ] {
         let mut permits = state.limits.send_permits(sender);
         while permits.try_acquire(Instant::now()) {}

@@ -37,7 +37,7 @@ async fn policies_bind_users_but_not_the_backend() {
     assert_problem(&set, 403, "policy_denied");
 
     let backend = Identity { device: chat::DeviceId::backend(&alice.user), ..alice };
-    assert_eq!(state.pipeline.policies.check_new_group(&backend, true).await, Ok(()));
+    assert_eq!(state.pipeline.policies.check_new_group(&backend, true), Ok(()));
     assert_eq!(state.pipeline.policies.check_set_retention(&backend), Ok(()));
 }
 
@@ -74,4 +74,42 @@ async fn full_quota_refuses_only_what_stores_more() {
     assert_eq!(call(&format!("DELETE {path}"), Value::Null).await.status, 200);
     assert_eq!(used().await, 5 * 256 + 1, "the text and both edits are given back");
     assert_eq!(call("POST /v1/messages", message("bob", "2", 1)).await.status, 201);
+}
+
+#[tokio::test]
+async fn oversized_requests_propose_nothing() {
+    let (fake, state, alice, token) = alice_and_bob();
+    let team = fake.create_team(&alice, &alice);
+    let seq = fake.send_in(team, &alice, None, "hello");
+    let path = format!("/v1/messages/{}", chat::CanonicalId { conversation: team, seq });
+    post(&state, "/v1/users", credentials("carol", "a secret")).await;
+    let long = "x".repeat(70_000);
+    let with = |field: &str, value: Value| {
+        let mut body = message("bob", "1", 1);
+        body[field] = value;
+        body
+    };
+    let files: Vec<_> = (0..33).map(|number| format!("/asset/{number:032x}")).collect();
+    let users: Vec<_> = (0..65).map(|number| format!("user{number}")).collect();
+    let proposed = *fake.command_count.lock();
+    for (request, body) in [
+        ("POST /v1/messages", with("messageText", json!(long))),
+        ("POST /v1/messages", with("timestamp", json!(long))),
+        ("POST /v1/messages", with("attachmentURI", json!(long))),
+        ("POST /v1/messages", with("attachmentURI", json!(files))),
+        ("POST /v1/messages", with("mentions", json!(users))),
+        (&format!("PATCH {path}"), json!({ "messageText": long })),
+        (&format!("PUT {path}/reaction"), json!({ "reaction": long })),
+        ("POST /v1/groups", json!({ "groupId": "crew", "name": long })),
+        ("PATCH /v1/groups/team", json!({ "name": long })),
+        ("PUT /v1/users/me/profile", json!({ "displayName": long })),
+        (
+            "POST /v1/sessions",
+            json!({ "userId": "carol", "password": "a secret", "deviceName": long[..300] }),
+        ),
+    ] {
+        let refused = call(&state, &token, request, body).await.body;
+        assert!(text(&refused, "code").starts_with("too_"), "{request}: {refused}");
+        assert_eq!(*fake.command_count.lock(), proposed, "{request}");
+    }
 }

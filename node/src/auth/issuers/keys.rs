@@ -46,7 +46,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<IssuerKey>, String> {
 
 fn parse_jwks(text: &str) -> Result<Vec<IssuerKey>, String> {
     let set: JwkSet =
-        serde_json::from_str(text).map_err(|error| format!("invalid JWK set: {error}"))?;
+        proto::json::from_str(text).map_err(|error| format!("invalid JWK set: {error}"))?;
     let mut keys = Vec::new();
     for jwk in set.keys {
         let algorithm = match &jwk.algorithm {

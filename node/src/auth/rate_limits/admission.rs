@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use chat::UserId;
 use lru::LruCache;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::KEYS_MAX;
+use crate::runtime::cost::Payer;
 
 /// How long every message must exceed the target delay before the node lowers its limit.
 const STANDING_QUEUE_DURATION_MIN: Duration = Duration::from_millis(200);
@@ -40,20 +40,11 @@ const LIMIT_LIFETIME: Duration = Duration::from_secs(5);
 /// the queue does not run empty while senders wait.
 pub(crate) const OVERLOAD_RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Whom a message counts against.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) enum Sender {
-    /// A user, for all connections and requests of all devices.
-    User(UserId),
-    /// The API key with this name, for all users that it acts as.
-    ApiKey(String),
-}
-
 /// The admission control of one node.
 pub(super) struct Admission {
     load: Arc<Mutex<NodeLoad>>,
     /// The number of messages that each recent sender has in flight.
-    senders: Mutex<LruCache<Sender, Arc<AtomicUsize>>>,
+    senders: Mutex<LruCache<Payer, Arc<AtomicUsize>>>,
 }
 
 struct NodeLoad {
@@ -138,7 +129,7 @@ impl Admission {
     }
 
     /// Returns an empty set of permits that counts against `sender`.
-    pub(super) fn permits(&self, sender: Sender) -> SendPermits {
+    pub(super) fn permits(&self, sender: Payer) -> SendPermits {
         let mut senders = self.senders.lock();
         let sender_in_flight = Arc::clone(senders.get_or_insert(sender, Arc::default));
         if senders.len() > KEYS_MAX {
@@ -216,7 +207,7 @@ mod tests {
 
         /// Lets a sender take up to `count` more permits.
         fn take(&self, name: &str, count: usize) -> SendPermits {
-            let mut permits = self.admission.permits(Sender::ApiKey(name.to_owned()));
+            let mut permits = self.admission.permits(Payer::ApiKey(name.to_owned()));
             while permits.held < count && permits.try_acquire(self.now) {}
             permits
         }

@@ -148,7 +148,8 @@ impl AcmeRenewer {
         let directory = &self.settings.directory;
         let stored = self.meta.config().acme.account.clone();
         if let Some(stored) = stored.filter(|stored| stored.directory == *directory)
-            && let Ok(credentials) = serde_json::from_str::<AccountCredentials>(&stored.credentials)
+            && let Ok(credentials) =
+                proto::json::from_str::<AccountCredentials>(&stored.credentials)
         {
             let account =
                 Account::builder_with_http(self.http_client()?).from_credentials(credentials);

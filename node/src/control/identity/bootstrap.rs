@@ -47,7 +47,7 @@ impl BootstrapState {
     pub(crate) fn load(config: &Config) -> Result<Option<Self>, IdentityError> {
         let path = IdentityPaths::in_data_dir(&config.data).bootstrap;
         match std::fs::read(&path) {
-            Ok(text) => match serde_json::from_slice(&text) {
+            Ok(text) => match proto::json::from_slice(&text) {
                 Ok(state) => Ok(Some(state)),
                 Err(error) => Err(IdentityError::Malformed { path, problem: error.to_string() }),
             },
@@ -139,6 +139,7 @@ pub(crate) fn init_cluster_with_key(
         uses: join_uses.clamp(1, cluster_config::JOIN_TOKEN_USES_MAX),
         expires_at_ms: clock.expiry_after(super::JOIN_TOKEN_TTL),
         replaces: None::<NodeId>,
+        created_by: None,
     };
     let backup = match key_file {
         Some(path) => backup_key::read(path)?,
@@ -154,6 +155,7 @@ pub(crate) fn init_cluster_with_key(
         claims: vec![OperatorClaim {
             secret: sha256_fingerprint(claim.as_bytes()),
             expires_at_ms: clock.expiry_after(CLAIM_TTL),
+            created_by: None,
         }],
         backup_key: Some(backup.clone()),
         ..AdmissionState::default()

@@ -157,7 +157,7 @@ fn load_record(files: &IdentityPaths) -> Result<Option<CertificateRecord>, Ident
     let path = files.certificate_status.clone();
     match fs::read(&path) {
         // Treat a malformed record as missing, so that everything is reissued.
-        Ok(text) => Ok(serde_json::from_slice(&text).ok()),
+        Ok(text) => Ok(proto::json::from_slice(&text).ok()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(source) => Err(IdentityError::File { path, source }),
     }

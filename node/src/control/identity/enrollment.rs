@@ -165,11 +165,12 @@ async fn send_join_request(
         Err(error) => return Ok(Err(error.to_string())),
     };
     let detail = || {
-        let problem: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let problem: serde_json::Value =
+            proto::json::from_slice(&response.body).unwrap_or_default();
         problem["detail"].as_str().unwrap_or("no reason given").to_owned()
     };
     match response.status {
-        200 | 201 => match serde_json::from_slice(&response.body) {
+        200 | 201 => match proto::json::from_slice(&response.body) {
             Ok(admitted) => Ok(Ok(admitted)),
             Err(error) => Ok(Err(format!("malformed response: {error}"))),
         },

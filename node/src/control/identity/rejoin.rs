@@ -159,6 +159,7 @@ async fn request_replacement_token(
         uses: 1,
         expires_at_ms: SystemClock.now().0 + ttl,
         replaces: Some(own_id),
+        created_by: None,
     });
     let stop = CancellationToken::new();
     let _stop_guard = stop.clone().drop_guard();

@@ -51,6 +51,7 @@ pub fn sign_claim(
     let claim = OperatorClaim {
         secret: sha256_fingerprint(secret.as_bytes()),
         expires_at_ms: clock.expiry_after(CLAIM_TTL),
+        created_by: None,
     };
     let signature = sign(&key, &claim_bytes(&claim));
     Ok((secret, NodeSignedClaim { claim, signature }))

@@ -16,7 +16,7 @@ use futures::future::try_join_all;
 use proto::spec_json::{self, DeliveryStatus, MessageDetail, MessageView, rfc3339};
 use proto::{Destination, Problem};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use store::StoreError;
 
 use super::merge::NumberedEvent;
@@ -36,6 +36,29 @@ const LOADED_MEMBERS_MAX: usize = 100_000;
 const BATCH_EVENTS_MAX: usize = 1024;
 /// A batch ends with the event that makes it this long.
 const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The fields of `data` that are not content. Each is short.
+const METADATA_FIELDS: [&str; 20] = [
+    "canonicalId",
+    "conversationId",
+    "createdAt",
+    "deleted",
+    "edited",
+    "groupId",
+    "id",
+    "kind",
+    "members",
+    "messageId",
+    "receiverId",
+    "replyTo",
+    "reporterId",
+    "senderId",
+    "sequence",
+    "serverTimestamp",
+    "state",
+    "system",
+    "threadId",
+    "userId",
+];
 
 /// Renders as many of `events` as fit a page, but at least one. `feeds` are the shards that have
 /// their subjects.
@@ -68,16 +91,38 @@ pub(super) async fn page(
             let data = queues.of(feeds, event).rendered.pop_front().ok_or_else(unavailable)?;
             let separator = if page.count == 0 { "" } else { "," };
             let (group, kind, time) = (group.0, event.kind, rfc3339(*at));
+            let length_before = page.events.len();
             write!(
                 page.events,
                 r#"{separator}{{"id":"evt_{history_epoch}_{group}_{number}","type":"{kind}","time":"{time}","data":{data}}}"#
             )
             .expect("writing to a String cannot fail");
+            if page.count > 0 && page.events.len() > query.bytes_max {
+                page.events.truncate(length_before);
+                break;
+            }
             page.count += 1;
         }
         page.cursor.set_position(*group, *number);
     }
     Ok(page)
+}
+
+/// Reduces a rendered event to its metadata, and marks it with `contentOmitted`. Returns `None` if
+/// it has no content.
+pub(super) fn without_content(event: &str) -> Option<String> {
+    let mut event: Value = proto::json::from_str(event).ok()?;
+    let data = event.get_mut("data")?.as_object_mut()?;
+    let (field_count, is_message) = (data.len(), data.contains_key("messageText"));
+    data.retain(|name, _| METADATA_FIELDS.contains(&name.as_str()));
+    if data.len() == field_count {
+        return None;
+    }
+    if is_message {
+        data.insert("messageText".to_owned(), json!(""));
+    }
+    event["contentOmitted"] = json!(true);
+    Some(event.to_string())
 }
 
 /// The events that have yet to be added to a page, by the shard that has their subject.

@@ -21,7 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use transport::outgoing::Request;
 
-use super::{EventFeed, FeedCursor, FeedPage, PageQuery};
+use super::batch_sizer::{BatchSizer, FailureKind, Retry};
+use super::{EventFeed, FeedCursor, FeedPage, PageQuery, render};
 use crate::delivery::push::{IsSlotLeader, PushHttpClient};
 use crate::runtime::backoff;
 use crate::runtime::clock::{Clock, Entropy};
@@ -33,8 +34,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Most events in one request.
 const BATCH_EVENTS_MAX: usize = 1000;
-/// Soft size limit of a batch: the event that reaches it is the last one.
-const BATCH_BYTES_MAX: usize = 256 << 10;
 /// The delay after the first failure, and the longest one.
 const RETRY_DELAY_MS: RangeInclusive<u64> = 500..=30_000;
 /// Longest stored reason for a failure.
@@ -103,7 +102,7 @@ impl WebhookSender {
             webhook,
             failed_batch_end: None,
             failures: 0,
-            bytes_max: BATCH_BYTES_MAX,
+            sizer: BatchSizer::new(),
         };
         while delivery.is_still_assigned() {
             delivery.step().await?;
@@ -122,10 +121,9 @@ struct Delivery<'a> {
     saved: (WebhookProgress, Instant),
     /// The end of the batch that failed, so that a retry has the same events and id.
     failed_batch_end: Option<FeedCursor>,
-    /// Failures since the last success.
+    /// Failed attempts since the last success, or since the batch last shrank.
     failures: u32,
-    /// Starts at [`BATCH_BYTES_MAX`] and shrinks after a 413; see [`reduced_batch_bytes`].
-    bytes_max: usize,
+    sizer: BatchSizer,
 }
 
 impl Delivery<'_> {
@@ -141,12 +139,12 @@ impl Delivery<'_> {
             until: self.failed_batch_end.as_ref(),
             types: &self.webhook.types,
             limit: BATCH_EVENTS_MAX,
-            bytes_max: self.bytes_max,
+            bytes_max: self.sizer.bytes_max(),
         };
         let mut delay = None;
         match self.sender.feed.next_page(&query, sleep(SAVE_INTERVAL)).await {
             Ok(page) if page.count == 0 => self.advance(page.cursor),
-            Ok(page) if self.is_still_assigned() => delay = self.post(page).await,
+            Ok(page) if self.is_still_assigned() => delay = self.attempt(page).await,
             Ok(_) => return Ok(()),
             // The rest of the failed batch may be in a shard that is unavailable. Start a new batch,
             // so that the events of the other shards are still delivered.
@@ -174,30 +172,57 @@ impl Delivery<'_> {
         (self.cursor, self.failed_batch_end) = (cursor, None);
     }
 
-    /// Posts a batch. If that fails, returns how long to wait before the next attempt.
-    async fn post(&mut self, page: FeedPage) -> Option<Duration> {
-        let WebhookSender { http, clock, entropy, .. } = self.sender;
+    /// Tries to deliver a batch. Returns how long to wait before the next attempt, if at all.
+    async fn attempt(&mut self, page: FeedPage) -> Option<Duration> {
+        let (kind, retry_after) = self.post(&page, "").await.err()?;
+        self.failed_batch_end = Some(page.cursor.clone());
+        self.failures = self.failures.saturating_add(1);
+        match self.sizer.record_failure(kind, page.count, page.events.len()) {
+            Retry::Unchanged => {}
+            Retry::Smaller if kind == FailureKind::TooLarge && retry_after.is_none() => {
+                return None;
+            }
+            Retry::Smaller => self.failures = 1,
+            // There is no delay before this request, so an outage rarely ends just before it.
+            Retry::WithoutContent => {
+                if let Some(events) = render::without_content(&page.events)
+                    && self.is_still_assigned()
+                    && self.post(&FeedPage { events, ..page }, "_omitted").await.is_ok()
+                {
+                    metrics::counter!("synod_webhook_content_omitted_total").increment(1);
+                    return None;
+                }
+            }
+        }
+        Some(backoff::delay(RETRY_DELAY_MS, self.failures, retry_after, &*self.sender.entropy))
+    }
+
+    /// Sends one request and records its result. An error includes the endpoint's `Retry-After`.
+    async fn post(
+        &mut self,
+        page: &FeedPage,
+        id_suffix: &str,
+    ) -> Result<(), (FailureKind, Option<Duration>)> {
+        let WebhookSender { http, clock, .. } = self.sender;
         let range = format!("{} {} {}", self.id, self.cursor, page.cursor);
-        let id = format!("msg_{}", hex::encode(&digest(&SHA256, range.as_bytes()).as_ref()[..16]));
+        let hash = hex::encode(&digest(&SHA256, range.as_bytes()).as_ref()[..16]);
+        let id = format!("msg_{hash}{id_suffix}");
         let body = format!(r#"{{"events":[{}]}}"#, page.events);
-        let bytes = page.events.len();
-        drop(page.events);
         let request =
             signed_request((&self.webhook.url, &self.webhook.secret), id, clock.now(), body);
-        let (reason, retry_after, is_too_large) = match http.send(request).await {
+        let result = http.send(request).await;
+        let (reason, retry_after) = match &result {
             Ok(response) if (200..300).contains(&response.status) => {
                 metrics::counter!("synod_webhook_requests_total", "outcome" => "accepted")
                     .increment(1);
                 metrics::counter!("synod_webhook_events_total").increment(page.count as u64);
-                self.advance(page.cursor);
+                self.advance(page.cursor.clone());
+                self.sizer.record_success();
                 (self.webhook.progress.succeeded_at, self.failures) = (Some(clock.now()), 0);
-                return None;
+                return Ok(());
             }
-            Ok(response) => {
-                let status = response.status;
-                (format!("HTTP status {status}"), response.retry_after, status == 413)
-            }
-            Err(error) => (error.to_string().chars().take(REASON_CHARS_MAX).collect(), None, false),
+            Ok(response) => (format!("HTTP status {}", response.status), response.retry_after),
+            Err(error) => (error.to_string().chars().take(REASON_CHARS_MAX).collect(), None),
         };
         metrics::counter!("synod_webhook_requests_total", "outcome" => "failed").increment(1);
         if self.failures == 0 {
@@ -205,12 +230,7 @@ impl Delivery<'_> {
             tracing::warn!(%webhook, %reason, "cannot deliver events to a webhook; will retry");
         }
         self.webhook.progress.failure = Some((clock.now(), reason));
-        self.failures = self.failures.saturating_add(1);
-        self.failed_batch_end = (!is_too_large).then_some(page.cursor);
-        if is_too_large {
-            self.bytes_max = reduced_batch_bytes(self.bytes_max, page.count, bytes);
-        }
-        Some(backoff::delay(RETRY_DELAY_MS, self.failures, retry_after, &**entropy))
+        Err((FailureKind::of(&result), retry_after))
     }
 
     /// Replicates the progress if it has changed and, unless `at_once`, was not saved recently.
@@ -226,12 +246,6 @@ impl Delivery<'_> {
         }
         *tried_at = Instant::now();
     }
-}
-
-/// Returns the new size limit after an endpoint found a batch of `count` events and `bytes` too
-/// large. Limiting the count instead would let a few large events shrink every later batch.
-fn reduced_batch_bytes(bytes_max: usize, count: usize, bytes: usize) -> usize {
-    if count > 1 { bytes_max.min(bytes).div_ceil(2) } else { bytes_max }
 }
 
 /// Builds a request whose signature is the HMAC-SHA256 of `<id>.<timestamp>.<body>`.
@@ -257,13 +271,6 @@ pub(crate) fn signed_request(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn large_events_do_not_shrink_batches_of_small_ones() {
-        assert_eq!(reduced_batch_bytes(BATCH_BYTES_MAX, 2, 130_000), 65_000);
-        assert_eq!(reduced_batch_bytes(65_000, 9, 129_000), 32_500, "the last event overshoots");
-        assert_eq!(reduced_batch_bytes(65_000, 1, 200_000), 65_000, "one event cannot be split");
-    }
 
     /// The example that the reference libraries of Standard Webhooks test with.
     #[test]

@@ -12,6 +12,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 
+use crate::shard::history::scan::find_message;
 use crate::shard::history::{self, Direction, MessageRange, Replica};
 use crate::shard::query::{HeldShard, Query, QueryError, Shards};
 
@@ -320,13 +321,12 @@ impl FindPending {
             limit: if conversation.head.is_channel() { SCAN_POSTS_MAX } else { SCAN_MESSAGES_MAX },
             direction: Direction::NewestFirst,
         };
-        let messages = replica.messages(id, span)?;
-        *rows += messages.len();
         // MLS handshakes and silent messages do not trigger notifications.
-        let mut chat_messages = messages.iter().filter(|message| !message.body.is_silent());
-        Ok(chat_messages
-            .find(|message| message.sender != self.user)
-            .map(|message| (message.seq, message.at)))
+        let found = find_message(replica, id, span, |message| {
+            *rows += 1;
+            message.sender != self.user && !message.body.is_silent()
+        })?;
+        Ok(found.map(|message| (message.seq, message.at)))
     }
 }
 

@@ -73,7 +73,7 @@ impl ApnsClient {
 
     /// Returns whether the response says that the device token is no longer valid.
     pub(super) fn is_gone(response: &Response) -> bool {
-        let reason = || serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
+        let reason = || proto::json::from_slice::<Value>(&response.body).unwrap_or_default();
         response.status == 410 || response.status == 400 && reason()["reason"] == "BadDeviceToken"
     }
 }
@@ -101,7 +101,7 @@ impl FcmClient {
     /// A description of the problem, if the file is invalid.
     pub(crate) fn new(config: &FcmConfig, file: &str) -> Result<Self, String> {
         let account: ServiceAccount =
-            serde_json::from_str(file).map_err(|error| format!("push.fcm.account: {error}"))?;
+            proto::json::from_str(file).map_err(|error| format!("push.fcm.account: {error}"))?;
         let pair =
             pem_to_der(&account.private_key).and_then(|der| RsaKeyPair::from_pkcs8(&der).ok());
         let pair =

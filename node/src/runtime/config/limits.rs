@@ -14,9 +14,9 @@ use super::require;
 #[serde(deny_unknown_fields)]
 #[schemars(transform = nothing_is_required)]
 pub struct RateLimit {
-    /// The sustained rate, in operations per second (at least 1).
+    /// The sustained rate, per second (at least 1).
     pub per_second: u32,
-    /// The number of operations allowed in a burst, before the sustained rate applies (at least 1).
+    /// The amount allowed in a burst, before the sustained rate applies (at least 1).
     pub burst: u32,
 }
 
@@ -32,7 +32,7 @@ impl RateLimit {
 #[serde(deny_unknown_fields)]
 #[schemars(transform = nothing_is_required)]
 pub struct RequestRateLimits {
-    /// The limit per IP address. A whole office may share one address.
+    /// The limit per IP address, for requests without a valid credential.
     pub address: RateLimit,
     /// The limit per user, across all of the user's devices.
     pub user: RateLimit,
@@ -44,6 +44,15 @@ pub struct RequestRateLimits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LimitsConfig {
+    /// Milliseconds of CPU time per user, for all requests and frames, and per IP address for
+    /// requests without a valid credential. A caller above it is slowed down. The burst can be spent
+    /// at twice the sustained rate.
+    pub cpu_ms: RateLimit,
+    /// Bytes proposed to the Raft log, counted like `cpu_ms`. A command that the shard refuses
+    /// counts 16 times, because no storage quota covers it.
+    pub log_bytes: RateLimit,
+    /// Typing indicators per user. Further ones are dropped.
+    pub typing: RateLimit,
     /// Messages sent per user, across all of the user's connections to this node.
     pub sends: RateLimit,
     /// Requests per IP address that check a password, such as logins, but not registrations. Wrong
@@ -71,6 +80,11 @@ pub struct LimitsConfig {
 impl Default for LimitsConfig {
     fn default() -> Self {
         Self {
+            // A quarter of a core.
+            cpu_ms: RateLimit::new(250, 1_000),
+            // The rate of `sends`, at 400 bytes each.
+            log_bytes: RateLimit::new(4 << 20, 8 << 20),
+            typing: RateLimit::new(10, 50),
             // Far more than a human sends, and close to the throughput of one shard.
             sends: RateLimit::new(10_000, 20_000),
             sign_in: RateLimit::new(50, 5_000),
@@ -108,6 +122,9 @@ fn nothing_is_required(schema: &mut Schema) {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct PartialLimits {
+    cpu_ms: PartialRateLimit,
+    log_bytes: PartialRateLimit,
+    typing: PartialRateLimit,
     sends: PartialRateLimit,
     sign_in: PartialRateLimit,
     register: PartialRateLimit,
@@ -157,6 +174,9 @@ impl<'de> Deserialize<'de> for LimitsConfig {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (partial, defaults) = (PartialLimits::deserialize(deserializer)?, Self::default());
         Ok(Self {
+            cpu_ms: partial.cpu_ms.with_defaults(defaults.cpu_ms),
+            log_bytes: partial.log_bytes.with_defaults(defaults.log_bytes),
+            typing: partial.typing.with_defaults(defaults.typing),
             sends: partial.sends.with_defaults(defaults.sends),
             sign_in: partial.sign_in.with_defaults(defaults.sign_in),
             register: partial.register.with_defaults(defaults.register),
@@ -177,6 +197,9 @@ impl LimitsConfig {
 
     pub(super) fn validate(&self) -> Result<(), String> {
         let Self {
+            cpu_ms,
+            log_bytes,
+            typing,
             sends,
             sign_in,
             register,
@@ -190,6 +213,9 @@ impl LimitsConfig {
         require(*queue_delay_ms > 0, format_args!("limits.queue_delay_ms must be at least 1"))?;
         let quotas = [("read", read), ("write", write), ("upload", upload)];
         let single = [
+            ("cpu_ms", cpu_ms),
+            ("log_bytes", log_bytes),
+            ("typing", typing),
             ("sends", sends),
             ("sign_in", sign_in),
             ("register", register),

@@ -413,7 +413,7 @@ fn history_query(request: HistoryRequest) -> HistoryQuery {
             frames::Consistency::AtLeast => Consistency::AtLeast(request.at_least),
             frames::Consistency::Local => Consistency::Local,
         },
-        bytes_max: Some(PAGE_BYTES_MAX),
+        bytes_max: PAGE_BYTES_MAX,
     }
 }
 

@@ -478,7 +478,7 @@ async fn ninth_concurrent_history_request_is_rejected() {
         position: PagePosition::After(None),
         limit: 1,
         consistency: Consistency::Local,
-        bytes_max: None,
+        bytes_max: usize::MAX,
     };
     for tag in 1..=9 {
         let query = query.clone();

@@ -6,19 +6,56 @@ use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 use transport::{CloseReason, FrameReader, TransportError};
 
-use super::{Disconnect, Driver};
+use super::{Completion, Disconnect, Driver};
+use crate::runtime::cost::{self, Payer};
 
 /// Frames read per loop iteration, so that a fast sender does not starve its own output.
 const FRAMES_PER_ITERATION: usize = 64;
+/// No further frame is read in an iteration after this many bytes, which must be charged first.
+const BYTES_PER_ITERATION: usize = 64 << 10;
+/// No frame is read while messages of this size in all wait for a slow before-send hook.
+const UNAPPROVED_BYTES_MAX: usize = 256 << 10;
+/// A first frame up to this size, enough for the tokens, is decoded whatever its address has used.
+const SMALL_FIRST_FRAME_BYTES: usize = 16 << 10;
 
 impl Driver {
+    /// Returns whether to read another frame. A user above `limits.log_bytes` gets backpressure, and
+    /// still receives responses and messages meanwhile.
+    pub(super) fn can_read(&mut self) -> bool {
+        if !self.waits_for_log
+            && let Some(budget) = cost::current_budget()
+            && budget.log_available_at().is_some()
+        {
+            self.waits_for_log = true;
+            self.background.push(Box::pin(async move {
+                budget.wait_for_log().await;
+                Completion::LogAvailable
+            }));
+        }
+        !self.waits_for_log
+            && self.session.wants_frames()
+            && self.unapproved_bytes < UNAPPROVED_BYTES_MAX
+    }
+
     /// Handles `frame` and any further frames that are already buffered.
-    pub(super) fn handle_frames(
+    pub(super) async fn handle_frames(
         &mut self,
         mut frame: Bytes,
         reader: &mut FrameReader,
     ) -> Option<Disconnect> {
+        if self.identity.is_none()
+            && frame.len() > SMALL_FIRST_FRAME_BYTES
+            && self.context.limits.budgets.of(&Payer::Address(self.address)).is_in_debt()
+        {
+            let detail = "this address has used its share of CPU time; send the token alone first";
+            let problem = Problem::new(ProblemCode::RateLimited, detail);
+            self.session.fail(problem, CloseReason::TryAgainLater);
+            return None;
+        }
+        cost::pace().await;
+        let mut bytes = 0;
         for frame_count in 1.. {
+            bytes += frame.len();
             if let Err(problem) = self.codec.decode(frame, &mut self.requests) {
                 self.session.fail(problem, CloseReason::Protocol);
                 break;
@@ -29,7 +66,10 @@ impl Driver {
                 self.session.handle_request(now, request);
             }
             drop(span);
-            if !self.session.wants_frames() || frame_count == FRAMES_PER_ITERATION {
+            if !self.session.wants_frames()
+                || frame_count == FRAMES_PER_ITERATION
+                || bytes >= BYTES_PER_ITERATION
+            {
                 break;
             }
             frame = match reader.try_next()? {

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::ConversationId;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::{Completion, Driver};
+use crate::auth::problems::memory_exhausted;
 use crate::delivery::fanout::{Hint, Mailbox, MailboxLag};
 use crate::delivery::resume::{AppliedIndexes, ResumeToken};
+use crate::runtime::cost::paced_timeout;
 use crate::runtime::stats;
 use crate::session::protocol::{SessionOutput, Ticket};
 use crate::session::reads::batch::READ_TIMEOUT;
@@ -70,7 +72,7 @@ impl Driver {
             let ended = match &scope {
                 _ if !is_reload => None,
                 Some(ReloadScope { tracked: None, .. }) => {
-                    timeout(READ_TIMEOUT, check).await.ok().flatten()
+                    paced_timeout(READ_TIMEOUT, check).await.ok().flatten()
                 }
                 _ => check.await,
             };
@@ -268,6 +270,10 @@ impl Driver {
     /// Reads a page of history on the background runtime, so that a client that pages through
     /// history does not delay messages.
     pub(super) fn read_history(&mut self, ticket: Ticket, query: HistoryQuery) {
+        let mut memory = self.memory.reservation();
+        if !memory.try_resize(query.bytes_max) {
+            return self.session.handle_history(ticket, Err(memory_exhausted()));
+        }
         let (context, identity) = (Arc::clone(&self.context), self.identity.clone());
         let background = context.background.clone();
         let page = async move {
@@ -276,8 +282,9 @@ impl Driver {
             context.authenticator.check_request_session(&identity).await?;
             context.history.page(&identity.user, &query).await
         };
-        self.background
-            .push(Box::pin(async move { Completion::History(ticket, background.run(page).await) }));
+        self.background.push(Box::pin(async move {
+            Completion::History(ticket, background.run(page).await, memory)
+        }));
     }
 
     /// Returns a resume token for the current state, or `None` if that state cannot be determined

@@ -9,7 +9,7 @@ use proto::Problem;
 use tokio::time::Instant;
 
 use super::{Completion, Driver, PendingProposal};
-use crate::auth::rate_limits::Sender;
+use crate::runtime::cost::Payer;
 use crate::send::{Proposal, ProposalError, record_stored, refuse_overloaded, send_counter};
 use crate::session::admission::SendAdmission;
 use crate::session::approval_queue::QueuedProposal;
@@ -27,7 +27,9 @@ impl Driver {
         if let Err(problem) = self.context.pipeline.check(&mut proposal).await {
             return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)), None);
         }
-        if let Some(ready) = self.approval_queues.admit(QueuedProposal { ticket, proposal }) {
+        let queued = QueuedProposal::new(ticket, proposal);
+        self.unapproved_bytes += queued.bytes;
+        if let Some(ready) = self.approval_queues.admit(queued) {
             self.approve_or_submit(ready);
         }
     }
@@ -36,7 +38,7 @@ impl Driver {
     fn admit(&mut self, ticket: Ticket, proposal: &Proposal) -> bool {
         let Command::Send(message) = &proposal.command else { return true };
         let admission = self.admission.get_or_insert_with(|| {
-            let permits = self.context.limits.send_permits(Sender::User(message.sender.clone()));
+            let permits = self.context.limits.send_permits(Payer::User(message.sender.clone()));
             Box::new(SendAdmission::new(permits))
         });
         admission.admit(Instant::now(), ticket, proposal.conversation, &message.message_id)
@@ -65,6 +67,7 @@ impl Driver {
         match result {
             Ok(()) => self.submit(queued),
             Err(problem) => {
+                self.unapproved_bytes -= queued.bytes;
                 self.handle_outcome(queued.ticket, Err(ProposalError::NotProposed(problem)), None);
             }
         }
@@ -75,7 +78,8 @@ impl Driver {
         }
     }
 
-    fn submit(&mut self, QueuedProposal { ticket, proposal }: QueuedProposal) {
+    fn submit(&mut self, QueuedProposal { ticket, proposal, bytes }: QueuedProposal) {
+        self.unapproved_bytes -= bytes;
         let (slot, submitted_at) = (proposal.conversation.slot(), Instant::now());
         let routed = self.context.pipeline.submit(&self.proposal_order, proposal);
         // Binary clients get the status separately from the acknowledgement.

@@ -13,11 +13,12 @@ use std::sync::Arc;
 use chat::{ChangeNumber, ConversationId, Seq};
 use futures::FutureExt as _;
 use proto::Problem;
-use tokio::time::timeout;
+use tokio::time::Instant;
 use transport::CloseReason;
 
 use super::{Completion, Driver};
 use crate::delivery::fanout::TypingEvent;
+use crate::runtime::cost::paced_timeout;
 use crate::session::reads::batch::{READ_TIMEOUT, read_conversations};
 use crate::session::reads::positions::{ReadChannelPositions, read_position};
 use crate::session::reads::{ReadChanges, ReadFloors, ReadMessages, is_permanent};
@@ -38,7 +39,7 @@ impl Driver {
     ) -> Option<T> {
         if !self.is_unavailable(slot) {
             self.should_yield |= self.context.shards.held(slot).is_none();
-            match timeout(READ_TIMEOUT, read).await {
+            match paced_timeout(READ_TIMEOUT, read).await {
                 Ok(Ok(output)) => return Some(output),
                 Ok(Err(problem)) if is_permanent(&problem) => {
                     self.session.fail(problem, CloseReason::Internal);
@@ -173,8 +174,11 @@ impl Driver {
     }
 
     /// Sends a typing indicator to the conversation's members on all nodes. Ignored if the user is
-    /// not a member.
+    /// not a member, or is above `limits.typing`.
     pub(super) async fn broadcast_typing(&mut self, typing: TypingEvent) {
+        if !self.context.limits.try_charge_typing(Instant::now(), &typing.user) {
+            return;
+        }
         let context = Arc::clone(&self.context);
         let read = context.typing.recipients(typing.conversation, &typing.user);
         let recipients = self.read(typing.conversation.slot(), read).await.unwrap_or_default();

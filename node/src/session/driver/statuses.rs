@@ -11,10 +11,10 @@ use std::sync::Arc;
 use chat::{ConversationId, Seq};
 use futures::future::join_all;
 use proto::Problem;
-use tokio::time::timeout;
 use transport::CloseReason;
 
 use super::Driver;
+use crate::runtime::cost::paced_timeout;
 use crate::send::acknowledged_status;
 use crate::session::codec::{AckStatuses, READS_PER_ITERATION};
 use crate::session::protocol::StatusUpdate;
@@ -113,7 +113,8 @@ impl Driver {
         let mut reads = Vec::new();
         for (id, known) in codec.outdated_acks() {
             reads.push(async move {
-                let status = timeout(READ_TIMEOUT, acknowledged_status(shards, id, known)).await;
+                let status =
+                    paced_timeout(READ_TIMEOUT, acknowledged_status(shards, id, known)).await;
                 let status =
                     status.unwrap_or_else(|_| Err(problems::from_route(&RouteError::Unknown)));
                 ((id.conversation, id.seq), status)

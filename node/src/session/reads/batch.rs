@@ -12,10 +12,10 @@ use proto::Problem;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
-use tokio::time::timeout;
 
 use super::is_permanent;
 use crate::delivery::resume::RecentChanges;
+use crate::runtime::cost::{self, paced_timeout};
 use crate::session::SessionContext;
 use crate::shard::problems;
 use crate::shard::query::{HeldShard, QueryError, QueryServer, Recency, ShardRequest};
@@ -34,8 +34,6 @@ pub(in crate::session) trait ConversationRead:
 {
     /// Identifies the request on the wire.
     const NAME: &'static str;
-    /// Conversations to read before yielding to other tasks.
-    const YIELD_EVERY: usize = 64;
     /// What differs between the conversations.
     type Input: Clone + Serialize + DeserializeOwned + Send + Sync + 'static;
     type Output: Serialize + DeserializeOwned + Send + 'static;
@@ -79,9 +77,7 @@ impl<R: ConversationRead> ConversationBatch<R> {
                 break;
             }
             outputs.push(self.read.read(&shard, recent, *id, input)?);
-            if outputs.len().is_multiple_of(R::YIELD_EVERY) {
-                tokio::task::yield_now().await;
-            }
+            cost::pace().await;
         }
         Ok(outputs)
     }
@@ -176,7 +172,8 @@ where
     F: Future<Output = Result<R::Output, QueryError>>,
 {
     loop {
-        let called = timeout(READ_TIMEOUT, context.shards.call(*recency, request, answer)).await;
+        let called =
+            paced_timeout(READ_TIMEOUT, context.shards.call(*recency, request, answer)).await;
         match called.unwrap_or_else(|_| Err(problems::from_route(&UNAVAILABLE))) {
             Err(problem) if *recency == Recency::Linearizable && !is_permanent(&problem) => {
                 tracing::debug!("cannot catch up with a shard in time; reading any replica");

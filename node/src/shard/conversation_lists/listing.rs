@@ -20,6 +20,7 @@ use store::StoreError;
 
 use super::ConversationLists;
 use crate::shard::history::batch::{Batch, KeyRead, read_available};
+use crate::shard::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
 use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange, Replica};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency};
 
@@ -68,21 +69,28 @@ impl ConversationLists {
         }
         let has_more = entries.len() > limit;
         entries.truncate(limit);
-        let next_after = entries.last().filter(|_| has_more).map(ListEntry::sort_key);
+        let mut next_after = entries.last().filter(|_| has_more).map(ListEntry::sort_key);
         let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
         let read = ReadSummary { user: user.clone(), devices };
         let summaries = read_available(&self.shards, recency, &read, &ids).await?;
-        let mut listed: Vec<(ConversationSummary, bool)> = Vec::new();
+        let mut listed: Vec<(ConversationSummary, ListEntry)> = Vec::new();
         for (entry, summary) in entries.into_iter().zip(summaries) {
             match summary {
-                Some(summary) => listed.extend(summary.map(|summary| (summary, entry.muted))),
+                Some(summary) => listed.extend(summary.map(|summary| (summary, entry))),
                 None => unavailable.push(entry),
             }
         }
         if is_whole_list {
-            listed.sort_by_key(|(summary, _)| Reverse((summary.view.head.last_at, summary.id)));
+            listed.iter_mut().for_each(|(summary, entry)| entry.at = summary.view.head.last_at);
+            listed.sort_by_key(|(_, entry)| Reverse(entry.sort_key()));
         }
-        Ok(ListPage { entries: listed, unavailable, next_after })
+        let (count, mut size) = (listed.len(), PageSize::new(PAGE_BYTES_MAX));
+        listed.retain(|(summary, _)| size.try_add(summary.response_bytes()));
+        if listed.len() < count {
+            next_after = listed.last().map(|(_, entry)| entry.sort_key());
+        }
+        let entries = listed.into_iter().map(|(summary, entry)| (summary, entry.muted)).collect();
+        Ok(ListPage { entries, unavailable, next_after })
     }
 
     /// Sorts `entries`. Removes and returns those whose shards are unavailable.
@@ -228,6 +236,13 @@ pub(crate) struct LastMessage {
 }
 
 impl ConversationSummary {
+    /// Returns about how many bytes its content takes in a response.
+    fn response_bytes(&self) -> usize {
+        let last = self.last_message.as_ref();
+        last.map_or(0, |last| message_bytes(&last.message, last.overlay.as_ref()))
+            + self.custom.as_ref().map_or(0, |custom| custom.as_str().len())
+    }
+
     /// Returns `None` if `user` is no longer a member. `devices` comes from [`history::device_ids`].
     ///
     /// # Errors

@@ -2,6 +2,7 @@
 //! their size limit.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::future::join_all;
 use proto::{Problem, ProblemCode};
@@ -11,27 +12,17 @@ use store::StoreError;
 use tokio::sync::Mutex;
 
 use super::Replica;
+use crate::runtime::cost::CpuStopwatch;
 use crate::shard::problems;
 use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
 use crate::shard::router::UNAVAILABLE;
+use crate::shard::rpc::encoded_len;
 
 /// A response ends with the item that takes it to this size. No item is as large as 1 MiB.
 const PART_BYTES: usize = 2 << 20;
-
-/// Returns how many of the first `items` fit one response: at least one, if there is any.
-pub(crate) fn part_len<T: Serialize>(items: impl Iterator<Item = T>) -> usize {
-    let mut bytes = 0;
-    let fits = |item: &T| {
-        let is_below_limit = bytes < PART_BYTES;
-        bytes += encoded_len(item);
-        is_below_limit
-    };
-    items.take_while(fits).count()
-}
-
-fn encoded_len(item: &impl Serialize) -> usize {
-    postcard::experimental::serialized_size(item).unwrap_or(PART_BYTES)
-}
+/// A background read also ends with the item that takes it to this CPU time, so that the caller is
+/// charged before it asks for the rest.
+const PART_CPU_TIME: Duration = Duration::from_millis(25);
 
 /// A read of the rows of one key. Other nodes can run it once its [`Batch`] is registered.
 pub(crate) trait KeyRead:
@@ -73,7 +64,7 @@ impl<R: KeyRead> Query for Batch<R> {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Vec<R::Value>, QueryError> {
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let (mut values, mut bytes, stopwatch) = (Vec::new(), 0, CpuStopwatch::start());
         for (slot, key) in &self.keys {
             if bytes >= PART_BYTES || !shard.slots().contains(slot) {
                 break;
@@ -81,6 +72,9 @@ impl<R: KeyRead> Query for Batch<R> {
             let value = self.read.read(&**shard, key)?;
             bytes += encoded_len(&value);
             values.push(value);
+            if R::IS_BACKGROUND && stopwatch.elapsed() >= PART_CPU_TIME {
+                break;
+            }
         }
         Ok(values)
     }

@@ -1,7 +1,4 @@
 //! The queries that read a page of messages or of changes on a replica of the conversation.
-//!
-//! A page can be larger than a response between nodes. The replica then returns its first part, and
-//! the [`HistoryReader`](super::HistoryReader) asks for the rest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +9,7 @@ use chat::{
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 
-use super::batch::part_len;
+use super::scan::{MessageScan, read_change_page};
 use super::{
     DeliveryStatuses, Direction, HistoryPage, MessageRange, MessageRef, PagePosition, Replica,
     VisibleHistory, beyond_end, visible_history,
@@ -29,31 +26,23 @@ pub(super) struct ReadPage {
     pub(super) is_named: bool,
     pub(super) position: PagePosition,
     pub(super) limit: usize,
-    pub(super) bytes_max: Option<usize>,
+    pub(super) bytes_max: usize,
     pub(super) with_statuses: bool,
-}
-
-/// A page, or as many of its first messages as fit a response.
-#[derive(Serialize, Deserialize)]
-pub(super) struct PagePart {
-    pub(super) page: HistoryPage,
-    /// The number of messages at the end of the page that were left out.
-    pub(super) omitted: usize,
-    /// Covers the omitted messages too. Empty unless it was asked for.
-    pub(super) statuses: DeliveryStatuses,
 }
 
 impl Query for ReadPage {
     const NAME: &'static str = "history_page";
-    type Output = PagePart;
+    const IS_BACKGROUND: bool = true;
+    /// The statuses are empty unless they were asked for.
+    type Output = (HistoryPage, DeliveryStatuses);
 
     fn slot(&self) -> u16 {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<PagePart, QueryError> {
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
         let replica: &dyn Replica = &**shard;
-        let mut page = match visible_history(replica, &self.user, self.id)? {
+        let page = match visible_history(replica, &self.user, self.id)? {
             Some(visible) => PageReader { replica, visible: &visible, query: self }.read_page()?,
             None if self.is_named => empty_page(self.id, &self.position)?,
             None => return Err(Problem::from_code(ProblemCode::NoSuchConversation).into()),
@@ -62,24 +51,8 @@ impl Query for ReadPage {
             true => DeliveryStatuses::read(replica, &page.messages)?,
             false => DeliveryStatuses::default(),
         };
-        let omitted = truncate_to_part(&mut page.messages, &mut page.overlays);
-        Ok(PagePart { page, omitted, statuses })
+        Ok((page, statuses))
     }
-}
-
-/// Keeps the first of `messages`, which are ascending, that fit a response with their overlays.
-/// Returns how many were dropped.
-pub(super) fn truncate_to_part(
-    messages: &mut Vec<Message>,
-    overlays: &mut BTreeMap<Seq, Overlay>,
-) -> usize {
-    let kept = part_len(messages.iter().map(|message| (message, overlays.get(&message.seq))));
-    let dropped = messages.len() - kept;
-    if let Some(first_dropped) = messages.get(kept) {
-        overlays.retain(|seq, _| *seq < first_dropped.seq);
-    }
-    messages.truncate(kept);
-    dropped
 }
 
 /// Reads a page of the changes that a user may see.
@@ -91,42 +64,31 @@ pub(super) struct ReadChanges {
     pub(super) limit: usize,
 }
 
-/// A page of changes, or as many of its first changes as fit a response.
-#[derive(Serialize, Deserialize)]
-pub(super) struct ChangesPart {
-    pub(super) changes: Vec<Change>,
-    /// The number of changes at the end of the page that were left out.
-    pub(super) omitted: usize,
-    /// The cursor for the page after the whole one.
-    pub(super) next: Option<ChangeNumber>,
-}
-
 impl Query for ReadChanges {
     const NAME: &'static str = "history_changes";
-    type Output = ChangesPart;
+    const IS_BACKGROUND: bool = true;
+    /// With the cursor for the next page.
+    type Output = (Vec<Change>, Option<ChangeNumber>);
 
     fn slot(&self) -> u16 {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<ChangesPart, QueryError> {
+    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
         let visible = visible_history(&**shard, &self.user, self.id)?
             .ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         if self.after > visible.last_change {
             return Err(beyond_end("after", visible.last_change.0).into());
         }
         let after = self.after.max(ChangeNumber(visible.changes_from.0.saturating_sub(1)));
-        let mut changes = shard.changes(self.id, after, self.limit)?;
+        let mut changes = read_change_page(&**shard, self.id, after, self.limit)?;
         // Membership was checked against the head, so drop changes applied since: the reader may
         // have been removed by then.
         changes.retain(|change| change.number <= visible.last_change);
         let last = changes.last().map(|change| change.number);
         let next = last.filter(|last| *last < visible.last_change);
         changes.retain(|change| change.kind.seq().is_none_or(|seq| seq >= visible.visible_from));
-        let kept = part_len(changes.iter());
-        let omitted = changes.len() - kept;
-        changes.truncate(kept);
-        Ok(ChangesPart { changes, omitted, next })
+        Ok((changes, next))
     }
 }
 
@@ -182,70 +144,51 @@ impl PageReader<'_> {
             }
         };
         let after = after.max(Seq(self.visible.visible_from.0.saturating_sub(1)));
-        let limit = self.query.limit;
-        let span = MessageRange { after, before: Some(before), limit, direction };
-        let mut messages = self
-            .replica
-            .messages(self.visible.id, span)
-            .map_err(|error| problems::from_store(&error))?;
-        if let Some(bytes_max) = self.query.bytes_max {
-            self.truncate_to_bytes(&mut messages, bytes_max)?;
-        }
+        let MessageScan { mut messages, overlays, .. } =
+            self.scan(after, before, direction, self.query.bytes_max)?;
         if direction == Direction::NewestFirst {
             messages.reverse();
         }
-        self.build_page(messages)
+        Ok(self.build_page(messages, overlays))
     }
 
     /// Reads the message at `seq` with half a page on each side. If one side has fewer messages,
     /// the other side fills the page.
     fn read_around(&self, seq: Seq) -> Result<HistoryPage, Problem> {
-        let limit = self.query.limit;
-        let read = |after: Seq, before: Seq, direction: Direction| {
-            let span = MessageRange { after, before: Some(before), limit, direction };
-            self.replica
-                .messages(self.visible.id, span)
-                .map_err(|error| problems::from_store(&error))
-        };
+        let (limit, bytes_max) = (self.query.limit, self.query.bytes_max / 2);
         let hidden = Seq(self.visible.visible_from.0.saturating_sub(1));
         let from = Seq(seq.0.saturating_sub(1)).max(hidden);
         let end = self.visible.last_seq.next();
-        let mut older = read(hidden, from.next().min(end), Direction::NewestFirst)?;
-        let mut newer = read(from, end, Direction::OldestFirst)?;
-        if let Some(bytes_max) = self.query.bytes_max {
-            self.truncate_to_bytes(&mut older, bytes_max / 2)?;
-            self.truncate_to_bytes(&mut newer, bytes_max / 2)?;
-        }
-        let half = limit / 2;
-        let older_count = older.len().min(half.max(limit.saturating_sub(newer.len())));
-        let mut messages: Vec<Message> = older.into_iter().take(older_count).collect();
+        let older = self.scan(hidden, from.next().min(end), Direction::NewestFirst, bytes_max)?;
+        let newer = self.scan(from, end, Direction::OldestFirst, bytes_max)?;
+        let older_count = older.messages.len().min((limit / 2).max(limit - newer.messages.len()));
+        let mut messages: Vec<Message> = older.messages.into_iter().take(older_count).collect();
         messages.reverse();
-        messages.extend(newer.into_iter().take(limit - older_count));
-        self.build_page(messages)
+        messages.extend(newer.messages.into_iter().take(limit - older_count));
+        let overlays = older.overlays.into_iter().chain(newer.overlays);
+        let overlays = overlays
+            .filter(|(seq, _)| messages.binary_search_by_key(seq, |kept| kept.seq).is_ok())
+            .collect();
+        Ok(self.build_page(messages, overlays))
     }
 
-    /// Truncates `messages` to at most `bytes_max` bytes including overlays, but keeps at least
-    /// one.
-    fn truncate_to_bytes(
+    /// Reads up to a page of the messages between `after` and `before`, both exclusive.
+    fn scan(
         &self,
-        messages: &mut Vec<Message>,
+        after: Seq,
+        before: Seq,
+        direction: Direction,
         bytes_max: usize,
-    ) -> Result<(), Problem> {
-        let overlays = self.visible.overlays(self.replica, messages)?;
-        let mut bytes = 0;
-        let fits = |message: &Message| {
-            bytes +=
-                message.body.byte_len() + overlays.get(&message.seq).map_or(0, Overlay::byte_len);
-            bytes <= bytes_max
-        };
-        let count = messages.iter().map(fits).take_while(|fits| *fits).count();
-        messages.truncate(count.max(1));
-        Ok(())
+    ) -> Result<MessageScan, Problem> {
+        let range =
+            MessageRange { after, before: Some(before), limit: self.query.limit, direction };
+        let VisibleHistory { id, last_change, .. } = *self.visible;
+        MessageScan::read_page(self.replica, id, range, last_change, bytes_max)
+            .map_err(|error| problems::from_store(&error))
     }
 
-    fn build_page(&self, messages: Vec<Message>) -> Result<HistoryPage, Problem> {
-        let overlays = self.visible.overlays(self.replica, &messages)?;
-        Ok(HistoryPage {
+    fn build_page(&self, messages: Vec<Message>, overlays: BTreeMap<Seq, Overlay>) -> HistoryPage {
+        HistoryPage {
             conversation: self.visible.id,
             kind: Some(Arc::clone(&self.visible.kind)),
             messages,
@@ -253,7 +196,7 @@ impl PageReader<'_> {
             last_seq: self.visible.last_seq,
             visible_from: self.visible.visible_from,
             expired: self.visible.expired.1,
-        })
+        }
     }
 
     /// Like [`Self::resolve_seq`], but rejects a sequence that was never assigned.

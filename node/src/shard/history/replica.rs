@@ -88,7 +88,8 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
         id: ConversationId,
         user: &UserId,
     ) -> Result<Option<UserRecord>, StoreError>;
-    /// Returns the messages in `range`, in its order.
+    /// Returns the messages in `range`, in its order. A read of more than a few on behalf of a
+    /// user belongs in [`scan`](super::scan), which also bounds its bytes.
     fn messages(&self, id: ConversationId, range: MessageRange)
     -> Result<Vec<Message>, StoreError>;
     /// Returns the overlays (edits, deletions, reactions) of the messages from `from` to `to` that
@@ -99,6 +100,14 @@ pub(crate) trait Replica: super::ModerationReplica + Send + Sync + 'static {
         id: ConversationId,
         from: Seq,
         to: Seq,
+    ) -> Result<BTreeMap<Seq, Overlay>, StoreError>;
+    /// Returns the last `limit` of those overlays.
+    fn newest_overlays(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+        limit: usize,
     ) -> Result<BTreeMap<Seq, Overlay>, StoreError>;
     /// Returns up to `limit` changes with a number above `after`.
     fn changes(
@@ -302,6 +311,16 @@ impl Replica for ShardReader {
         to: Seq,
     ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
         Self::overlays(self, id, from, to)
+    }
+
+    fn newest_overlays(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+        limit: usize,
+    ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
+        Self::newest_overlays(self, id, from, to, limit)
     }
 
     fn changes(

@@ -17,7 +17,7 @@ fn query(name: &str, cut: PagePosition, limit: u32) -> HistoryQuery {
         position: cut,
         limit,
         consistency,
-        bytes_max: None,
+        bytes_max: scan::PAGE_BYTES_MAX,
     }
 }
 
@@ -178,7 +178,7 @@ async fn page_limits_are_enforced() {
             history.page(&alice.user, &query("bob", PagePosition::After(None), limit)).await;
         assert_eq!(result.expect_err("out of range").code, ProblemCode::LimitOutOfRange);
     }
-    let query = HistoryQuery { bytes_max: Some(3), ..query("bob", PagePosition::After(None), 50) };
+    let query = HistoryQuery { bytes_max: 3, ..query("bob", PagePosition::After(None), 50) };
     let page = history.page(&alice.user, &query).await.expect("alice is a member");
     assert_eq!(seqs(&page), [1], "the page ends early, after at least one message");
     assert!(page.next_after().is_some());
@@ -201,7 +201,7 @@ async fn page_byte_limit_counts_the_edited_text() {
     }
     let pages = [PagePosition::After(None), PagePosition::Before(MessageRef::Seq(Seq(4)))];
     for (cut, expected) in pages.into_iter().zip([[1], [3]]) {
-        let query = HistoryQuery { bytes_max: Some(long.len() * 3 / 2), ..query("bob", cut, 50) };
+        let query = HistoryQuery { bytes_max: long.len() * 3 / 2, ..query("bob", cut, 50) };
         let page = history.page(&alice.user, &query).await.expect("alice is a member");
         assert_eq!(seqs(&page), expected);
     }
@@ -297,7 +297,7 @@ async fn long_unread_count_excludes_messages_of_a_device_that_awaits_cleanup() {
 }
 
 #[tokio::test]
-async fn pages_larger_than_a_response_are_returned_whole() {
+async fn pages_of_large_edits_end_at_the_size_limit_with_a_cursor() {
     let (fake, history, alice) = direct_chat(100);
     let id = ConversationId::direct(&alice.user, &user("bob"));
     for seq in 1..=100 {
@@ -310,18 +310,16 @@ async fn pages_larger_than_a_response_are_returned_whole() {
         };
         fake.apply(id, &chat::Command::Change(change));
     }
-    let first = ReadChanges { user: alice.user.clone(), id, after: ChangeNumber(0), limit: 90 };
-    let part = history.shards.query(first).await.expect("alice is a member");
-    assert!(part.omitted > 0 && part.changes.len() + part.omitted == 90);
     let changes = history.changes(&alice.user, id, (ChangeNumber(0), 90), Consistency::Local).await;
     let (changes, next) = changes.expect("alice is a member");
-    assert!(changes.iter().map(|change| change.number.0).eq(1..=90));
-    assert_eq!(next, Some(ChangeNumber(90)));
+    assert!(changes.iter().map(|change| change.number.0).eq(1..=7));
+    assert_eq!(next, Some(ChangeNumber(7)));
 
     let before = query("bob", PagePosition::Before(MessageRef::Seq(Seq(96))), 90);
     let page = history.page(&alice.user, &before).await.expect("alice is a member");
-    assert_eq!(seqs(&page), (6..=95).collect::<Vec<_>>());
-    assert!(page.overlays.keys().map(|seq| seq.0).eq(6..=95));
+    assert_eq!(seqs(&page), (89..=95).collect::<Vec<_>>());
+    assert!(page.overlays.keys().map(|seq| seq.0).eq(89..=95));
+    assert_eq!(page.next_before().map(|id| id.seq), Some(Seq(89)));
 }
 
 #[tokio::test]

@@ -2,15 +2,17 @@
 //! delivered to them.
 //!
 //! Unread messages are those after the read cursor, except the user's own. Messages are not indexed
-//! by sender, so a user's own are own_scanned directly when the range is short, and derived from each
+//! by sender, so a user's own are counted directly when the range is short, and derived from each
 //! device's send counter when it is long. Deleted messages do not count either, nor do
-//! handshakes and silent messages among the newest [`SCAN_MAX`] messages.
+//! handshakes and silent messages among the newest [`SCAN_MAX`] messages. A range is also long if it
+//! has more than [`SCAN_BYTES_MAX`] bytes.
 
 use std::collections::BTreeSet;
 
 use chat::{ConversationId, ConversationView, DeviceId, Message, Seq, UserId};
 use store::StoreError;
 
+use super::scan::{MessageScan, ROWS_PER_STEP, SCAN_BYTES_MAX};
 use super::{Direction, MessageRange, Replica, SendCounters};
 
 /// Maximum number of messages scanned for the user's own, on each side of the cursor.
@@ -57,8 +59,11 @@ pub(crate) fn unread_count_with_devices(
     }
     // Later messages are not part of `view` as it was read.
     let unread = newest_messages(replica, id, read_up_to, last.next())?;
+    if unread.is_partial {
+        return unread_count_from_counters(replica, id, user, devices);
+    }
     let counts = |message: &&Message| message.sender != *user && is_countable(message);
-    Ok(unread.iter().filter(counts).count() as u64)
+    Ok(unread.messages.iter().filter(counts).count() as u64)
 }
 
 /// Returns whether another user's message counts as unread.
@@ -66,7 +71,7 @@ fn is_countable(message: &Message) -> bool {
     message.has_content() && !message.body.is_silent()
 }
 
-/// Like [`unread_count`], for [`SCAN_MAX`] or more messages after the read cursor. Subtracts from
+/// Like [`unread_count`], for more messages after the read cursor than one scan reads. Subtracts from
 /// their number the user's own messages and those that do not count.
 fn unread_count_from_counters(
     replica: &dyn Replica,
@@ -84,8 +89,8 @@ fn unread_count_from_counters(
     let newest = newest_messages(replica, id, read_up_to, last.next())?;
     let own = count_own_after(replica, id, &counters, (user, read_up_to), &newest)?;
     let excluded =
-        newest.iter().filter(|message| message.sender != *user && !is_countable(message));
-    let deleted_earlier = match newest.get(SCAN_MAX - 1) {
+        newest.messages.iter().filter(|message| message.sender != *user && !is_countable(message));
+    let deleted_earlier = match newest.messages.last().filter(|_| newest.is_partial) {
         Some(oldest) if view.head.last_change.0 > 0 => {
             count_deleted(replica, id, user, read_up_to, oldest.seq)?
         }
@@ -104,17 +109,18 @@ fn count_deleted(
     after: Seq,
     before: Seq,
 ) -> Result<u64, StoreError> {
-    let (mut deleted, mut overlays_read) = (0, 0);
+    let (mut deleted, mut overlays_read, mut bytes) = (0, 0, 0);
     let mut to = before.0 - 1;
-    while to > after.0 && overlays_read < OVERLAYS_MAX {
-        let from = to.saturating_sub(OVERLAYS_MAX as u64).max(after.0) + 1;
-        let overlays = replica.overlays(id, Seq(from), Seq(to))?;
+    while to > after.0 && overlays_read < OVERLAYS_MAX && bytes < SCAN_BYTES_MAX {
+        let overlays = replica.newest_overlays(id, after.next(), Seq(to), ROWS_PER_STEP)?;
+        let Some(oldest) = overlays.keys().next() else { break };
         overlays_read += overlays.len();
+        bytes += overlays.values().map(chat::Overlay::byte_len).sum::<usize>();
         for (seq, _) in overlays.iter().filter(|(_, overlay)| overlay.deleted.is_some()) {
             let message = replica.messages(id, MessageRange::single(*seq))?.pop();
             deleted += u64::from(message.is_some_and(|message| message.sender != *user));
         }
-        to = from - 1;
+        to = oldest.0 - 1;
     }
     Ok(deleted)
 }
@@ -143,10 +149,10 @@ pub(crate) fn delivered_up_to(
     {
         Some(first) if first.sender == *user => {
             let newest = newest_messages(replica, id, delivered, last.next())?;
-            if newest.iter().any(|message| message.sender != *user) {
+            if newest.messages.iter().any(|message| message.sender != *user) {
                 return Ok(delivered);
             }
-            if newest.len() < SCAN_MAX {
+            if !newest.is_partial {
                 return Ok(last);
             }
             let Some((view, counters)) =
@@ -164,7 +170,7 @@ pub(crate) fn delivered_up_to(
 
 /// Returns how many messages after `cursor` are the user's own, given the `newest` of them.
 ///
-/// A short range is own_scanned directly. For a long one, each device's counter at `cursor`, taken from
+/// A short range is counted directly. For a long one, each device's counter at `cursor`, taken from
 /// its last message up to there, is subtracted from its current counter. A device with no message
 /// in the scanned range before `cursor` contributes only its messages among the newest ones, so the
 /// result may be slightly too low.
@@ -173,55 +179,58 @@ fn count_own_after(
     id: ConversationId,
     counters: &SendCounters,
     (user, cursor): (&UserId, Seq),
-    newest: &[Message],
+    newest: &MessageScan,
 ) -> Result<u64, StoreError> {
-    if newest.len() < SCAN_MAX {
-        return Ok(newest.iter().filter(|message| message.sender == *user).count() as u64);
+    if !newest.is_partial {
+        return Ok(newest.messages.iter().filter(|message| message.sender == *user).count() as u64);
     }
     let ended_up_to = counters.ended.sent_up_to;
     // Few messages precede the cursor, so count those and subtract them from the total.
-    if cursor.0 < SCAN_MAX as u64 {
-        return Ok(counters.total().saturating_sub(count_own(replica, id, user, Seq(0), cursor)?));
+    if cursor.0 < SCAN_MAX as u64
+        && let (own_before, true) = count_own(replica, id, user, Seq(0), cursor)?
+    {
+        return Ok(counters.total().saturating_sub(own_before));
     }
     // Ended devices have no counter of their own, so read the messages up to the last one that they
     // may have sent, and use the counters from there on.
     let scan_end = ended_up_to.min(Seq(cursor.0 + ENDED_SCAN_MAX));
-    let own_scanned = count_own(replica, id, user, cursor, scan_end)?;
+    let (own_scanned, _) = count_own(replica, id, user, cursor, scan_end)?;
     let cursor = cursor.max(ended_up_to);
     let before = self::newest_messages(replica, id, Seq(0), cursor.next())?;
     let sent = counters.last_orders.iter().map(|(device, last_order)| {
         let is_later = |message: &&Message| message.device == *device && message.seq > cursor;
-        let last = before.iter().find(|message| message.device == *device);
+        let last = before.messages.iter().find(|message| message.device == *device);
         // A device id that returned after its removal has started a new counter.
         let by_counter = last.map_or(0, |last| last_order.0.saturating_sub(last.order.0));
-        by_counter.max(newest.iter().filter(is_later).count() as u64)
+        by_counter.max(newest.messages.iter().filter(is_later).count() as u64)
     });
     Ok(own_scanned + sent.sum::<u64>())
 }
 
 /// Counts the messages of `user` after `after`, up to and including `up_to`, by reading them.
+/// Also returns whether all of them were read.
 fn count_own(
     replica: &dyn Replica,
     id: ConversationId,
     user: &UserId,
     after: Seq,
     up_to: Seq,
-) -> Result<u64, StoreError> {
-    (after.0..up_to.0).step_by(SCAN_MAX).try_fold(0, |count, from| {
-        let end = Seq(from + SCAN_MAX as u64).min(up_to).next();
-        let page = newest_messages(replica, id, Seq(from), end)?;
-        Ok(count + page.iter().filter(|message| message.sender == *user).count() as u64)
-    })
+) -> Result<(u64, bool), StoreError> {
+    let (before, direction) = (Some(up_to.next()), Direction::NewestFirst);
+    let range = MessageRange { after, before, limit: usize::MAX, direction };
+    let scan = MessageScan::read(replica, id, range, SCAN_BYTES_MAX)?;
+    let own = scan.messages.iter().filter(|message| message.sender == *user);
+    Ok((own.count() as u64, !scan.is_partial))
 }
 
-/// Returns the newest [`SCAN_MAX`] messages between `after` and `before`, both exclusive.
+/// Scans the newest messages between `after` and `before`, both exclusive.
 fn newest_messages(
     replica: &dyn Replica,
     id: ConversationId,
     after: Seq,
     before: Seq,
-) -> Result<Vec<Message>, StoreError> {
+) -> Result<MessageScan, StoreError> {
     let before = Some(before);
     let range = MessageRange { after, before, limit: SCAN_MAX, direction: Direction::NewestFirst };
-    replica.messages(id, range)
+    MessageScan::read(replica, id, range, SCAN_BYTES_MAX)
 }

@@ -10,8 +10,8 @@ use futures::stream::{self, Stream, TryStreamExt as _};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 
-use super::page::truncate_to_part;
-use super::{Direction, MessageRange, load_overlays, view_of_loaded};
+use super::scan::{MessageScan, PAGE_BYTES_MAX};
+use super::{Direction, MessageRange, view_of_loaded};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
 
 /// Conversation ids read at once.
@@ -188,14 +188,11 @@ impl Query for SentMessages {
             limit: MESSAGES_PER_PAGE,
             direction: Direction::OldestFirst,
         };
-        let mut messages = shard.messages(self.id, range)?;
-        let mut last_read = messages.last().map(|last| last.seq);
+        let MessageScan { mut messages, mut overlays, .. } =
+            MessageScan::read_page(&**shard, self.id, range, self.last_change, PAGE_BYTES_MAX)?;
+        let last_read = messages.last().map(|last| last.seq);
         messages.retain(|message| message.sender == self.sender);
-        let mut overlays = load_overlays(&**shard, self.id, self.last_change, &messages)?;
         overlays.retain(|seq, _| messages.binary_search_by_key(seq, |own| own.seq).is_ok());
-        if truncate_to_part(&mut messages, &mut overlays) > 0 {
-            last_read = messages.last().map(|last| last.seq);
-        }
         let after = last_read.unwrap_or(self.last_seq);
         let remaining = self.remaining.saturating_sub(messages.len() as u64);
         messages.retain(Message::has_content);

@@ -12,6 +12,7 @@ use transport::peer::code;
 
 use super::{HeldShard, Query, QueryError, ShardRequest, Shards};
 use crate::runtime::background::BackgroundRuntime;
+use crate::runtime::cost;
 use crate::shard::local_shards::{Holding, LocalShards};
 use crate::shard::remote_shards::{
     CATCH_UP_POLL_INTERVAL, CATCH_UP_TIMEOUT, READ_BARRIER, RequestHeader, ResponseHeader,
@@ -88,13 +89,15 @@ impl QueryServer {
         let Some(shard) = self.find_replica(header).await else {
             return Ok(rpc::encode(&ResponseHeader::Unavailable));
         };
-        let result = answer(body, shard.clone()).ok_or_else(malformed)?.await;
+        let answering = answer(body, shard.clone()).ok_or_else(malformed)?;
+        let (result, cpu_time) = cost::measure(answering).await;
         // This fails if the replica was released, which may also have failed the query.
         let Ok(index) = shard.reader().applied_index(shard.group()) else {
             return Ok(rpc::encode(&ResponseHeader::Unavailable));
         };
         let (group, slots) = (shard.group().0, shard.slots());
-        Ok([rpc::encode(&ResponseHeader::Served { group, slots, index }), result].concat().into())
+        let header = ResponseHeader::Served { group, slots, index, cpu_time };
+        Ok([rpc::encode(&header), result].concat().into())
     }
 
     /// Returns this node's replica for a request, once it is as recent as the request demands.

@@ -217,6 +217,9 @@ impl CommandExecutor {
             Command::Expire { up_to, .. } => {
                 prefetch::for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
             }
+            Command::UpdateGroup { custom: Some(_), .. } => {
+                prefetch::for_custom(tables, pending, id)?
+            }
             _ => PrefetchResult::default(),
         };
         prefetched.name_taken = name_taken;

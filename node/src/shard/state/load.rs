@@ -13,7 +13,7 @@ use store::tables::{Direction, KeyRange, Row, Tables};
 
 /// Maximum rows per scan. Far above what the limits on members, cursors and links (entries of a
 /// user's conversation list) allow; it only stops a corrupt table from exhausting memory.
-const ROWS_MAX: usize = 1 << 20;
+pub(super) const ROWS_MAX: usize = 1 << 20;
 
 const _: () = assert!(ROWS_MAX > 16 * chat::limits::MEMBERS_MAX * chat::limits::DEVICES_MAX);
 const _: () = assert!(

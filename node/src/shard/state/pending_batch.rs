@@ -165,7 +165,8 @@ impl PendingBatch {
         self.record_moderation(id, changed);
         self.record_channel_rows(id, changed);
         if let Some(custom) = &changed.group_custom {
-            self.encoded.put(keys::group_custom(id), row::encode_group_custom(custom));
+            self.uncached_rows
+                .insert(keys::group_custom(id), Some(row::encode_group_custom(custom)));
         }
         self.retention_changed.extend(changed.retention.then_some(id));
         self.members.extend(changed.members.iter().map(|user| (id, user.clone())));

@@ -133,6 +133,19 @@ pub(super) fn for_cleanup(
     Ok(result)
 }
 
+/// Prefetches the size of the custom data that an update of a group replaces.
+pub(super) fn for_custom(
+    tables: &dyn Tables,
+    pending: &PendingBatch,
+    id: ConversationId,
+) -> Result<PrefetchResult, FatalError> {
+    let custom =
+        read_current_row(tables, pending, &keys::group_custom(id), row::decode_group_custom)?;
+    let mut result = PrefetchResult::default();
+    result.prefetched.group_custom_bytes = custom.map_or(0, |custom| custom.as_str().len());
+    Ok(result)
+}
+
 fn read_target(
     tables: &dyn Tables,
     pending: &PendingBatch,

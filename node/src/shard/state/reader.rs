@@ -248,7 +248,23 @@ impl ShardReader {
         from: Seq,
         to: Seq,
     ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
-        let rows = load::scan_all(&*self.tables, keys::overlay_range(id, from, to.next()))?;
+        self.newest_overlays(id, from, to, load::ROWS_MAX)
+    }
+
+    /// Returns the last `limit` overlays of the messages in `from..=to`.
+    pub(crate) fn newest_overlays(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+        limit: usize,
+    ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
+        let range = keys::overlay_range(id, from, to.next());
+        let rows = self.tables.scan(
+            KeyRange::new(range.start, range.end),
+            Direction::Descending,
+            limit,
+        )?;
         rows.iter()
             .map(|(key, value)| {
                 let (_, seq) = keys::decode_overlay(key).map_err(corrupt_row)?;

@@ -33,8 +33,13 @@ pub(super) fn samples() -> Vec<Sample> {
         uses: 1,
         expires_at_ms: 1_800_000_000_000,
         replaces,
+        created_by: None,
     };
-    let claim = OperatorClaim { secret: fingerprint(2), expires_at_ms: 1_800_000_000_000 };
+    let claim = OperatorClaim {
+        secret: fingerprint(2),
+        expires_at_ms: 1_800_000_000_000,
+        created_by: None,
+    };
     let admission = AdmissionState {
         ca: Some(CaKeyPair { certificate: "c".to_owned(), key: "k".to_owned(), cross: None }),
         join_tokens: vec![token(None)],
@@ -43,6 +48,7 @@ pub(super) fn samples() -> Vec<Sample> {
             name: "ada".to_owned(),
             token: fingerprint(3),
             created_at_ms: 1,
+            invited_by: None,
         }],
         ..AdmissionState::default()
     };

@@ -234,11 +234,18 @@ pub(super) struct Encoder {
     encoding: Encoding,
     masks: MaskPool,
     bytes_since_ping: usize,
+    unanswered_pings: u64,
 }
 
 impl Encoder {
     pub(super) fn new(role: Role, encoding: Encoding) -> Self {
-        Self { role, encoding, masks: MaskPool::default(), bytes_since_ping: 0 }
+        Self {
+            role,
+            encoding,
+            masks: MaskPool::default(),
+            bytes_since_ping: 0,
+            unanswered_pings: 0,
+        }
     }
 
     /// Appends one message, fragmented if it exceeds [`SENT_FRAME_BYTES_MAX`].
@@ -271,7 +278,15 @@ impl Encoder {
 
     pub(super) fn ping(&mut self, out: &mut Vec<u8>) {
         self.bytes_since_ping = 0;
+        self.unanswered_pings += 1;
         self.encode_frame(OpCode::Control(Control::Ping), true, &[], out);
+    }
+
+    /// Counts a pong from the peer. Returns false if no ping was waiting for one.
+    pub(super) fn match_pong(&mut self) -> bool {
+        let is_answer = self.unanswered_pings > 0;
+        self.unanswered_pings -= u64::from(is_answer);
+        is_answer
     }
 
     pub(super) fn pong(&mut self, payload: &[u8], out: &mut Vec<u8>) {

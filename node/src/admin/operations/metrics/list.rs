@@ -103,12 +103,17 @@ const CONNECTIONS: &[Metric] = &[
     ),
     counter(
         "synod_throttled_total",
-        "Messages refused because this node is short of capacity, and error responses delayed because of `limits.rejected`.",
+        "Messages refused because this node is short of capacity, error responses delayed because of `limits.rejected`, and waits of callers above `limits.cpu_ms` or `limits.log_bytes`.",
     )
     .with_labels(&[(
         "reason",
-        "`overloaded`, `rejected_requests`",
+        "`overloaded`, `rejected_requests`, `cpu`, `log_bytes`",
     )]),
+    counter(
+        "synod_caller_cpu_microseconds_total",
+        "CPU time charged to the callers of this node's requests and connections.",
+    )
+    .with_labels(&[("caller", "`user`, `backend` (API keys and operators), `anonymous`")]),
     histogram("synod_request_seconds", "Time from the request headers to the response headers."),
     counter("synod_request_errors_total", "Requests answered with an error (RFC 9457 problem).")
         .with_labels(&[("code", "the error codes in docs/reference/protocol.md")]),
@@ -142,7 +147,7 @@ const SESSIONS: &[Metric] = &[
          conversations later.",
     ),
     counter("synod_partials_dropped_total", "Partial messages dropped because a session's mailbox was full."),
-    counter("synod_hook_calls_total", "Messages and edits that needed the before-send hook, by outcome.")
+    counter("synod_hook_calls_total", "Requests that needed the before-send hook, by outcome.")
         .with_labels(&[("outcome", "`allowed`, `rejected`, `failed`, `overloaded`")]),
     counter(
         "synod_conversations_unlisted_total",
@@ -303,6 +308,10 @@ const BACKGROUND: &[Metric] = &[
     counter("synod_webhook_requests_total", "Requests to webhooks of the event feed.")
         .with_labels(&[("outcome", "`accepted`, `failed`")]),
     counter("synod_webhook_events_total", "Events that webhooks accepted."),
+    counter(
+        "synod_webhook_content_omitted_total",
+        "Events that a webhook accepted only without their content.",
+    ),
     counter(
         "synod_webhook_gaps_total",
         "Times that a webhook skipped events which the feed no longer had.",

@@ -388,8 +388,13 @@ fn install_removal_of_bob(create: Command) {
         let history = history::HistoryReader::new(shards);
         let (of, cut) = (HistoryScope::Conversation(team()), PagePosition::After(None));
         let consistency = Consistency::Local;
-        let query =
-            HistoryQuery { target: of, position: cut, limit: 50, consistency, bytes_max: None };
+        let query = HistoryQuery {
+            target: of,
+            position: cut,
+            limit: 50,
+            consistency,
+            bytes_max: usize::MAX,
+        };
         let page = history.page(&user("bob"), &query).now_or_never();
         match page.expect("a local read completes immediately") {
             Ok(page) => assert_eq!(page.messages.len(), 1, "{:?}", page.messages),

@@ -1,0 +1,504 @@
+//! Sends every route and frame its most expensive legal input, and checks that the right caller is
+//! charged and that the response is bounded. A route or frame without an input here fails the test.
+//!
+//! The inputs are the largest group, texts that JSON makes six times as long, the largest page sizes,
+//! and bodies that are padded to their limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use chat::ConversationId;
+use chat::limits::{
+    AVATAR_BYTES_MAX, BACKUP_BATCH_ENTRIES_MAX, CUSTOM_BYTES_MAX, KEY_PACKAGE_BYTES_MAX,
+    MEMBERS_MAX, MENTIONS_MAX, NAME_BYTES_MAX, REPORT_REASON_BYTES_MAX,
+};
+use futures::StreamExt as _;
+use proto::frames::{self, change_message, read_history, send};
+use transport::client_listener::{ANONYMOUS_BODY_BYTES_MAX, REQUEST_BODY_BYTES_MAX};
+
+use self::Caller::{Anonymous, ApiKey, Operator, User};
+use super::*;
+
+/// No response may be larger, except those of [`UNPAGED`].
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+/// A streamed response, a static one, and one that the limit on a message's edits bounds.
+const UNPAGED: [&str; 3] =
+    ["GET /v1/admin/users/{user}/export", "GET /openapi.json", "GET /v1/messages/{id}"];
+/// So many of the largest texts take twice [`RESPONSE_BYTES_MAX`] in JSON.
+const LARGE_ITEMS: usize = 6;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Caller {
+    Anonymous,
+    User,
+    ApiKey,
+    Operator,
+}
+
+/// Sends the inputs, and records which routes have had one.
+struct Inputs<'a> {
+    target: &'a Target<'a>,
+    /// The token of the user, with any further header lines.
+    token: String,
+    /// The other members of the largest group.
+    members: Vec<String>,
+    /// The values of the path parameters, by name.
+    parameters: BTreeMap<&'static str, String>,
+    covered: BTreeSet<String>,
+}
+
+impl Inputs<'_> {
+    fn set(&mut self, parameter: &'static str, value: impl Into<Value>) {
+        self.parameters.insert(parameter, text(&value.into()));
+    }
+
+    fn charged(&self, caller: Caller) -> f64 {
+        let label = match caller {
+            Anonymous => "anonymous",
+            User => "user",
+            ApiKey | Operator => "backend",
+        };
+        self.target.metric(&format!("synod_caller_cpu_microseconds_total{{caller=\"{label}\"}}"))
+    }
+
+    /// Sends `body` to `route`, such as `GET /v1/groups/{group}/bans?limit=100`.
+    async fn try_send(&mut self, caller: Caller, route: &str, body: &[u8]) -> Response {
+        let fill =
+            |path: String, (name, value): (_, &String)| path.replace(&format!("{{{name}}}"), value);
+        let request = self.parameters.iter().fold(route.to_owned(), fill);
+        let token = match caller {
+            Anonymous => "",
+            User => &self.token,
+            ApiKey => &self.target.key,
+            Operator => &self.target.operator,
+        };
+        let before = self.charged(caller);
+        let admitted = async {
+            loop {
+                // An earlier input may have left a debt, or a backlog in the shards.
+                match self.target.request(&request, token, body).await {
+                    Response { status: 429 | 503, .. } => {}
+                    response => return response,
+                }
+            }
+        };
+        let response = timeout(TEST_TIMEOUT, admitted).await.expect(route);
+        assert!(self.charged(caller) > before, "{route} is charged to its caller");
+        let (route, bytes) = (route.split('?').next().unwrap_or(route), response.body.len());
+        assert!(bytes <= RESPONSE_BYTES_MAX || UNPAGED.contains(&route), "{route}: {bytes} bytes");
+        self.covered.insert(route.to_owned());
+        response
+    }
+
+    async fn send_bytes(&mut self, caller: Caller, route: &str, body: &[u8]) -> Response {
+        let response = self.try_send(caller, route, body).await;
+        assert!(response.status < 300, "{route}: {}", response.body);
+        response
+    }
+
+    async fn send(&mut self, caller: Caller, route: &str, body: Value) -> Value {
+        self.send_bytes(caller, route, &padded(caller, &body)).await.json()
+    }
+
+    /// Calls routes that take no body.
+    async fn call_each(&mut self, caller: Caller, routes: &[&str]) {
+        for route in routes {
+            self.send_bytes(caller, route, b"").await;
+        }
+    }
+
+    /// Calls a route that this cluster must refuse, for lack of what the route acts on.
+    async fn send_refused(&mut self, caller: Caller, route: &str, body: Value) {
+        let response = self.try_send(caller, route, &padded(caller, &body)).await;
+        assert!((400..500).contains(&response.status), "{route}: {}", response.body);
+    }
+}
+
+fn padded(caller: Caller, body: &Value) -> Vec<u8> {
+    let limit = if caller == Anonymous { ANONYMOUS_BODY_BYTES_MAX } else { REQUEST_BODY_BYTES_MAX };
+    let body = body.to_string();
+    (" ".repeat(limit - body.len()) + &body).into_bytes()
+}
+
+/// The `custom` data with the most values.
+fn largest_custom() -> Value {
+    json!({ "a": vec![0; CUSTOM_BYTES_MAX / 2 - 4] })
+}
+
+fn longest_name() -> String {
+    "n".repeat(NAME_BYTES_MAX)
+}
+
+fn longest_password() -> String {
+    "p".repeat(1024)
+}
+
+#[test]
+fn every_route_and_frame_is_charged_for_its_most_expensive_input() {
+    with_target(async |target| {
+        let members: Vec<String> =
+            (1..MEMBERS_MAX).map(|number| format!("member-{number}")).collect();
+        let create = async |name| {
+            target.prepare(&format!("PUT /v1/admin/users/{name}"), &target.key, json!({})).await;
+        };
+        futures::stream::iter(&members).for_each_concurrent(32, create).await;
+        let (token, parameters, covered) = Default::default();
+        let inputs = &mut Inputs { target, token, members, parameters, covered };
+        Box::pin(account_routes(inputs)).await;
+        Box::pin(group_routes(inputs)).await;
+        Box::pin(message_routes(inputs)).await;
+        Box::pin(file_routes(inputs)).await;
+        Box::pin(client_frames(inputs)).await;
+        Box::pin(backend_routes(inputs)).await;
+        Box::pin(operator_routes(inputs)).await;
+
+        let [client, cluster, _] = node::http_routes();
+        let routes = client.iter().chain(&cluster).map(|(method, path)| format!("{method} {path}"));
+        let missing: Vec<_> = routes.filter(|route| !inputs.covered.contains(route)).collect();
+        assert!(missing.is_empty(), "add the most expensive input of {missing:?} to this test");
+    });
+}
+
+async fn account_routes(inputs: &mut Inputs<'_>) {
+    inputs.send(Operator, "PATCH /v1/cluster/settings", json!({ "user_search": true })).await;
+    let public = ["GET /openapi.json", "GET /asyncapi.json", "GET /docs", "GET /v1/web-transport"];
+    inputs.call_each(Anonymous, &public).await;
+    let password = longest_password();
+    let account = json!({ "userId": "mallory", "password": password });
+    inputs.send(Anonymous, "POST /v1/users", account.clone()).await;
+    let other = inputs.send(Anonymous, "POST /v1/sessions", account.clone()).await;
+    let session = inputs.send(Anonymous, "POST /v1/sessions", account).await;
+    let refresh = json!({ "refreshToken": session["refreshToken"] });
+    let session = inputs.send(Anonymous, "POST /v1/sessions/refresh", refresh).await;
+    inputs.token = text(&session["accessToken"]);
+    inputs.set("device", other["deviceId"].clone());
+    inputs.call_each(User, &["GET /v1/sessions", "DELETE /v1/sessions/{device}"]).await;
+
+    let passwords = json!({ "oldPassword": password, "newPassword": password });
+    inputs.send(User, "PUT /v1/users/me/password", passwords).await;
+    inputs.send(User, "PUT /v1/users/me/profile", json!({ "displayName": longest_name() })).await;
+    inputs.send(User, "PUT /v1/users/me/settings", json!({ "hideRead": true })).await;
+    let mut image = b"\x89PNG\r\n\x1a\n".to_vec();
+    image.resize(AVATAR_BYTES_MAX, 0);
+    inputs.send_bytes(User, "PUT /v1/users/me/avatar", &image).await;
+    let package = [1; KEY_PACKAGE_BYTES_MAX];
+    inputs.send_bytes(User, "PUT /v1/sessions/current/key-package", &package).await;
+    let key_id = "0".repeat(32);
+    inputs.send(User, "PUT /v1/users/me/key-backup", json!({ "keyId": key_id })).await;
+    let entry = |id: usize| json!({ "id": id.to_string(), "data": "A".repeat(680) });
+    let entries = Vec::from_iter((0..BACKUP_BATCH_ENTRIES_MAX).map(entry));
+    let entries = json!({ "keyId": key_id, "put": entries });
+    inputs.send(User, "PATCH /v1/users/me/key-backup/entries", entries).await;
+    let webhook = json!({ "kind": "webhook", "url": "http://127.0.0.1:9/" });
+    let registration = inputs.send(User, "POST /v1/push", webhook).await;
+    inputs.set("push", registration["id"].clone());
+    inputs.try_send(User, "POST /v1/push/{push}/replay", br#"{"from":1}"#).await;
+    inputs.set("user", "mallory");
+    let routes = [
+        "GET /v1/users?query=member&limit=50",
+        "GET /v1/users/{user}",
+        "GET /v1/users/{user}/avatar",
+        "GET /v1/users/{user}/key-packages",
+        "GET /v1/users/me/settings",
+        "GET /v1/users/me/storage",
+        "GET /v1/users/me/key-backup",
+        "GET /v1/users/me/key-backup/entries?limit=500",
+        "GET /v1/push",
+        "DELETE /v1/push/{push}",
+        "DELETE /v1/users/me/key-backup",
+        "DELETE /v1/users/me/avatar",
+    ];
+    inputs.call_each(User, &routes).await;
+}
+
+async fn group_routes(inputs: &mut Inputs<'_>) {
+    let group =
+        json!({ "name": longest_name(), "members": inputs.members, "custom": largest_custom() });
+    let group = inputs.send(User, "POST /v1/groups", group).await;
+    inputs.set("group", group["groupId"].clone());
+    inputs.set("name", group["groupId"].clone());
+    inputs.set("conversation", group["conversationId"].clone());
+    inputs.set("user", "member-1");
+    let update = json!({ "name": longest_name().to_uppercase(), "custom": largest_custom() });
+    inputs.send(User, "PATCH /v1/groups/{group}", update).await;
+    inputs.send(User, "PUT /v1/groups/{group}/members/{user}", json!({ "role": "admin" })).await;
+    inputs.send(User, "PUT /v1/groups/{group}/retention", json!({ "days": 1 })).await;
+    inputs.send(User, "PUT /v1/conversations/{conversation}/retention", json!({ "days": 2 })).await;
+    let invitation = inputs.send(User, "POST /v1/groups/{group}/invitations", json!({})).await;
+    inputs.set("invitation", invitation["token"].clone());
+    inputs.send(User, "POST /v1/invitations", json!({ "token": invitation["token"] })).await;
+    // The refusal is the expensive case: it needs all of the user's groups.
+    inputs.send_refused(User, "GET /v1/presence/{user}", json!({})).await;
+    let routes = [
+        "GET /v1/groups/{group}",
+        "GET /v1/groups/{group}/members?limit=1000",
+        "GET /v1/invitations/{invitation}",
+        "DELETE /v1/invitations/{invitation}",
+        "DELETE /v1/groups/{group}/members/{user}",
+        "PUT /v1/groups/{group}/bans/{user}",
+        "GET /v1/groups/{group}/bans?limit=100",
+        "DELETE /v1/groups/{group}/bans/{user}",
+        "PUT /v1/blocks/{user}",
+        "GET /v1/blocks",
+        "DELETE /v1/blocks/{user}",
+        "PUT /v1/conversations/{conversation}/mute",
+        "DELETE /v1/conversations/{conversation}/mute",
+        "GET /v1/conversations/{conversation}/encryption",
+    ];
+    inputs.call_each(User, &routes).await;
+    inputs
+        .send(User, "POST /v1/groups/{group}/members", json!({ "members": inputs.members }))
+        .await;
+}
+
+async fn message_routes(inputs: &mut Inputs<'_>) {
+    let feed = inputs.send_bytes(ApiKey, "GET /v1/admin/events", b"").await.json();
+    inputs.set("cursor", feed["cursor"].clone());
+    for number in 0..LARGE_ITEMS {
+        let mut message = json!({
+            "groupId": inputs.parameters["group"],
+            "messageId": number.to_string(),
+            "messageText": largest_text(),
+            "mentions": inputs.members[..MENTIONS_MAX],
+            "custom": largest_custom(),
+        });
+        inputs.send(User, "POST /v1/messages/partial", message.clone()).await;
+        let sent = inputs.send(User, "POST /v1/messages", message.clone()).await;
+        inputs.set("id", sent["canonicalId"].clone());
+        let edit = json!({ "messageText": largest_text().replace('\u{1}', "\u{2}") });
+        inputs.send(User, "PATCH /v1/messages/{id}", edit).await;
+
+        // A direct conversation with a large last message, for the list and for a report.
+        (message["groupId"], message["receiverId"]) = (Value::Null, json!("mallory"));
+        message["mentions"] = json!([]);
+        let sender = crate::api::as_user(&inputs.target.key, &inputs.members[number]);
+        let sent = inputs.target.prepare("POST /v1/messages", &sender, message).await;
+        let reason = "r".repeat(REPORT_REASON_BYTES_MAX);
+        let report = json!({ "canonicalId": sent["canonicalId"], "reason": reason });
+        inputs.send(User, "POST /v1/reports", report).await;
+    }
+    inputs.send(User, "PUT /v1/messages/{id}/reaction", json!({ "reaction": "👍" })).await;
+    let read = json!({ "sequence": LARGE_ITEMS });
+    inputs.send(User, "PUT /v1/conversations/{conversation}/read", read).await;
+    let routes = [
+        "GET /messages/{name}?limit=100",
+        "GET /v1/conversations/{conversation}/messages?limit=100&around_id={id}",
+        "GET /v1/conversations/{conversation}/changes?limit=100",
+        "GET /v1/conversations/{conversation}/search?q=word&limit=100",
+        "GET /v1/search?q=word&limit=100",
+        "GET /v1/messages/{id}",
+        "DELETE /v1/messages/{id}/reaction",
+        "DELETE /v1/messages/{id}",
+    ];
+    inputs.call_each(User, &routes).await;
+    let (mut route, mut listed) = (Some("GET /v1/conversations?limit=100".to_owned()), 0);
+    while let Some(next) = route {
+        let page = inputs.send_bytes(User, &next, b"").await.json();
+        listed += page["conversations"].as_array().map_or(0, Vec::len);
+        route =
+            page["next_after"].as_str().map(|after| format!("GET /v1/conversations?after={after}"));
+    }
+    assert_eq!(listed, LARGE_ITEMS + 1, "short pages neither skip nor repeat");
+}
+
+/// A file is streamed and charged by the chunk, so one of several chunks stands for any size.
+async fn file_routes(inputs: &mut Inputs<'_>) {
+    let (file, message) = (vec![b'x'; 768 << 10], inputs.parameters["id"].clone());
+    for path in ["/asset/{id}", "/v1.0/asset/{id}"] {
+        let asset = inputs.send_bytes(User, "POST /asset", &file).await.json();
+        inputs.set("id", asset["assetId"].clone());
+        let link = inputs.send_bytes(User, "POST /v1/assets/{id}/link", b"").await.json();
+        inputs.set("link", text(&link["url"]).rsplit('/').next());
+        // The link itself names the user who pays.
+        let token = std::mem::take(&mut inputs.token);
+        inputs.send_bytes(User, "GET /v1/asset-links/{link}", b"").await;
+        inputs.token = token;
+        inputs.call_each(User, &[&format!("GET {path}"), &format!("DELETE {path}")]).await;
+    }
+    let token = inputs.token.clone();
+    inputs.token = with_tus_headers(&token, 2 * file.len());
+    let upload = inputs.send_bytes(User, "POST /v1/uploads", b"").await;
+    inputs.set("upload", upload.location().rsplit('/').next());
+    inputs.send_bytes(User, "PATCH /v1/uploads/{upload}", &file).await;
+    let routes =
+        ["OPTIONS /v1/uploads", "HEAD /v1/uploads/{upload}", "DELETE /v1/uploads/{upload}"];
+    inputs.call_each(User, &routes).await;
+    inputs.token = token;
+    inputs.set("id", message);
+}
+
+/// Returns the input that follows `previous`. A new kind of frame does not compile without one. The
+/// JSON frames decode to the same requests.
+fn next_frame(
+    inputs: &Inputs<'_>,
+    previous: &client_frame::Frame,
+    id: &str,
+) -> Option<client_frame::Frame> {
+    use client_frame::Frame;
+    let conversation: ConversationId = inputs.parameters["conversation"].parse().expect("valid");
+    let (tag, conversation) = (1, Bytes::copy_from_slice(conversation.as_bytes()));
+    Some(match previous {
+        Frame::Hello(_) => Frame::Send(frames::Send {
+            to: Some(send::To::Conversation(conversation)),
+            message_id: id.to_owned(),
+            body: Some(frames::MessageBody {
+                text: largest_text(),
+                mentions: inputs.members[..MENTIONS_MAX].to_vec(),
+                custom: largest_custom().to_string(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        }),
+        Frame::Send(_) => {
+            let (change_id, op) = (id.to_owned(), Some(change_message::Op::Edit(largest_text())));
+            Frame::ChangeMessage(frames::ChangeMessage { tag, conversation, seq: 1, change_id, op })
+        }
+        Frame::ChangeMessage(_) => {
+            let (seq, unreadable) =
+                (LARGE_ITEMS as u64, vec![frames::SeqRange { first: 1, last: 2 }]);
+            Frame::Confirm(frames::Confirm { tag, conversation, seq, read: true, unreadable })
+        }
+        Frame::Confirm(_) => {
+            Frame::ConfirmChanges(frames::ConfirmChanges { tag, conversation, change: 1 })
+        }
+        Frame::ConfirmChanges(_) => {
+            let of = Some(read_history::Of::Conversation(conversation));
+            Frame::ReadHistory(frames::ReadHistory {
+                of,
+                limit: 100,
+                around: 3,
+                ..Default::default()
+            })
+        }
+        Frame::ReadHistory(_) => {
+            Frame::Typing(frames::Typing { conversation, on: true, ..Default::default() })
+        }
+        Frame::Typing(_) => Frame::WatchPresence(frames::WatchPresence {
+            tag,
+            users: inputs.members[..500].to_vec(),
+        }),
+        Frame::WatchPresence(_) => Frame::SetBackground(frames::SetBackground { background: true }),
+        Frame::SetBackground(_) => Frame::Ping(Ping { tag }),
+        Frame::Ping(_) => return None,
+    })
+}
+
+/// WebTransport runs the code of QUIC once its session is open.
+async fn client_frames(inputs: &Inputs<'_>) {
+    for kind in [TransportKind::Quic, TransportKind::WebSocket] {
+        let mut connection = inputs.target.connect(kind, &inputs.token).await;
+        let mut frame = client_frame::Frame::Hello(Hello::default());
+        while let Some(next) = next_frame(inputs, &frame, kind.name()) {
+            let before = inputs.charged(User);
+            connection.exchange([next.clone()]).await;
+            crate::synod::eventually("the frame is charged", || inputs.charged(User) > before);
+            frame = next;
+        }
+    }
+}
+
+async fn backend_routes(inputs: &mut Inputs<'_>) {
+    let (url, password) = (json!({ "url": "http://127.0.0.1:9/" }), longest_password());
+    inputs.send(ApiKey, "PUT /v1/admin/hooks/before-send", url.clone()).await;
+    let routes = [
+        "GET /v1/admin/hooks/before-send",
+        "DELETE /v1/admin/hooks/before-send",
+        "GET /v1/admin/events?limit=10000&cursor={cursor}",
+        "GET /v1/admin/users?limit=1000",
+        "GET /v1/admin/reports?limit=100",
+        "DELETE /v1/admin/messages/{id}",
+    ];
+    inputs.call_each(ApiKey, &routes).await;
+    inputs.set("id", "1");
+    inputs.send_bytes(ApiKey, "DELETE /v1/admin/reports/{id}", b"").await;
+    let webhook = inputs.send(ApiKey, "POST /v1/admin/webhooks", url).await;
+    inputs.set("id", webhook["id"].clone());
+    inputs.call_each(ApiKey, &["GET /v1/admin/webhooks", "DELETE /v1/admin/webhooks/{id}"]).await;
+
+    let profile =
+        json!({ "displayName": longest_name(), "custom": largest_custom(), "password": password });
+    inputs.send(ApiKey, "PUT /v1/admin/users/{user}", profile).await;
+    inputs
+        .send(ApiKey, "PUT /v1/admin/users/{user}/password", json!({ "password": password }))
+        .await;
+    let session = inputs.send(ApiKey, "POST /v1/admin/users/{user}/sessions", json!({})).await;
+    let mallory = std::mem::replace(&mut inputs.token, text(&session["accessToken"]));
+    inputs.send_bytes(User, "DELETE /v1/sessions/current", b"").await;
+    inputs.token = mallory;
+    let routes = [
+        "GET /v1/admin/users/{user}",
+        "GET /v1/admin/users/{user}/export",
+        "DELETE /v1/admin/users/{user}/sessions",
+        "PUT /v1/admin/users/{user}/suspension",
+        "DELETE /v1/admin/users/{user}/suspension",
+        "DELETE /v1/admin/users/{user}?messages=erase",
+    ];
+    inputs.call_each(ApiKey, &routes).await;
+    inputs.send_bytes(User, "DELETE /v1/groups/{group}", b"").await;
+    inputs.send(User, "DELETE /v1/users/me?messages=erase", json!({ "password": password })).await;
+}
+
+/// What these routes start in the cluster is the operator's decision, so a dry run is enough.
+async fn operator_routes(inputs: &mut Inputs<'_>) {
+    for (parameter, value) in [("node", "1"), ("group", "1"), ("name", "eve"), ("letter", "none")] {
+        inputs.set(parameter, value);
+    }
+    inputs.set("id", format!("{}-1", inputs.parameters["conversation"]));
+    let claim = inputs.send(Operator, "POST /v1/cluster/claims", json!({})).await;
+    let claim = json!({ "secret": claim["secret"], "name": "eve", "token": "e".repeat(64) });
+    inputs.send(Anonymous, "POST /v1/cluster/claim", claim).await;
+    inputs.send_refused(Anonymous, "POST /v1/cluster/join", json!({ "secret": "guessed" })).await;
+    inputs.send(Operator, "POST /v1/cluster/api-keys", json!({ "name": "eve" })).await;
+    for path in [
+        "",
+        "/status",
+        "/ready",
+        "/health",
+        "/metrics",
+        "/nodes",
+        "/nodes/{node}",
+        "/nodes/{node}/backups",
+        "/shards",
+        "/shards/{group}",
+        "/shards/{group}/explanation",
+        "/plan",
+        "/upgrade",
+        "/settings",
+        "/audit?limit=1000",
+        "/certificates",
+        "/trace/{id}",
+        "/dead-letters",
+        "/backups",
+        "/api-keys",
+        "/admission-secrets",
+    ] {
+        inputs.send_bytes(Operator, &format!("GET /v1/cluster{path}"), b"").await;
+    }
+    let unused = inputs.send(Operator, "POST /v1/cluster/claims", json!({})).await;
+    inputs.set("id", unused["id"].clone());
+    for route in [
+        "DELETE /v1/cluster/admission-secrets/{id}",
+        "DELETE /v1/cluster/api-keys/{name}",
+        "DELETE /v1/cluster/operators/{name}",
+        "POST /v1/cluster/join-tokens",
+        "POST /v1/cluster/nodes/{node}/state",
+        "POST /v1/cluster/nodes/{node}/reserve",
+        "PATCH /v1/cluster/shards/{group}",
+        "POST /v1/cluster/shards/{group}/split",
+        "POST /v1/cluster/plan",
+        "POST /v1/cluster/upgrade",
+        "POST /v1/cluster/authority",
+        "POST /v1/cluster/token-keys",
+        "POST /v1/cluster/certificates",
+        "POST /v1/cluster/backups",
+    ] {
+        inputs
+            .send(Operator, route, json!({ "dryRun": true, "state": "active", "frozen": true }))
+            .await;
+    }
+    for route in
+        ["DELETE /v1/cluster/dead-letters/{letter}", "POST /v1/cluster/dead-letters/{letter}/retry"]
+    {
+        inputs.send_refused(Operator, route, json!({})).await;
+    }
+}

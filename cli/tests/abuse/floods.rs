@@ -1,0 +1,292 @@
+//! Floods from one account or address, beside a bystander who must get no error.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chat::ConversationId;
+use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use h2::client::ResponseFuture;
+use proto::frames::{MessageBody, Send, Typing, send};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::load::user;
+
+/// The pause between two rounds of the bystander.
+const ROUND_INTERVAL: Duration = Duration::from_millis(100);
+/// The concurrent requests that a node allows on one HTTP/2 connection.
+const STREAMS_PER_CONNECTION: usize = 32;
+
+/// A user who does ordinary things.
+struct Bystander<'a> {
+    target: &'a Target<'a>,
+    token: String,
+    rounds: usize,
+}
+
+impl<'a> Bystander<'a> {
+    async fn new(target: &'a Target<'a>) -> Self {
+        target.user("bob").await;
+        Self { target, token: target.user("alice").await, rounds: 0 }
+    }
+
+    /// Sends a large message and reads it back.
+    async fn chat(&mut self) {
+        self.rounds += 1;
+        let (id, text) = (self.rounds.to_string(), "x".repeat(40 << 10));
+        let message = json!({ "receiverId": "bob", "messageId": id, "messageText": text });
+        for (request, body) in
+            [("POST /v1/messages", message.to_string()), ("GET /v1/conversations", String::new())]
+        {
+            let response = self.target.request(request, &self.token, body.as_bytes()).await;
+            assert!(response.status < 300, "{request}: {}", response.body);
+        }
+    }
+
+    /// Chats during `attack`, and once more while its result is still held.
+    async fn beside<T>(&mut self, attack: impl Future<Output = T>) -> T {
+        let chatting = async {
+            loop {
+                self.chat().await;
+                sleep(ROUND_INTERVAL).await;
+            }
+        };
+        let result = tokio::select! {
+            result = attack => result,
+            never = chatting => never,
+        };
+        self.chat().await;
+        result
+    }
+}
+
+fn throttled(target: &Target<'_>, reason: &str) -> f64 {
+    target.metric(&format!("synod_throttled_total{{reason=\"{reason}\"}}"))
+}
+
+#[test]
+fn account_that_floods_is_slowed_and_others_are_served() {
+    with_target(async |target| {
+        let (mut bystander, mallory) = (Bystander::new(target).await, target.user("mallory").await);
+        let victim = target.user("victim").await;
+        large_pages_are_cut_and_paced(&mut bystander, &mallory, &victim).await;
+        for kind in [TransportKind::Quic, TransportKind::WebSocket] {
+            bystander.beside(typing_is_limited(target, kind)).await;
+        }
+        bystander.beside(refused_commands_are_limited(target, &mallory)).await;
+        bystander.beside(connections_are_capped(target, &victim)).await;
+    });
+}
+
+async fn large_pages_are_cut_and_paced(bystander: &mut Bystander<'_>, mallory: &str, victim: &str) {
+    // More than a scan reads, so that the unread count must come from the counters.
+    const MESSAGES: usize = 70;
+    let target = bystander.target;
+    let sender = crate::api::as_user(&target.key, "mallory");
+    for id in 0..MESSAGES {
+        let message = json!({ "receiverId": "victim", "messageId": id.to_string(), "messageText": largest_text() });
+        target.prepare("POST /v1/messages", &sender, message).await;
+    }
+    let list = target.prepare("GET /v1/conversations", victim, json!({})).await;
+    assert_eq!(list["conversations"][0]["unread"], MESSAGES);
+    let before = throttled(target, "cpu");
+    let fetch = |_| target.request("GET /messages/victim?limit=100", mallory, b"");
+    for page in bystander.beside(join_all((0..32).map(fetch))).await {
+        assert!(page.body.len() < 1 << 20);
+        assert!(page.status == 429 || page.json()["next_after_id"].is_string(), "{}", page.head);
+    }
+    assert!(throttled(target, "cpu") > before);
+}
+
+async fn typing_is_limited(target: &Target<'_>, kind: TransportKind) {
+    let [typist, reader] = ["typist", "reader"].map(|role| format!("{role}-{}", kind.name()));
+    let tokens = [target.user(&typist).await, target.user(&reader).await];
+    let first = json!({ "receiverId": reader, "messageId": "first", "messageText": "x" });
+    target.prepare("POST /v1/messages", &tokens[0], first).await;
+    let mut receiver = target.connect(TransportKind::Quic, &tokens[1]).await;
+    let mut attacker = target.connect(kind, &tokens[0]).await;
+    let conversation = ConversationId::direct(&user(&typist), &user(&reader));
+    let typing = |number: usize| {
+        let (conversation, on) =
+            (Bytes::copy_from_slice(conversation.as_bytes()), number.is_multiple_of(2));
+        client_frame::Frame::Typing(Typing { conversation, on, ..Typing::default() })
+    };
+    let (started_at, mut shown) = (Instant::now(), 0);
+    // The receiver shows no indicators until it has loaded the conversation.
+    while shown == 0 {
+        assert!(started_at.elapsed() < TEST_TIMEOUT, "some indicators arrive");
+        attacker.exchange((0..4000).map(typing)).await;
+        let frames = receiver.exchange([]).await;
+        shown =
+            frames.iter().filter(|frame| matches!(frame, server_frame::Frame::Typing(_))).count();
+    }
+    let allowed = 50 + 10 * (started_at.elapsed().as_secs() + 1);
+    assert!(
+        shown as u64 <= allowed,
+        "{shown} indicators, of which `limits.typing` allows {allowed}"
+    );
+}
+
+/// Each message has a legal size, and only the shard can tell that its order number leaves a gap.
+async fn refused_commands_are_limited(target: &Target<'_>, mallory: &str) {
+    let mut attacker = target.connect(TransportKind::Quic, mallory).await;
+    let send = client_frame::Frame::Send(Send {
+        to: Some(send::To::Receiver("victim".to_owned())),
+        order: 1000,
+        message_id: "gap".to_owned(),
+        body: Some(MessageBody { text: largest_text(), ..MessageBody::default() }),
+        ..Send::default()
+    });
+    for _ in 0..25 {
+        attacker.exchange(vec![send.clone(); 16]).await;
+        if throttled(target, "log_bytes") > 0.0 {
+            return;
+        }
+    }
+    panic!("400 refused messages were proposed without a pause");
+}
+
+async fn connections_are_capped(target: &Target<'_>, token: &str) {
+    let mut open = Vec::new();
+    loop {
+        let mut client = connect_http_2(target.rest.node).await;
+        let request = http::Request::get("http://localhost/v1/blocks");
+        let request = request.header("authorization", format!("Bearer {token}")).body(());
+        let (response, _) = client.send_request(request.expect("valid"), true).expect("open");
+        if response.await.expect("a response").status() == 429 {
+            return assert_eq!(open.len(), 128);
+        }
+        open.push(client);
+        assert!(open.len() <= 128);
+    }
+}
+
+async fn connect_http_2(node: SocketAddr) -> h2::client::SendRequest<Bytes> {
+    let stream = TcpStream::connect(node).await.expect("the node listens");
+    stream.set_nodelay(true).expect("a TCP socket");
+    let (client, connection) = h2::client::handshake(stream).await.expect("HTTP/2");
+    tokio::spawn(connection);
+    client
+}
+
+/// Requests without a credential that declare a large body, and send only `sent` of it.
+struct UnfinishedPosts {
+    responses: FuturesUnordered<ResponseFuture>,
+    _bodies: Vec<h2::SendStream<Bytes>>,
+}
+
+impl UnfinishedPosts {
+    async fn start(node: SocketAddr, path: &str, connections: usize, sent: usize) -> Self {
+        let (responses, mut bodies) = (FuturesUnordered::new(), Vec::new());
+        let data = Bytes::from(vec![b' '; sent]);
+        for _ in 0..connections {
+            let mut client = connect_http_2(node).await;
+            for _ in 0..STREAMS_PER_CONNECTION {
+                let request = http::Request::post(format!("http://localhost{path}"));
+                let request = request.header("content-length", 400_000).body(()).expect("valid");
+                client = client.ready().await.expect("open");
+                let (response, mut body) = client.send_request(request, false).expect("open");
+                if sent > 0 {
+                    // The node may have refused the request already.
+                    let _ = body.send_data(data.clone(), false);
+                }
+                responses.push(response);
+                bodies.push(body);
+            }
+        }
+        Self { responses, _bodies: bodies }
+    }
+
+    async fn wait_for_status(mut self, status: u16) -> Self {
+        while let Some(response) =
+            timeout(TEST_TIMEOUT, self.responses.next()).await.expect("answered")
+        {
+            if response.is_ok_and(|response| response.status() == status) {
+                return self;
+            }
+        }
+        panic!("no request got {status}");
+    }
+}
+
+#[test]
+fn unfinished_bodies_without_a_credential_leave_memory_for_users() {
+    with_target(async |target| {
+        let mut bystander = Bystander::new(target).await;
+        let (client, operations) = (target.rest.node, target.cluster.nodes[0].operations);
+        let resident_mib = || target.metric("process_resident_memory_bytes") / f64::from(1 << 20);
+        let before = resident_mib();
+        assert!(before > 0.0);
+        for (node, path, connections, sent, status) in [
+            (client, "/v1/sessions", 1, 17 << 10, 413),
+            (operations, "/claim", 1, 17 << 10, 413),
+            // These two time out.
+            (client, "/v1/sessions", 20, 0, 400),
+            (operations, "/claim", 1, 100, 400),
+            (client, "/v1/sessions", 100, 16_000, 503),
+        ] {
+            let posts = UnfinishedPosts::start(node, path, connections, sent).await;
+            let _posts = bystander.beside(posts.wait_for_status(status)).await;
+            assert!(resident_mib() < before + 256.0, "{path}: {before} to {} MiB", resident_mib());
+        }
+    });
+}
+
+/// Answers one call of the hook. A call for `mallory` is counted, and waits for `release`.
+async fn answer_hook(mut stream: TcpStream, waiting: Arc<AtomicUsize>, release: CancellationToken) {
+    let mut call = Vec::new();
+    while !call.ends_with(b"}") && stream.read_buf(&mut call).await.is_ok_and(|count| count > 0) {}
+    if String::from_utf8_lossy(&call).contains("mallory") {
+        waiting.fetch_add(1, Ordering::Relaxed);
+        release.cancelled().await;
+    }
+    let response =
+        "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 14\r\n\r\n{\"allow\":true}";
+    let _ = stream.write_all(response.as_bytes()).await;
+}
+
+#[test]
+fn account_gets_a_share_of_the_calls_to_a_slow_hook() {
+    const SHARE: usize = 64;
+    const HOOK_TIMEOUT_S: u64 = 5;
+    with_target(async |target| {
+        let (mut bystander, mallory) = (Bystander::new(target).await, target.user("mallory").await);
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = format!("http://{}/", listener.local_addr().expect("bound"));
+        let (waiting, release) = (Arc::new(AtomicUsize::new(0)), CancellationToken::new());
+        let (counter, released) = (Arc::clone(&waiting), release.clone());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(answer_hook(stream, Arc::clone(&counter), released.clone()));
+            }
+        });
+        let hook = json!({ "url": url, "timeoutMs": HOOK_TIMEOUT_S * 1000 });
+        target.prepare("PUT /v1/admin/hooks/before-send", &target.key, hook).await;
+        let (started_at, mut responses) = (Instant::now(), FuturesUnordered::new());
+        for connection in 0..9 {
+            let mut client = connect_http_2(target.rest.node).await;
+            for stream in 0..STREAMS_PER_CONNECTION {
+                let request = http::Request::post("http://localhost/v1/messages");
+                let request = request.header("authorization", format!("Bearer {mallory}")).body(());
+                client = client.ready().await.expect("open");
+                let (response, mut body) =
+                    client.send_request(request.expect("valid"), false).expect("open");
+                let id = format!("{connection}-{stream}");
+                let message = json!({ "receiverId": "bob", "messageId": id, "messageText": "x" });
+                body.send_data(message.to_string().into(), true).expect("open");
+                responses.push(response);
+            }
+        }
+        bystander.beside(responses.next()).await;
+        // Each call that times out makes room for another.
+        let calls = waiting.load(Ordering::Relaxed);
+        let allowed = SHARE * (1 + started_at.elapsed().as_secs() / HOOK_TIMEOUT_S) as usize;
+        assert!((1..=allowed).contains(&calls), "{calls} calls, of which {allowed} are allowed");
+        release.cancel();
+    });
+}

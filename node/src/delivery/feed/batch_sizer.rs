@@ -1,0 +1,152 @@
+//! Decides how much a webhook sends after a request has failed.
+//!
+//! Few endpoints say that a request was too large. Others time out, close the connection, or answer
+//! 400, 403 or 500, as they also do in an outage. A smaller batch loses nothing, so it is tried soon.
+//! Omitting an event's content does, so without a 413 it takes repeated failures.
+
+use transport::outgoing::{Error, Response};
+
+/// Most bytes of events in a batch. A longer event is a batch of its own.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+/// Accepted requests in a row after which the limit starts to double again.
+const SUCCESSES_TO_GROW: u32 = 8;
+/// Failures in a row after which size is taken to be their cause.
+const FAILURES_TO_SHRINK: u32 = 3;
+/// No common server or firewall has a limit below this size.
+const SMALL_EVENT_BYTES: usize = 8000;
+/// Failures of a small event after which its content is taken to be their cause, such as a NUL
+/// character that the endpoint's database refuses. They take about a minute.
+const SMALL_EVENT_FAILURES: u32 = 8;
+
+/// What a failed request says about its size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum FailureKind {
+    /// Status 413.
+    TooLarge,
+    /// A timeout, also at a proxy, or a closed connection.
+    NoResponse,
+    /// Another status that the body may have caused.
+    Refused,
+    /// The body was not the cause.
+    Unrelated,
+}
+
+impl FailureKind {
+    pub(super) fn of(result: &Result<Response, Error>) -> Self {
+        match result.as_ref().map(|response| response.status) {
+            Ok(413) => Self::TooLarge,
+            Ok(408 | 504) | Err(Error::Interrupted(_)) => Self::NoResponse,
+            Ok(..=399 | 401 | 404 | 405 | 410 | 429) | Err(_) => Self::Unrelated,
+            Ok(_) => Self::Refused,
+        }
+    }
+}
+
+/// What to send after a failure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Retry {
+    /// The same batch.
+    Unchanged,
+    /// The part of the batch that fits the new limit.
+    Smaller,
+    /// The batch's only event without its content, and if that fails too, the whole event again.
+    WithoutContent,
+}
+
+/// The size limit of one webhook's batches. It counts bytes, because a limit on events would let a
+/// few large ones shrink every later batch.
+pub(super) struct BatchSizer {
+    bytes_max: usize,
+    successes: u32,
+    /// Failures that the body may have caused since the last success, of batches of several events.
+    batch_failures: u32,
+    /// The same for batches of one event.
+    event_failures: u32,
+}
+
+impl BatchSizer {
+    pub(super) fn new() -> Self {
+        Self { bytes_max: BATCH_BYTES_MAX, successes: 0, batch_failures: 0, event_failures: 0 }
+    }
+
+    pub(super) fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    pub(super) fn record_success(&mut self) {
+        (self.batch_failures, self.event_failures) = (0, 0);
+        self.successes = self.successes.saturating_add(1);
+        if self.successes >= SUCCESSES_TO_GROW {
+            self.bytes_max = (2 * self.bytes_max).min(BATCH_BYTES_MAX);
+        }
+    }
+
+    /// Records that a batch of `count` events and `bytes` has failed.
+    pub(super) fn record_failure(
+        &mut self,
+        kind: FailureKind,
+        count: usize,
+        bytes: usize,
+    ) -> Retry {
+        let failures_needed = match (kind, count) {
+            (FailureKind::Unrelated, _) => return Retry::Unchanged,
+            (FailureKind::TooLarge, _) | (FailureKind::NoResponse, 2..) => 1,
+            (_, 1) if bytes <= SMALL_EVENT_BYTES => SMALL_EVENT_FAILURES,
+            _ => FAILURES_TO_SHRINK,
+        };
+        let failures = if count == 1 { &mut self.event_failures } else { &mut self.batch_failures };
+        *failures = failures.saturating_add(1);
+        if *failures < failures_needed {
+            Retry::Unchanged
+        } else if count == 1 {
+            Retry::WithoutContent
+        } else {
+            (self.bytes_max, self.successes) = (bytes.div_ceil(2), 0);
+            Retry::Smaller
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::FailureKind::{NoResponse, Refused, TooLarge, Unrelated};
+    use super::*;
+
+    #[test]
+    fn batches_shrink_to_what_the_endpoint_takes_and_grow_again() {
+        for kind in [TooLarge, NoResponse, Refused] {
+            let (mut sizer, mut accepted) = (BatchSizer::new(), 0);
+            for _ in 0..200 {
+                let count = sizer.bytes_max() / 500;
+                if count <= 20 {
+                    sizer.record_success();
+                    accepted += count;
+                } else {
+                    assert_ne!(
+                        sizer.record_failure(kind, count, count * 500),
+                        Retry::WithoutContent
+                    );
+                }
+            }
+            assert!(accepted > 2000, "{kind:?}: {accepted}");
+            (0..20).for_each(|_| sizer.record_success());
+            assert_eq!(sizer.bytes_max(), BATCH_BYTES_MAX);
+        }
+    }
+
+    #[test]
+    fn content_is_omitted_sooner_the_likelier_it_is_the_cause() {
+        for (kind, bytes, expected) in [
+            (TooLarge, 104_000, Some(1)),
+            (NoResponse, 104_000, Some(3)),
+            (Refused, 104_000, Some(3)),
+            (Refused, 500, Some(8)),
+            (Unrelated, 104_000, None),
+        ] {
+            let mut sizer = BatchSizer::new();
+            let failures =
+                (1..100).find(|_| sizer.record_failure(kind, 1, bytes) == Retry::WithoutContent);
+            assert_eq!((failures, sizer.bytes_max()), (expected, BATCH_BYTES_MAX), "{kind:?}");
+        }
+    }
+}

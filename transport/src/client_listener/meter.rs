@@ -1,0 +1,68 @@
+//! Lets the listener's owner charge for the work of an HTTP connection itself: TLS, HTTP/2 frames,
+//! drained bodies, and requests that no handler sees.
+
+use std::{
+    any::Any,
+    fmt::Debug,
+    net::IpAddr,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// Creates the meters of new HTTP connections. A connection on which a trusted proxy may carry many
+/// clients gets none.
+pub trait ConnectionMeters: Debug + Send + Sync {
+    /// Returns the meter for a connection from `address`.
+    fn open(&self, address: IpAddr) -> Arc<dyn ConnectionMeter>;
+}
+
+/// Measures one HTTP connection. Each of its requests has it as an `Arc<dyn ConnectionMeter>`
+/// extension.
+pub trait ConnectionMeter: Any + Debug + Send + Sync {
+    /// Runs `poll`, one step of the connection's task, exactly once.
+    fn measure(&self, poll: &mut dyn FnMut());
+
+    /// Returns when to ask again if nothing may be read from the connection now.
+    fn paused_until(&self) -> Option<Instant>;
+}
+
+/// Polls `future` under `meter`, if there is one.
+pub(super) fn poll_metered<F: Future>(
+    meter: Option<&dyn ConnectionMeter>,
+    mut future: Pin<&mut F>,
+    cx: &mut Context<'_>,
+) -> Poll<F::Output> {
+    let Some(meter) = meter else { return future.poll(cx) };
+    let mut result = Poll::Pending;
+    meter.measure(&mut || result = future.as_mut().poll(cx));
+    result
+}
+
+/// Holds a connection's reads back while its meter says so.
+#[derive(Debug)]
+pub(super) struct ReadPacer {
+    meter: Option<Arc<dyn ConnectionMeter>>,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl ReadPacer {
+    pub(super) fn new(meter: Option<Arc<dyn ConnectionMeter>>) -> Self {
+        Self { meter, pause: None }
+    }
+
+    pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        loop {
+            if let Some(pause) = &mut self.pause {
+                ready!(pause.as_mut().poll(cx));
+            }
+            let until = self.meter.as_ref().and_then(|meter| meter.paused_until());
+            self.pause = until.map(|until| Box::pin(sleep_until(until)));
+            if self.pause.is_none() {
+                return Poll::Ready(());
+            }
+        }
+    }
+}
