@@ -135,6 +135,7 @@ pub struct HookFile {
     /// The file name; empty if it has none.
     pub name: String,
     /// The media type.
+    #[serde(rename = "type")]
     pub media_type: String,
     /// The size in bytes.
     pub size: u64,

@@ -53,6 +53,7 @@ pub struct Settings {
     /// Who may set a conversation's retention period.
     pub set_retention: Policy,
     /// Who may turn on end-to-end encryption in a conversation.
+    #[serde(skip_serializing_if = "is_anyone")]
     pub start_encryption: Policy,
     /// The age at which every message is erased; zero for never.
     pub message_retention: Duration,
@@ -89,6 +90,10 @@ fn is_default_audit_retention(retention: &Duration) -> bool {
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
 fn is_default_shard_split_bytes(bytes: &u64) -> bool {
     *bytes == Settings::default().shard_split_bytes
+}
+
+fn is_anyone(policy: &Policy) -> bool {
+    *policy == Policy::Anyone
 }
 
 impl Default for Settings {

@@ -17,7 +17,7 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::problem::{Problem, ProblemCode};
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// Evicted connections that may still hold their descriptor before the listener stops accepting.
@@ -26,6 +26,9 @@ const CLOSING_MAX: usize = 16;
 const PROTECTED_PER_ACCOUNT_MAX: usize = 32;
 /// Connections of one account in all. Each has buffers outside the memory budget.
 const PER_ACCOUNT_MAX: usize = 128;
+/// At that cap, a surplus connection that has shown no credential for this long gives way to a new
+/// one. Otherwise dead connections, or those of a revoked session, would lock the account out.
+const SURPLUS_STALE_AFTER: Duration = Duration::from_secs(60);
 /// New connections evict surplus ones until the unauthenticated exceed the cap divided by this.
 /// Otherwise new clients would evict each other while one account holds the rest.
 const UNAUTHENTICATED_FRACTION: usize = 8;
@@ -51,7 +54,8 @@ struct Table {
     records: BTreeMap<u64, Record>,
     per_address: BTreeMap<IpAddr, usize>,
     protected_per_account: BTreeMap<String, usize>,
-    surplus_per_account: BTreeMap<String, usize>,
+    /// Ordered by when they last authenticated. Those of proxies are not included.
+    surplus_per_account: BTreeMap<String, BTreeSet<(Instant, u64)>>,
     unauthenticated: EvictionQueue,
     surplus: EvictionQueue,
     /// Evicted connections whose tasks have not ended yet.
@@ -70,7 +74,7 @@ struct Record {
 #[derive(Debug)]
 enum Status {
     Unauthenticated,
-    Surplus { account: String },
+    Surplus { account: String, authenticated_at: Instant },
     Protected { account: String },
 }
 
@@ -131,9 +135,14 @@ impl Table {
             Status::Unauthenticated => {
                 self.unauthenticated.set_membership(record.address, id, true)
             }
-            Status::Surplus { account } => {
+            Status::Surplus { account, authenticated_at } => {
                 self.surplus.set_membership(record.address, id, true);
-                *self.surplus_per_account.entry(account.clone()).or_default() += 1;
+                if !record.is_shared {
+                    self.surplus_per_account
+                        .entry(account.clone())
+                        .or_default()
+                        .insert((*authenticated_at, id));
+                }
             }
             Status::Protected { account } => {
                 *self.protected_per_account.entry(account.clone()).or_default() += 1;
@@ -149,9 +158,14 @@ impl Table {
             Status::Unauthenticated => {
                 self.unauthenticated.set_membership(record.address, id, false)
             }
-            Status::Surplus { account } => {
+            Status::Surplus { account, authenticated_at } => {
                 self.surplus.set_membership(record.address, id, false);
-                decrement(&mut self.surplus_per_account, account);
+                if let Some(ids) = self.surplus_per_account.get_mut(account)
+                    && ids.remove(&(*authenticated_at, id))
+                    && ids.is_empty()
+                {
+                    self.surplus_per_account.remove(account);
+                }
             }
             Status::Protected { account } => decrement(&mut self.protected_per_account, account),
         }
@@ -185,6 +199,18 @@ impl Shared {
             true => unauthenticated,
             false => surplus.or(unauthenticated),
         };
+        self.evict(table, victim)
+    }
+
+    /// Ensures capacity for one more surplus connection of `account`. Returns false if there is none.
+    fn evict_if_account_is_full(&self, table: &mut Table, account: &str) -> bool {
+        let Some(ids) = table.surplus_per_account.get(account) else { return true };
+        let stale =
+            ids.first().filter(|(at, _)| at.elapsed() >= SURPLUS_STALE_AFTER).map(|(_, id)| *id);
+        PROTECTED_PER_ACCOUNT_MAX + ids.len() < PER_ACCOUNT_MAX || self.evict(table, stale)
+    }
+
+    fn evict(&self, table: &mut Table, victim: Option<u64>) -> bool {
         let Some(victim) = victim.and_then(|id| table.remove(id)) else { return false };
         table.closing += 1;
         victim.outcome.decide(true);
@@ -298,17 +324,15 @@ impl ConnectionPermit {
         }
         let mut table = shared.table.lock();
         let Some(mut record) = table.remove(*id) else { return true };
-        let count = |counts: &BTreeMap<String, usize>| counts.get(account).copied().unwrap_or(0);
         let mut is_admitted = true;
         if matches!(record.status, Status::Protected { .. }) {
             // Another request of the connection came first.
-        } else if count(&table.protected_per_account) < protected_max {
+        } else if table.protected_per_account.get(account).is_none_or(|n| *n < protected_max) {
             record.status = Status::Protected { account: account.to_owned() };
             outcome.decide(false);
-        } else if record.is_shared
-            || protected_max + count(&table.surplus_per_account) < PER_ACCOUNT_MAX
-        {
-            record.status = Status::Surplus { account: account.to_owned() };
+        } else if record.is_shared || shared.evict_if_account_is_full(&mut table, account) {
+            record.status =
+                Status::Surplus { account: account.to_owned(), authenticated_at: Instant::now() };
         } else {
             is_admitted = false;
         }
@@ -436,8 +460,8 @@ mod tests {
         assert_eq!(evicted, cap / UNAUTHENTICATED_FRACTION + 1, "then the flood evicts itself");
     }
 
-    #[test]
-    fn connections_of_an_account_are_capped_except_those_of_a_proxy() {
+    #[tokio::test(start_paused = true)]
+    async fn connections_of_an_account_are_capped_except_those_of_a_proxy() {
         let admission = Admission::new(1000, 1000, || {});
         let mut permits: Vec<_> =
             (0..PER_ACCOUNT_MAX).map(|_| sign_in(&admission, "10.0.0.1")).collect();
@@ -448,6 +472,9 @@ mod tests {
         assert!(extra.authenticate("alice").is_ok());
         let proxy = admission.admit_proxy(address("10.0.0.3")).expect("capacity is available");
         assert!(proxy.authenticate("alice").is_ok());
+        tokio::time::advance(SURPLUS_STALE_AFTER).await;
+        let _newcomer = sign_in(&admission, "10.0.0.4");
+        assert_eq!(permits.iter().filter(|permit| is_evicted(permit)).count(), 1);
     }
 
     #[test]

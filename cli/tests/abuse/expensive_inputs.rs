@@ -58,7 +58,7 @@ impl Inputs<'_> {
             User => "user",
             ApiKey | Operator => "backend",
         };
-        self.target.metric(&format!("synod_caller_cpu_microseconds_total{{caller=\"{label}\"}}"))
+        self.target.metric(&format!("synod_caller_cpu_seconds_total{{caller=\"{label}\"}}"))
     }
 
     /// Sends `body` to `route`, such as `GET /v1/groups/{group}/bans?limit=100`.
@@ -149,6 +149,7 @@ fn every_route_and_frame_is_charged_for_its_most_expensive_input() {
         Box::pin(message_routes(inputs)).await;
         Box::pin(file_routes(inputs)).await;
         Box::pin(client_frames(inputs)).await;
+        Box::pin(encryption_route(inputs)).await;
         Box::pin(backend_routes(inputs)).await;
         Box::pin(operator_routes(inputs)).await;
 
@@ -243,7 +244,6 @@ async fn group_routes(inputs: &mut Inputs<'_>) {
         "DELETE /v1/blocks/{user}",
         "PUT /v1/conversations/{conversation}/mute",
         "DELETE /v1/conversations/{conversation}/mute",
-        "GET /v1/conversations/{conversation}/encryption",
     ];
     inputs.call_each(User, &routes).await;
     inputs
@@ -395,6 +395,32 @@ async fn client_frames(inputs: &Inputs<'_>) {
             frame = next;
         }
     }
+}
+
+/// Encrypts a direct conversation with a handshake of nearly the largest size, and reads that back.
+async fn encryption_route(inputs: &mut Inputs<'_>) {
+    let id = ConversationId::direct(&crate::load::user("mallory"), &crate::load::user("member-2"));
+    let label = vec![0; chat::limits::HANDSHAKE_BYTES_MAX / 2 - 1024];
+    let chat::Handshake { welcome, group_info, .. } =
+        crate::mls_framing::handshake(id, 0, 0, &label);
+    let handshake = frames::Handshake {
+        welcome: welcome.into(),
+        group_info: group_info.into(),
+        ..Default::default()
+    };
+    let content = Some(frames::sealed::Content::Handshake(handshake));
+    let sealed = Some(frames::Sealed { content, ..Default::default() });
+    let mut send = Some(client_frame::Frame::Send(frames::Send {
+        to: Some(send::To::Receiver("member-2".to_owned())),
+        message_id: "handshake".to_owned(),
+        body: Some(frames::MessageBody { sealed, ..Default::default() }),
+        ..Default::default()
+    }));
+    let mut connection = inputs.target.connect(TransportKind::Quic, &inputs.token).await;
+    let is_answer = |frame: &server_frame::Frame| matches!(frame, server_frame::Frame::Sent(_));
+    while !connection.exchange(send.take()).await.iter().any(is_answer) {}
+    inputs.set("conversation", id.to_string());
+    inputs.send_bytes(User, "GET /v1/conversations/{conversation}/encryption", b"").await;
 }
 
 async fn backend_routes(inputs: &mut Inputs<'_>) {

@@ -88,7 +88,7 @@ pub(super) async fn download(
         return Err(Problem::from_code(ProblemCode::SessionEnded).into());
     }
     if let Some(throttle) = request.extensions().get::<Arc<RequestThrottle>>() {
-        throttle.charge_user(&identity)?;
+        throttle.charge_asset_link(&identity.user)?;
     }
     assets::serve(&state, &identity.user, asset, Consistency::Linearizable, request).await
 }

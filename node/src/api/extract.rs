@@ -3,6 +3,8 @@
 //! Bodies and query strings are deserialized into the types of `api_types`. An error names the
 //! invalid field.
 
+use std::error::Error as _;
+
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts as RequestParts;
@@ -52,12 +54,13 @@ pub(super) struct BodyError(pub(super) Problem);
 /// Streams `body`. A body that breaks off or stalls ends with an `invalid_request` problem, and one
 /// that exceeds a limit or outlasts its credential with the problem for that.
 pub(super) fn body_chunks(body: Body) -> BodyChunks {
-    let to_problem = |error: axum::Error| match error.into_inner().downcast::<BodyError>() {
-        Ok(refusal) => refusal.0,
-        Err(error) => {
-            let detail = format!("the request body is incomplete: {error}");
-            Problem::new(ProblemCode::InvalidRequest, detail)
+    let to_problem = |error: axum::Error| {
+        let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+        if let Some(BodyError(refusal)) = causes.find_map(|cause| cause.downcast_ref()) {
+            return refusal.clone();
         }
+        let detail = format!("the request body is incomplete: {error}");
+        Problem::new(ProblemCode::InvalidRequest, detail)
     };
     body.into_data_stream().map_err(to_problem).boxed()
 }

@@ -842,11 +842,11 @@ async fn rate_limit_rejects_before_queueing_on_background_runtime() {
     let mut blocker = std::pin::pin!(background.run(async move { released.recv() }));
     assert!(blocker.as_mut().now_or_never().is_none());
     let list = || send_json(&state, "GET", "/v1/conversations", Some(&token), Value::Null);
-    let mut first = std::pin::pin!(list());
-    assert!(first.as_mut().now_or_never().is_none(), "the first request is queued");
-    assert_problem(&list().await, 429, "rate_limited");
+    let (refused, queued) =
+        futures::future::select(Box::pin(list()), Box::pin(list())).await.factor_first();
+    assert_problem(&refused, 429, "rate_limited");
     release.send(()).expect("the blocking task is waiting");
-    assert_eq!(first.await.status, StatusCode::OK);
+    assert_eq!(queued.await.status, StatusCode::OK);
 }
 
 #[tokio::test]

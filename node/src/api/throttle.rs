@@ -1,4 +1,4 @@
-//! The middleware that every HTTP request passes: it finds out who pays, and admits the request if
+//! The middleware that every REST request passes: it finds out who pays, and admits the request if
 //! that payer is within its limits.
 //!
 //! A request with a valid credential is charged to its user, API key or operator, and any other to
@@ -36,8 +36,8 @@ use crate::runtime::stats::{self, EndpointMetrics};
 
 const POLICY_HEADER: &str = "ratelimit-policy";
 const RATE_LIMIT_HEADER: &str = "ratelimit";
-/// How long an error response is delayed beyond `limits.rejected`. A refusal costs the node as much
-/// as the rejection that it would replace, so only a delay slows a flood down.
+/// The delay of 4xx responses once an address exceeds `limits.rejected`. A 429 instead would cost the
+/// node as much, so only a delay slows a flood down.
 const REJECTION_DELAY: Duration = Duration::from_secs(1);
 /// How long a request waits for its payer's debts before it is refused.
 const DEBT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -47,11 +47,12 @@ const DEBT_TIMEOUT: Duration = Duration::from_secs(4);
 pub(crate) struct RequestThrottle {
     state: Arc<ApiState>,
     class: RequestClass,
-    /// Whether `limits.log_bytes` applies. It never keeps a user from reading or deleting.
+    /// Whether `limits.log_bytes` applies. It does not to `GET` and `DELETE`.
     adds_data: bool,
     address: Option<IpAddr>,
     connection: Option<ConnectionPermit>,
     meter: Option<Arc<dyn ConnectionMeter>>,
+    lease: Mutex<Option<cost::ConnectionLease>>,
     memory: ClientMemory,
     decisions: Mutex<Vec<RateLimitDecision>>,
     /// An account was charged, and was within its limits on connections and requests.
@@ -73,6 +74,7 @@ pub(crate) async fn limit_request(
         address: ClientIp::from_extensions(extensions).0,
         connection: extensions.get().cloned(),
         meter: extensions.get().cloned(),
+        lease: Mutex::default(),
         memory: extensions.get().cloned().unwrap_or_default(),
         decisions: Mutex::default(),
         is_account_admitted: AtomicBool::new(false),
@@ -110,12 +112,12 @@ impl RequestThrottle {
         Ok(response.map(body::charge_response))
     }
 
-    /// Charges the rest of the request to the user and device of `identity`.
+    /// Charges the rest of the request to the asset links of `user`.
     ///
     /// # Errors
     /// `rate_limited` or `overloaded` if they are above a limit.
-    pub(crate) fn charge_user(&self, identity: &Identity) -> Result<(), Problem> {
-        self.admit(&Payer::User(identity.user.clone()), Some(identity))
+    pub(crate) fn charge_asset_link(&self, user: &chat::UserId) -> Result<(), Problem> {
+        self.admit(&Payer::AssetLinks(user.clone()), None)
     }
 
     /// Charges the request, its memory and its connection to `payer`.
@@ -123,17 +125,16 @@ impl RequestThrottle {
         let (limits, now) = (&self.state.limits, Instant::now());
         cost::set_budget(limits.budgets.of(payer));
         match payer {
-            Payer::User(user) => {
-                self.connection.iter().try_for_each(|it| it.authenticate(user.as_str()))?;
-                self.memory.charge_to_account(user.as_str());
-            }
+            Payer::User(user) => self.authenticate(user.as_str())?,
+            // No user id contains a space.
+            Payer::AssetLinks(user) => self.authenticate(&format!("links {user}"))?,
             Payer::ApiKey(name) => self.authenticate_backend(&format!("key {name}")),
             Payer::Operator(name) => self.authenticate_backend(&format!("operator {name}")),
             Payer::Address(_) => {}
         }
         let is_account = !matches!(payer, Payer::Address(_));
         if let Some(meter) = self.meter.as_deref().filter(|_| is_account) {
-            cost::pay_for_connection(meter);
+            *self.lease.lock() = cost::pay_for_connection(meter);
         }
         if !self.memory.is_within_budget() {
             return Err(memory_exhausted());
@@ -141,7 +142,7 @@ impl RequestThrottle {
         let hashes_password = matches!(self.class, RequestClass::SignIn | RequestClass::Register);
         let decisions = match (payer, identity) {
             (Payer::ApiKey(name), _) => [Some(limits.charge_api_key(now, name.clone())), None],
-            (Payer::Operator(_), _) => [None, None],
+            (Payer::Operator(_) | Payer::AssetLinks(_), _) => [None, None],
             (_, Some(identity)) if !hashes_password => {
                 limits.charge_caller(now, self.class, identity)
             }
@@ -155,7 +156,12 @@ impl RequestThrottle {
         Ok(())
     }
 
-    /// `account` contains a space, which no user id does.
+    fn authenticate(&self, account: &str) -> Result<(), Problem> {
+        self.connection.iter().try_for_each(|connection| connection.authenticate(account))?;
+        self.memory.charge_to_account(account);
+        Ok(())
+    }
+
     fn authenticate_backend(&self, account: &str) {
         self.connection.iter().for_each(|connection| connection.authenticate_backend(account));
         self.memory.charge_to_backend(account);
@@ -165,7 +171,7 @@ impl RequestThrottle {
     ///
     /// # Errors
     /// `rate_limited`, with the name of the limit, if that takes longer than [`DEBT_TIMEOUT`].
-    async fn wait_for_budget(&self) -> Result<bool, Problem> {
+    async fn wait_until_debt_paid(&self) -> Result<bool, Problem> {
         let Some(budget) = cost::current_budget() else { return Ok(false) };
         let log_available_at = || budget.log_available_at().filter(|_| self.adds_data);
         if log_available_at().or(budget.cpu_available_at()).is_none() {
@@ -182,7 +188,7 @@ impl RequestThrottle {
         }
         let limits = self.state.limits.budgets.limits();
         let (name, rate, resource, available_at) = match log_available_at() {
-            Some(at) => ("log-bytes", limits.log_bytes, "the log", Some(at)),
+            Some(at) => ("log-bytes", limits.log_bytes, "write throughput", Some(at)),
             None => ("cpu-ms", limits.cpu_ms, "CPU time", budget.cpu_available_at()),
         };
         let debt = available_at.map(|at| at.saturating_duration_since(Instant::now()));

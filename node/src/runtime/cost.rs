@@ -7,8 +7,8 @@
 //!    runtime and to blocking threads, and other nodes report what its queries cost them.
 //! 2. The router charges each proposed command to the same budget, in bytes.
 //! 3. A charge never fails, because the work has been done; it leaves a debt. The payer's tasks wait
-//!    for that debt in [`pace`], which is called before each frame, chunk of a body and shard query.
-//!    No lock that another payer needs may be held there.
+//!    for that debt in [`pace`], which is called before each batch of frames, action of a session,
+//!    chunk of a body and shard query. No lock that another payer needs may be held there.
 //!
 //! Memory is charged to the same payers by `transport::ClientMemory`, and work that waits rather
 //! than computes takes a slot of a [`FairPool`](super::pool::FairPool).
@@ -28,8 +28,8 @@ use rustix::time::{ClockId, clock_gettime};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
-pub(crate) use self::budget::{Budget, Budgets};
-pub(crate) use self::http_connection::pay_for_connection;
+pub(crate) use self::budget::{Budget, Budgets, cpu_charged};
+pub(crate) use self::http_connection::{ConnectionLease, pay_for_connection};
 
 /// How long a task may keep its thread before [`pace`] lets other tasks run.
 const TIME_SLICE: Duration = Duration::from_micros(500);
@@ -39,6 +39,8 @@ const TIME_SLICE: Duration = Duration::from_micros(500);
 pub(crate) enum Payer {
     /// A user, for all connections and requests of all devices.
     User(UserId),
+    /// Whoever holds the asset links of this user. They must not be able to use up the user's share.
+    AssetLinks(UserId),
     /// The API key with this name, for all users that it acts as.
     ApiKey(String),
     /// The operator with this name.

@@ -94,8 +94,9 @@ impl Policies {
     }
 
     /// Returns whether a user without quota may still manage conversation `id` with `command`: it
-    /// hands over, removes someone, or is in effect already, as a retry is. No cycle of such commands
-    /// stores anything. The answer reveals the conversation's state, so authorise the user first.
+    /// hands over, removes someone, or is in effect already, as a retry is. Repeating such commands
+    /// cannot grow storage without bound. The answer reveals the conversation's state, so
+    /// authorise the user first.
     pub(super) async fn is_quota_exempt(
         &self,
         id: ConversationId,

@@ -23,7 +23,9 @@ pub(super) struct QueuedProposal {
 impl QueuedProposal {
     pub(super) fn new(ticket: Ticket, proposal: Proposal) -> Self {
         let bytes = match &proposal.command {
-            Command::Send(message) => message.body.byte_len(),
+            Command::Send(message) => {
+                message.body.byte_len() + message.body.mentions.len() * chat::limits::ID_BYTES_MAX
+            }
             Command::Change(ChangeMessage { op: MessageOp::Edit(text), .. }) => text.len(),
             _ => 0,
         };

@@ -161,8 +161,10 @@ struct Driver {
     identity: Option<Identity>,
     /// The admission permit; held here until the client has authenticated.
     permit: Option<ConnectionPermit>,
-    /// Likewise.
+    /// The meter of the HTTP/2 connection that carries this one, until the client has authenticated.
     http_meter: Option<Arc<dyn ConnectionMeter>>,
+    /// Makes the user pay for that connection from then on.
+    http_lease: Option<cost::ConnectionLease>,
     /// The address that pays if the client never authenticates.
     address: Option<IpAddr>,
     memory: ClientMemory,
@@ -305,6 +307,7 @@ impl Driver {
             identity: None,
             permit: None,
             http_meter: None,
+            http_lease: None,
             address: None,
             memory: ClientMemory::default(),
             waits_for_log: false,
@@ -514,7 +517,8 @@ impl Driver {
                 if !(self.binary || self.wants_resume_tokens) {
                     self.session.skip_old_changes();
                 }
-                self.http_meter.take().inspect(|meter| cost::pay_for_connection(&**meter));
+                self.http_lease =
+                    self.http_meter.take().and_then(|it| cost::pay_for_connection(&*it));
                 self.memory.charge_to_account(client.identity.user.as_str());
                 self.identity = Some(client.identity.clone());
                 self.session.handle_authenticated(Ok(client));

@@ -71,7 +71,7 @@ async fn serve_connection(stream: TcpStream, router: Router, stop: CancellationT
         _ = timeout(CONNECTION_LIFETIME, stop.cancelled()) => {}
     }
     serving.as_mut().graceful_shutdown();
-    let _ = serving.await;
+    let _ = timeout(Limits::default().response_stall_timeout, serving).await;
 }
 
 async fn respond(router: Router, request: Request<Incoming>) -> Result<Response, Infallible> {

@@ -386,7 +386,8 @@ mod tests {
             let (_, body) = file.split_once(&format!("fn {test}(")).expect(test);
             let body = body.split("#[t").next().unwrap_or_default();
             assert!(
-                body.contains(&format!("Setting::{}(", variant_name(name))),
+                body.contains(&format!("Setting::{}(", variant_name(name)))
+                    || body.contains(&format!("\"{name}=")),
                 "{test} sets {name}"
             );
             assert!(page.contains(&format!("| `{name}` |")), "{name} is documented");

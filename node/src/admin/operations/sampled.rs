@@ -30,6 +30,13 @@ pub(super) fn samples(node: &dyn AdminBackend, uptime_seconds: f64) -> Vec<Sampl
     let mut samples = node_samples(node, uptime_seconds);
     samples.extend(group_samples(node));
     samples.extend(journal_samples(node));
+    samples.extend(crate::runtime::cost::cpu_charged().map(|(caller, time)| {
+        labelled(
+            "synod_caller_cpu_seconds_total",
+            vec![("caller", caller.to_owned())],
+            time.as_secs_f64(),
+        )
+    }));
     samples.extend(process::samples());
     samples
 }

@@ -52,8 +52,10 @@ async fn refusals_do_not_reveal_who_is_in_a_channel() {
             assert_eq!(block.status, 204);
         }
         let body = json!({ "groupId": "news", "members": [other.user.as_str()] });
-        for request in ["POST /v1/groups", "POST /v1/groups/news/members"] {
-            assert_eq!(call(&state, &bob, request, body.clone()).await.body["code"], "blocked");
+        for (request, code) in
+            [("POST /v1/groups", "blocked"), ("POST /v1/groups/news/members", "not_allowed")]
+        {
+            assert_eq!(call(&state, &bob, request, body.clone()).await.body["code"], code);
         }
         // After a retry, the node checks whether the first attempt took effect.
         fake.faults.lock().push_back(InjectedFault::ResponseLost);

@@ -58,10 +58,10 @@ impl RequestBody {
         let is_in_debt = cost::current_budget().is_some_and(|budget| budget.is_in_debt());
         if self.credential.is_none() && is_in_debt {
             let body = self.buffer().await;
-            throttle.wait_for_budget().await?;
+            throttle.wait_until_debt_paid().await?;
             return Ok(body);
         }
-        if throttle.wait_for_budget().await? {
+        if throttle.wait_until_debt_paid().await? {
             self.check_credential().await?;
         }
         if self.is_empty {
@@ -89,13 +89,17 @@ impl RequestBody {
     }
 
     async fn next_chunk(&mut self) -> Result<Option<Bytes>, Problem> {
-        let chunk = self.receive().await?;
+        let chunk = match self.receive().await {
+            Ok(chunk) => chunk,
+            // A resumable upload stores what it has when its body breaks off.
+            Err(problem) => return self.check_credential().await.and(Err(problem)),
+        };
         match chunk {
             Some(_) if self.credential.is_none() => {}
             Some(_) => cost::pace().await,
             // Many requests may have been admitted before any of them had cost anything.
             None if self.received_bytes <= CHUNK_BYTES_MAX => {
-                self.throttle.wait_for_budget().await?;
+                self.throttle.wait_until_debt_paid().await?;
             }
             // A long upload has paid as it went.
             None => {}

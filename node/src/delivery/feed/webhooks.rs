@@ -183,7 +183,7 @@ impl Delivery<'_> {
                 return None;
             }
             Retry::Smaller => self.failures = 1,
-            // There is no delay before this request, so an outage rarely ends just before it.
+            // Send at once: after a delay, an endpoint that has merely recovered would lose the content.
             Retry::WithoutContent => {
                 if let Some(events) = render::without_content(&page.events)
                     && self.is_still_assigned()

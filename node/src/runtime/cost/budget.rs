@@ -1,10 +1,10 @@
 //! What each payer has used of the node's CPU time and of the Raft log.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use lru::LruCache;
-use metrics::{Counter, counter};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
@@ -24,11 +24,14 @@ const WAKE_INTERVAL: Duration = Duration::from_micros(250);
 /// No task sleeps for longer than this after the debt is paid, however many have queued or given up.
 const WAKE_QUEUE_MAX: Duration = Duration::from_secs(1);
 
-/// The CPU time charged, in microseconds, to users, backends and clients without a credential.
-static CPU_CHARGED: LazyLock<[Counter; 3]> = LazyLock::new(|| {
-    ["user", "backend", "anonymous"]
-        .map(|caller| counter!("synod_caller_cpu_microseconds_total", "caller" => caller))
-});
+/// The CPU time charged, in nanoseconds, to users, backends and clients without a credential.
+static CPU_CHARGED: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
+
+/// Returns the CPU time that this process has charged to each kind of caller.
+pub(crate) fn cpu_charged() -> impl Iterator<Item = (&'static str, Duration)> {
+    let times = CPU_CHARGED.iter().map(|total| Duration::from_nanos(total.load(Ordering::Relaxed)));
+    ["user", "backend", "anonymous"].into_iter().zip(times)
+}
 
 /// A token bucket that is charged after the fact, and can therefore be in debt.
 #[derive(Debug)]
@@ -72,18 +75,18 @@ pub(crate) struct Budget {
     /// `None` if the payer is not limited.
     buckets: Option<Mutex<Buckets>>,
     cpu_used: Mutex<Duration>,
-    cpu_metric: Counter,
+    cpu_metric: Option<&'static AtomicU64>,
 }
 
 impl Budget {
     fn new(payer: &Payer, limits: &LimitsConfig) -> Self {
-        let [user, backend, anonymous] = &*CPU_CHARGED;
+        let [user, backend, anonymous] = &CPU_CHARGED;
         let cpu_metric = match payer {
-            Payer::User(_) => user.clone(),
-            Payer::Address(_) => anonymous.clone(),
+            Payer::User(_) | Payer::AssetLinks(_) => Some(user),
+            Payer::Address(_) => Some(anonymous),
             // These act for the whole application, so the node's capacity is theirs to spend.
             Payer::ApiKey(_) | Payer::Operator(_) => {
-                return Self { cpu_metric: backend.clone(), ..Self::unlimited() };
+                return Self { cpu_metric: Some(backend), ..Self::unlimited() };
             }
         };
         let now = Instant::now();
@@ -94,7 +97,7 @@ impl Budget {
 
     /// Creates a budget that only counts.
     pub(super) fn unlimited() -> Self {
-        Self { buckets: None, cpu_used: Mutex::default(), cpu_metric: Counter::noop() }
+        Self { buckets: None, cpu_used: Mutex::default(), cpu_metric: None }
     }
 
     /// Returns all CPU time that was ever charged.
@@ -104,7 +107,9 @@ impl Budget {
 
     pub(crate) fn charge_cpu(&self, time: Duration) {
         *self.cpu_used.lock() += time;
-        self.cpu_metric.increment(time.as_micros() as u64);
+        if let Some(total) = self.cpu_metric {
+            total.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+        }
         if let Some(buckets) = &self.buckets {
             let (mut buckets, now, ms) = (buckets.lock(), Instant::now(), time.as_secs_f64() * 1e3);
             buckets.cpu.charge(now, ms);

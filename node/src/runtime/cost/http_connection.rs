@@ -12,33 +12,55 @@ use transport::client_listener::{ConnectionMeter, ConnectionMeters, address_buck
 
 use super::{Budget, Budgets, CpuStopwatch, Payer};
 
-/// A new connection is read until it has used this much CPU time, so that it can present a
-/// credential during a flood from its address.
+/// A connection is read until it has used this much CPU time, so that it can present a credential
+/// during a flood from its address.
 const GRACE_CPU_TIME: Duration = Duration::from_millis(2);
+/// The grace returns at one part in this many of the time that passes, which covers keep-alive pings.
+const GRACE_REFILL_DIVISOR: u32 = 20_000;
+/// How long an account pays for a connection after its last lease. Without an end, the holder of a
+/// revoked token could spend the account's share for ever.
+const LEASE_LINGER_TIME: Duration = Duration::from_secs(30);
+
+/// Held by each authenticated request or session on a connection.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ConnectionLease(Arc<()>);
 
 #[derive(Debug)]
 struct HttpConnectionMeter(Mutex<MeterState>);
 
 #[derive(Debug)]
 struct MeterState {
-    /// That of the account that last authenticated on the connection, or else that of its address.
-    budget: Arc<Budget>,
-    cpu_used: Duration,
+    address: Arc<Budget>,
+    /// The budget of the account that last authenticated, and when a lease was last held.
+    account: Option<(Arc<Budget>, Instant)>,
+    lease: ConnectionLease,
+    grace_used: Duration,
+    measured_at: Instant,
 }
 
-/// Makes the current task's payer pay for the connection of `meter` from now on.
-pub(crate) fn pay_for_connection(meter: &dyn ConnectionMeter) {
-    if let Some(HttpConnectionMeter(state)) = (meter as &dyn Any).downcast_ref()
-        && let Some(budget) = super::current_budget()
-    {
-        state.lock().budget = budget;
+impl MeterState {
+    fn budget(&self) -> &Budget {
+        self.account.as_ref().map_or(&self.address, |(budget, _)| budget)
     }
+}
+
+/// Makes the current task's payer pay for the connection of `meter`, while the lease is held.
+pub(crate) fn pay_for_connection(meter: &dyn ConnectionMeter) -> Option<ConnectionLease> {
+    let HttpConnectionMeter(state) = (meter as &dyn Any).downcast_ref()?;
+    let mut state = state.lock();
+    state.account = Some((super::current_budget()?, Instant::now()));
+    Some(state.lease.clone())
 }
 
 impl ConnectionMeters for Budgets {
     fn open(&self, address: IpAddr) -> Arc<dyn ConnectionMeter> {
-        let budget = self.of(&Payer::Address(Some(address_bucket(address))));
-        Arc::new(HttpConnectionMeter(Mutex::new(MeterState { budget, cpu_used: Duration::ZERO })))
+        Arc::new(HttpConnectionMeter(Mutex::new(MeterState {
+            address: self.of(&Payer::Address(Some(address_bucket(address)))),
+            account: None,
+            lease: ConnectionLease::default(),
+            grace_used: Duration::ZERO,
+            measured_at: Instant::now(),
+        })))
     }
 }
 
@@ -46,13 +68,44 @@ impl ConnectionMeter for HttpConnectionMeter {
     fn measure(&self, poll: &mut dyn FnMut()) {
         let stopwatch = CpuStopwatch::start();
         poll();
-        let (time, mut state) = (stopwatch.finish(), self.0.lock());
-        state.cpu_used += time;
-        state.budget.charge_cpu(time);
+        let (time, now, state) = (stopwatch.finish(), Instant::now(), &mut *self.0.lock());
+        let refill = (now - std::mem::replace(&mut state.measured_at, now)) / GRACE_REFILL_DIVISOR;
+        state.grace_used = state.grace_used.saturating_sub(refill) + time;
+        state.budget().charge_cpu(time);
+        match &mut state.account {
+            Some((_, leased_at)) if Arc::strong_count(&state.lease.0) > 1 => *leased_at = now,
+            Some((_, leased_at)) if now - *leased_at > LEASE_LINGER_TIME => {
+                (state.account, state.grace_used) = (None, Duration::ZERO);
+            }
+            _ => {}
+        }
     }
 
     fn paused_until(&self) -> Option<Instant> {
         let state = self.0.lock();
-        if state.cpu_used < GRACE_CPU_TIME { None } else { state.budget.queue_for_cpu() }
+        if state.grace_used < GRACE_CPU_TIME { None } else { state.budget().queue_for_cpu() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::fake::user;
+
+    #[tokio::test(start_paused = true)]
+    async fn account_pays_for_a_connection_only_while_it_uses_it() {
+        let budgets = Budgets::new(&Default::default());
+        let meter = budgets.open(IpAddr::from([10, 0, 0, 1]));
+        let alice = Some(budgets.of(&Payer::User(user("alice"))));
+        let lease = super::super::metered(alice, async { pay_for_connection(&*meter) }).await;
+        let account_pays_later = async || {
+            tokio::time::advance(2 * LEASE_LINGER_TIME).await;
+            meter.measure(&mut || {});
+            let HttpConnectionMeter(state) = (&*meter as &dyn Any).downcast_ref().expect("ours");
+            state.lock().account.is_some()
+        };
+        assert!(account_pays_later().await);
+        drop(lease);
+        assert!(!account_pays_later().await);
     }
 }

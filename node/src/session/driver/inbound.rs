@@ -13,7 +13,7 @@ use crate::runtime::cost::{self, Payer};
 const FRAMES_PER_ITERATION: usize = 64;
 /// No further frame is read in an iteration after this many bytes, which must be charged first.
 const BYTES_PER_ITERATION: usize = 64 << 10;
-/// No frame is read while messages of this size in all wait for a slow before-send hook.
+/// Reading stops while this many bytes await approval, for example by a slow before-send hook.
 const UNAPPROVED_BYTES_MAX: usize = 256 << 10;
 /// A first frame up to this size, enough for the tokens, is decoded whatever its address has used.
 const SMALL_FIRST_FRAME_BYTES: usize = 16 << 10;
@@ -45,7 +45,13 @@ impl Driver {
     ) -> Option<Disconnect> {
         if self.identity.is_none()
             && frame.len() > SMALL_FIRST_FRAME_BYTES
-            && self.context.limits.budgets.of(&Payer::Address(self.address)).is_in_debt()
+            && self
+                .context
+                .limits
+                .budgets
+                .of(&Payer::Address(self.address))
+                .cpu_available_at()
+                .is_some()
         {
             let detail = "this address has used its share of CPU time; send the token alone first";
             let problem = Problem::new(ProblemCode::RateLimited, detail);

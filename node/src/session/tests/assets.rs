@@ -77,11 +77,7 @@ async fn attachment_limit_is_checked_before_any_grant() {
     };
     let actual = (problem.code.as_str(), problem.expected);
     assert_eq!(actual, ("too_many_attachments", ATTACHMENTS_MAX as u64));
-    assert_eq!(
-        *fake.command_count.lock(),
-        before + 1,
-        "only the message was proposed, and no grant"
-    );
+    assert_eq!(*fake.command_count.lock(), before, "nothing was proposed");
     sender.request(message_with_assets(2, "m2", &assets[1..])).await;
     assert_eq!(sender.expect_stored(2).await.seq, 1);
 }

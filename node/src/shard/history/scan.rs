@@ -34,9 +34,14 @@ fn stored_bytes(message: &Message) -> usize {
     message.body.byte_len() + mentions.sum::<usize>()
 }
 
-/// Returns what JSON adds to `text`: a control character becomes up to six bytes.
+/// Returns what JSON adds to `text` by escaping (RFC 8259, section 7).
 pub(crate) fn escape_bytes(text: &str) -> usize {
-    5 * text.bytes().filter(|byte| *byte < b' ').count()
+    let added = |byte| match byte {
+        b'"' | b'\\' | b'\n' | b'\r' | b'\t' => 1,
+        ..b' ' => 5,
+        _ => 0,
+    };
+    text.bytes().map(added).sum()
 }
 
 /// Counts the bytes of a page while it is filled.
@@ -63,7 +68,7 @@ impl PageSize {
 #[derive(Default)]
 pub(crate) struct MessageScan {
     pub(crate) messages: Vec<Message>,
-    /// Empty unless they were asked for.
+    /// Filled only by [`Self::read_page`].
     pub(crate) overlays: BTreeMap<Seq, Overlay>,
     /// The scan stopped at its limit on rows or bytes, so the range may have more messages.
     pub(crate) is_partial: bool,

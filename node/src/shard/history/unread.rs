@@ -4,8 +4,8 @@
 //! Unread messages are those after the read cursor, except the user's own. Messages are not indexed
 //! by sender, so a user's own are counted directly when the range is short, and derived from each
 //! device's send counter when it is long. Deleted messages do not count either, nor do
-//! handshakes and silent messages among the newest [`SCAN_MAX`] messages. A range is also long if it
-//! has more than [`SCAN_BYTES_MAX`] bytes.
+//! handshakes and silent messages among the newest [`SCAN_MAX`] messages. A range is long if it
+//! reaches that many messages, or [`SCAN_BYTES_MAX`].
 
 use std::collections::BTreeSet;
 

@@ -110,7 +110,7 @@ const CONNECTIONS: &[Metric] = &[
         "`overloaded`, `rejected_requests`, `cpu`, `log_bytes`",
     )]),
     counter(
-        "synod_caller_cpu_microseconds_total",
+        "synod_caller_cpu_seconds_total",
         "CPU time charged to the callers of this node's requests and connections.",
     )
     .with_labels(&[("caller", "`user`, `backend` (API keys and operators), `anonymous`")]),
