@@ -79,14 +79,16 @@ async fn list_secrets(admin: &AdminArgs) -> CommandResult {
 /// Removes an operator, and names the API keys and operators that they leave behind.
 async fn remove(admin: &AdminArgs, name: &str, dry_run: bool) -> CommandResult {
     let cluster = admin_client_supporting(admin, dry_run.then_some("operators.dryRun")).await?;
-    // Read first, because operators may remove themselves.
-    let keys = cluster.api_keys().await?.keys.into_iter();
-    let keys: Vec<_> =
-        keys.filter(|key| key.created_by.as_deref() == Some(name)).map(|key| key.name).collect();
-    let mut invited = cluster.overview().await?.invited_by;
-    invited.retain(|_, inviter| inviter == name);
-    let invited: Vec<_> = invited.into_keys().collect();
     cluster.remove_operator(name, dry_run).await?;
+    // The removal does not depend on these reads, which fail for an operator who removed themselves.
+    let keys: Option<Vec<_>> = cluster.api_keys().await.ok().map(|list| {
+        let own = list.keys.into_iter().filter(|key| key.created_by.as_deref() == Some(name));
+        own.map(|key| key.name).collect()
+    });
+    let invited: Option<Vec<_>> = cluster.overview().await.ok().map(|overview| {
+        let own = overview.invited_by.into_iter().filter(|(_, inviter)| inviter == name);
+        own.map(|(other, _)| other).collect()
+    });
     let output = json!({
         "schema": "synod/operator-removed/v1",
         "name": name,
@@ -99,10 +101,15 @@ async fn remove(admin: &AdminArgs, name: &str, dry_run: bool) -> CommandResult {
             true => outln!("{name} can be removed"),
             false => outln!("{name} is no longer an operator"),
         }
-        for key in &keys {
+        if keys.is_none() || invited.is_none() {
+            eprintln!(
+                "cannot list what {name} leaves behind; see `synod api-key ls` and `synod operator ls`"
+            );
+        }
+        for key in keys.iter().flatten() {
             eprintln!("{name} created the API key {key}, which works until `synod api-key revoke`");
         }
-        for other in &invited {
+        for other in invited.iter().flatten() {
             eprintln!("{name} invited the operator {other}, who stays until `synod operator rm`");
         }
     })

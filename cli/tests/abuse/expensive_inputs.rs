@@ -24,6 +24,8 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// A streamed response, a static one, and one that the limit on a message's edits bounds.
 const UNPAGED: [&str; 3] =
     ["GET /v1/admin/users/{user}/export", "GET /openapi.json", "GET /v1/messages/{id}"];
+/// The event feed has larger pages, because one reader must keep up with the whole cluster.
+const FEED_PAGE_BYTES_MAX: usize = 4 << 20;
 /// So many of the largest texts take twice [`RESPONSE_BYTES_MAX`] in JSON.
 const LARGE_ITEMS: usize = 6;
 
@@ -85,7 +87,9 @@ impl Inputs<'_> {
         let response = timeout(TEST_TIMEOUT, admitted).await.expect(route);
         assert!(self.charged(caller) > before, "{route} is charged to its caller");
         let (route, bytes) = (route.split('?').next().unwrap_or(route), response.body.len());
-        assert!(bytes <= RESPONSE_BYTES_MAX || UNPAGED.contains(&route), "{route}: {bytes} bytes");
+        let limit =
+            if route == "GET /v1/admin/events" { FEED_PAGE_BYTES_MAX } else { RESPONSE_BYTES_MAX };
+        assert!(bytes <= limit || UNPAGED.contains(&route), "{route}: {bytes} bytes");
         self.covered.insert(route.to_owned());
         response
     }

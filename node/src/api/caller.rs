@@ -70,6 +70,10 @@ impl Credential {
             return Ok(Self::ApiKey { token: token.to_owned(), key, acts_as: OnceLock::new() });
         }
         match state.authenticator.verify_token(token).await {
+            Ok(_) if headers.contains_key(USER_HEADER) => {
+                let detail = format!("only an API key may send the header {USER_HEADER}");
+                Err(Problem::new(ProblemCode::NotAllowed, detail))
+            }
             Ok(verified) => {
                 state.authenticator.ensure_request_session(&verified).await?;
                 Ok(Self::User(verified))
@@ -122,10 +126,6 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
         state: &Arc<ApiState>,
     ) -> Result<Self, ApiError> {
         match Authentication::of(request)? {
-            Credential::User(_) if request.headers.contains_key(USER_HEADER) => {
-                let detail = format!("only an API key may send the header {USER_HEADER}");
-                Err(Problem::new(ProblemCode::NotAllowed, detail).into())
-            }
             Credential::User(verified) => Ok(Self(verified.identity().clone())),
             Credential::ApiKey { key, acts_as, .. } => {
                 require_scope(

@@ -98,7 +98,8 @@ export interface paths {
         /**
          * List the messages exchanged with a user or in a group
          * @description Returns messages in ascending order of sequence. Without a cursor, starts at the first message
-         *     that the caller can see.
+         *     that the caller can see. A page of large messages has fewer than `limit`; only a null cursor means
+         *     the end.
          */
         get: operations["listMessages"];
         put?: never;
@@ -528,6 +529,46 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster/admission-secrets": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /**
+         * List the claims and join tokens
+         * @description Lists those that can still be used, without their secrets.
+         */
+        get: operations["listAdmissionSecrets"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/cluster/admission-secrets/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Revoke a claim or a join token
+         * @description Takes effect at once. Nodes that have joined with the token remain.
+         */
+        delete: operations["revokeAdmissionSecret"];
         options?: never;
         head?: never;
         patch?: never;
@@ -966,7 +1007,9 @@ export interface paths {
         post?: never;
         /**
          * Remove an operator
-         * @description Revokes an operator's rights. With `dryRun` in the query, only checks that this is possible.
+         * @description Revokes an operator's rights, and the claims and join tokens that they created. Their API keys
+         *     and the operators whom they invited remain.
+         *     With `dryRun` in the query, only checks that this is possible.
          */
         delete: operations["removeOperator"];
         options?: never;
@@ -2233,6 +2276,30 @@ export interface components {
             /** @description The users to add; at most 1,000 for a channel. */
             members: components["schemas"]["Name"][];
         };
+        /** @description A claim or a join token that can still be used, without its secret. */
+        AdmissionSecret: {
+            /** @description The operator who created it; null if it was created on a node's host, as by `synod init`. */
+            createdBy?: string | null;
+            /**
+             * Format: int64
+             * @description The expiry time, in Unix milliseconds.
+             */
+            expiresAtMs: number;
+            /** @description The id by which it is revoked. */
+            id: string;
+            /**
+             * Format: int32
+             * @description How many more times it can be used.
+             */
+            uses: number;
+        };
+        /** @description The secrets with which an operator or a node can be added. */
+        AdmissionSecretList: {
+            /** @description The operator claims, oldest first. */
+            claims: components["schemas"]["AdmissionSecret"][];
+            /** @description The join tokens, oldest first. */
+            joinTokens: components["schemas"]["AdmissionSecret"][];
+        };
         /** @description An API key, without its secret. */
         ApiKeyInfo: {
             /**
@@ -2240,6 +2307,8 @@ export interface components {
              * @description The creation time, in Unix milliseconds.
              */
             createdAtMs: number;
+            /** @description The operator who created it, and who may have been removed since. */
+            createdBy?: string | null;
             /** @description The key's name. */
             name: string;
             /** @description What the key may do. */
@@ -2618,6 +2687,8 @@ export interface components {
             shard_split_bytes?: number;
             /** @description Who may start a direct conversation. */
             start_direct?: components["schemas"]["Policy"];
+            /** @description Who may turn on end-to-end encryption in a conversation: `anyone` or `nobody`. */
+            start_encryption?: components["schemas"]["Policy"];
             /**
              * Format: int64
              * @description The bytes of files and messages that one account may store.
@@ -2676,6 +2747,8 @@ export interface components {
              * @description The expiry time, in Unix milliseconds.
              */
             expiresAtMs: number;
+            /** @description The id by which it is listed and revoked. */
+            id: string;
             /** @description The value for `synod operator claim`. */
             secret: string;
         };
@@ -2768,6 +2841,10 @@ export interface components {
              * @description Increases when a restore or a recovery may have lost acknowledged writes.
              */
             historyEpoch: number;
+            /** @description For each operator whom another one invited, the name of that other one. */
+            invitedBy?: {
+                [key: string]: string;
+            };
             /** @description The voters of the metadata group. */
             metadataVoters: number[];
             /** @description All nodes. */
@@ -2836,6 +2913,8 @@ export interface components {
             shard_split_bytes: number;
             /** @description Who may start a direct conversation. */
             start_direct: components["schemas"]["Policy"];
+            /** @description Who may turn on end-to-end encryption in a conversation: `anyone` or `nobody`. */
+            start_encryption: components["schemas"]["Policy"];
             /**
              * Format: int64
              * @description The bytes of files and messages that one account may store.
@@ -3162,6 +3241,8 @@ export interface components {
         };
         /** @description Something that happened in the cluster. */
         Event: {
+            /** @description True if `data` has only ids and metadata, because the webhook did not accept the whole event. */
+            contentOmitted?: boolean;
             /** @description The message, membership, conversation, user or report, as it reads now. */
             data: {
                 [key: string]: unknown;
@@ -3369,6 +3450,8 @@ export interface components {
              * @description The expiry time, in Unix milliseconds.
              */
             expiresAtMs: number;
+            /** @description The id by which it is listed and revoked; null in a dry run. */
+            id?: string | null;
             /** @description The value for `synod start --join`; null in a dry run. */
             token?: string | null;
             /**
@@ -3899,7 +3982,7 @@ export interface components {
          * @description Who may do something. An API key acting as a user always may.
          * @enum {string}
          */
-        Policy: "anyone" | "contacts" | "backend";
+        Policy: "anyone" | "contacts" | "backend" | "nobody";
         /** @description Whether a user is online. */
         Presence: {
             lastSeen: components["schemas"]["DateTime"] | null;
@@ -6301,7 +6384,7 @@ export interface operations {
             query?: {
                 /** @description The `cursor` of the previous page. Without it, the feed starts now. */
                 cursor?: string;
-                /** @description Most events in the page; defaults to 100. A page also ends once it has 4 MiB. */
+                /** @description Most events in the page; defaults to 100. A page has at most 4 MiB of events. */
                 limit?: number;
                 /** @description If there are no new events, how many seconds to wait for one; defaults to 0. */
                 wait?: number;
@@ -10219,6 +10302,65 @@ export interface operations {
             };
         };
     };
+    listAdmissionSecrets: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description OK */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["AdmissionSecretList"];
+                };
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    revokeAdmissionSecret: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The id of the claim or join token */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Done */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     listApiKeys: {
         parameters: {
             query?: never;
@@ -12823,6 +12965,21 @@ export interface operations {
                     };
                 };
             };
+            /** @description `quota_exceeded`: The storage quota is exceeded */
+            422: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "quota_exceeded";
+                    };
+                };
+            };
             /** @description `rate_limited`: Too many requests */
             429: {
                 headers: {
@@ -13205,7 +13362,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `too_many_members`: Too many members; `too_many_conversations`: Too many conversations; `quota_exceeded`: The storage quota is exceeded */
+            /** @description `too_many_members`: Too many members; `too_many_conversations`: Too many conversations; `quota_exceeded`: The storage quota is exceeded; `message_rejected`: The message was rejected */
             422: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -13216,7 +13373,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "too_many_members" | "too_many_conversations" | "quota_exceeded";
+                        code?: "too_many_members" | "too_many_conversations" | "quota_exceeded" | "message_rejected";
                     };
                 };
             };
@@ -13724,6 +13881,21 @@ export interface operations {
                     };
                 };
             };
+            /** @description `quota_exceeded`: The storage quota is exceeded; `message_rejected`: The message was rejected */
+            422: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "quota_exceeded" | "message_rejected";
+                    };
+                };
+            };
             /** @description `rate_limited`: Too many requests */
             429: {
                 headers: {
@@ -14045,6 +14217,21 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
                         code?: "user_deleted";
+                    };
+                };
+            };
+            /** @description `quota_exceeded`: The storage quota is exceeded */
+            422: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "quota_exceeded";
                     };
                 };
             };
@@ -14746,7 +14933,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `too_many_members`: Too many members; `too_many_conversations`: Too many conversations; `quota_exceeded`: The storage quota is exceeded */
+            /** @description `too_many_members`: Too many members; `too_many_conversations`: Too many conversations; `quota_exceeded`: The storage quota is exceeded; `message_rejected`: The message was rejected */
             422: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -14757,7 +14944,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "too_many_members" | "too_many_conversations" | "quota_exceeded";
+                        code?: "too_many_members" | "too_many_conversations" | "quota_exceeded" | "message_rejected";
                     };
                 };
             };
@@ -14950,7 +15137,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `too_many_members`: Too many members */
+            /** @description `too_many_members`: Too many members; `quota_exceeded`: The storage quota is exceeded */
             422: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -14961,7 +15148,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "too_many_members";
+                        code?: "too_many_members" | "quota_exceeded";
                     };
                 };
             };
@@ -15320,6 +15507,21 @@ export interface operations {
                     };
                 };
             };
+            /** @description `quota_exceeded`: The storage quota is exceeded */
+            422: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "quota_exceeded";
+                    };
+                };
+            };
             /** @description `rate_limited`: Too many requests */
             429: {
                 headers: {
@@ -15504,7 +15706,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `too_many_members`: Too many members */
+            /** @description `too_many_members`: Too many members; `quota_exceeded`: The storage quota is exceeded */
             422: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -15515,7 +15717,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "too_many_members";
+                        code?: "too_many_members" | "quota_exceeded";
                     };
                 };
             };
@@ -17056,7 +17258,7 @@ export interface operations {
                     };
                 };
             };
-            /** @description `too_many_reactions`: Too many reactions; `quota_exceeded`: The storage quota is exceeded */
+            /** @description `too_many_reactions`: Too many reactions; `quota_exceeded`: The storage quota is exceeded; `message_rejected`: The message was rejected */
             422: {
                 headers: {
                     RateLimit: components["headers"]["RateLimit"];
@@ -17067,7 +17269,7 @@ export interface operations {
                 content: {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
-                        code?: "too_many_reactions" | "quota_exceeded";
+                        code?: "too_many_reactions" | "quota_exceeded" | "message_rejected";
                     };
                 };
             };
@@ -21193,6 +21395,21 @@ export interface operations {
                     };
                 };
             };
+            /** @description `quota_exceeded`: The storage quota is exceeded; `message_rejected`: The message was rejected */
+            422: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "quota_exceeded" | "message_rejected";
+                    };
+                };
+            };
             /** @description `rate_limited`: Too many requests */
             429: {
                 headers: {
@@ -22594,6 +22811,21 @@ export interface operations {
                     "application/problem+json": components["schemas"]["Problem"] & {
                         /** @enum {string} */
                         code?: "too_large";
+                    };
+                };
+            };
+            /** @description `quota_exceeded`: The storage quota is exceeded; `message_rejected`: The message was rejected */
+            422: {
+                headers: {
+                    RateLimit: components["headers"]["RateLimit"];
+                    "RateLimit-Policy": components["headers"]["RateLimit-Policy"];
+                    "X-Request-Id": components["headers"]["X-Request-Id"];
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"] & {
+                        /** @enum {string} */
+                        code?: "quota_exceeded" | "message_rejected";
                     };
                 };
             };

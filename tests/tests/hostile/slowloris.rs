@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use serde_json::json;
 use tests::{ExternalClient, tls};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
@@ -174,8 +173,7 @@ pub(crate) async fn never_reads(node: &NodeProcess) {
         "the node wrote {received_bytes} of {total_bytes} bytes to clients that do not read"
     );
     // The undelivered messages are not lost.
-    let history = sink.request_ok("GET", "/messages/flood?limit=100", None).await;
-    assert_eq!(tests::payload_items(&history).len(), MESSAGES, "{}", json!("kept"));
+    assert_eq!(sink.history("flood").await.len(), MESSAGES);
 }
 
 /// Returns the code of the close frame at the end of `received`, if there is one.
