@@ -523,7 +523,7 @@ async fn operator_routes(inputs: &mut Inputs<'_>) {
         "POST /v1/cluster/backups",
     ] {
         inputs
-            .send(Operator, route, json!({ "dryRun": true, "state": "active", "frozen": true }))
+            .send(Operator, route, json!({ "dryRun": true, "state": "ready", "frozen": true }))
             .await;
     }
     for route in

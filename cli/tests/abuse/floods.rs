@@ -225,10 +225,10 @@ fn unfinished_bodies_without_a_credential_leave_memory_for_users() {
         for (node, path, connections, sent, status) in [
             (client, "/v1/sessions", 1, 17 << 10, 413),
             (operations, "/claim", 1, 17 << 10, 413),
-            // These two time out.
+            // These time out.
             (client, "/v1/sessions", 20, 0, 400),
             (operations, "/claim", 1, 100, 400),
-            (client, "/v1/sessions", 100, 16_000, 503),
+            (client, "/v1/sessions", 100, 16_000, 400),
         ] {
             let posts = UnfinishedPosts::start(node, path, connections, sent).await;
             let _posts = bystander.beside(posts.wait_for_status(status)).await;

@@ -134,6 +134,8 @@ pub(crate) enum AccessRule {
     GroupMembers,
     /// Allowed for the group's owner and admins.
     GroupAdmins,
+    /// Like `GroupAdmins`, but those who are authorised are then refused with this code.
+    RefusedForAdmins(&'static str),
     /// Allowed for a channel's owner and admins; its other members get `posting_not_allowed`.
     ChannelPosters,
     /// Allowed only for the group's owner.
@@ -185,6 +187,10 @@ impl AccessRule {
             Self::GroupAdmins => {
                 refused_unless(owner || caller == CallerKind::Admin, "not_allowed")
             }
+            Self::RefusedForAdmins(code) => match Self::GroupAdmins.expected_for(caller) {
+                Verdict::Allowed => Verdict::refused(code),
+                refusal => refusal,
+            },
             Self::ChannelPosters => {
                 refused_unless(owner || caller == CallerKind::Admin, "posting_not_allowed")
             }

@@ -262,7 +262,7 @@ fn group_cases() -> Vec<RestCase> {
             "POST",
             MEMBERS,
             "one who does not exist",
-            AccessRule::RefusedAfterAuth("no_such_user"),
+            AccessRule::RefusedForAdmins("no_such_user"),
             move |_, _| add("az-nobody"),
         ),
         case("PATCH", "/v1/groups/{group}", "its name", AccessRule::GroupAdmins, |_, user| {

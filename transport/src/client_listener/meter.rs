@@ -12,6 +12,9 @@ use std::{
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
+/// A connection's task yields after reading this much, so that it is charged before it reads more.
+const BYTES_PER_YIELD: usize = 32 << 10;
+
 /// Creates the meters of new HTTP connections. A connection on which a trusted proxy may carry many
 /// clients gets none.
 pub trait ConnectionMeters: Debug + Send + Sync {
@@ -25,8 +28,9 @@ pub trait ConnectionMeter: Any + Debug + Send + Sync {
     /// Runs `poll`, one step of the connection's task, exactly once.
     fn measure(&self, poll: &mut dyn FnMut());
 
-    /// Returns when to ask again if nothing may be read from the connection now.
-    fn paused_until(&self) -> Option<Instant>;
+    /// Returns when to ask again if nothing may be read from the connection now. `read_bytes`
+    /// were read since the last call.
+    fn paused_until(&self, read_bytes: usize) -> Option<Instant>;
 }
 
 /// Polls `future` under `meter`, if there is one.
@@ -46,19 +50,32 @@ pub(super) fn poll_metered<F: Future>(
 pub(super) struct ReadPacer {
     meter: Option<Arc<dyn ConnectionMeter>>,
     pause: Option<Pin<Box<Sleep>>>,
+    unreported_bytes: usize,
+    bytes_since_yield: usize,
 }
 
 impl ReadPacer {
     pub(super) fn new(meter: Option<Arc<dyn ConnectionMeter>>) -> Self {
-        Self { meter, pause: None }
+        Self { meter, pause: None, unreported_bytes: 0, bytes_since_yield: 0 }
+    }
+
+    pub(super) fn record_read(&mut self, bytes: usize) {
+        self.unreported_bytes += bytes;
+        self.bytes_since_yield += bytes;
     }
 
     pub(super) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.bytes_since_yield >= BYTES_PER_YIELD {
+            self.bytes_since_yield = 0;
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
+        }
         loop {
             if let Some(pause) = &mut self.pause {
                 ready!(pause.as_mut().poll(cx));
             }
-            let until = self.meter.as_ref().and_then(|meter| meter.paused_until());
+            let bytes = std::mem::take(&mut self.unreported_bytes);
+            let until = self.meter.as_ref().and_then(|meter| meter.paused_until(bytes));
             self.pause = until.map(|until| Box::pin(sleep_until(until)));
             if self.pause.is_none() {
                 return Poll::Ready(());

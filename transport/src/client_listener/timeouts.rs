@@ -76,7 +76,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for HttpStream<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         ready!(self.pacer.poll_ready(cx));
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        let filled = buf.filled().len();
+        let result = Pin::new(&mut self.stream).poll_read(cx, buf);
+        self.pacer.record_read(buf.filled().len() - filled);
+        result
     }
 }
 

@@ -15,6 +15,8 @@ use super::{Budget, Budgets, CpuStopwatch, Payer};
 /// A connection is read until it has used this much CPU time, so that it can present a credential
 /// during a flood from its address.
 const GRACE_CPU_TIME: Duration = Duration::from_millis(2);
+/// Reading this many bytes also uses the grace up, because they are buffered before they cost time.
+const GRACE_BYTES: usize = 16 << 10;
 /// The grace returns at one part in this many of the time that passes, which covers keep-alive pings.
 const GRACE_REFILL_DIVISOR: u32 = 20_000;
 /// How long an account pays for a connection after its last lease. Without an end, the holder of a
@@ -81,8 +83,9 @@ impl ConnectionMeter for HttpConnectionMeter {
         }
     }
 
-    fn paused_until(&self) -> Option<Instant> {
-        let state = self.0.lock();
+    fn paused_until(&self, read_bytes: usize) -> Option<Instant> {
+        let mut state = self.0.lock();
+        state.grace_used += GRACE_CPU_TIME.mul_f64(read_bytes as f64 / GRACE_BYTES as f64);
         if state.grace_used < GRACE_CPU_TIME { None } else { state.budget().queue_for_cpu() }
     }
 }
