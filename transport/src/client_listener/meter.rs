@@ -4,12 +4,14 @@
 use std::{
     any::Any,
     fmt::Debug,
+    future::poll_fn,
     net::IpAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
 };
 
+use hyper_util::rt::TokioExecutor;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// A connection's task yields after reading this much, so that it is charged before it reads more.
@@ -25,7 +27,7 @@ pub trait ConnectionMeters: Debug + Send + Sync {
 /// Measures one HTTP connection. Each of its requests has it as an `Arc<dyn ConnectionMeter>`
 /// extension.
 pub trait ConnectionMeter: Any + Debug + Send + Sync {
-    /// Runs `poll`, one step of the connection's task, exactly once.
+    /// Runs `poll`, one step of one of the connection's tasks, exactly once.
     fn measure(&self, poll: &mut dyn FnMut());
 
     /// Returns when to ask again if nothing may be read from the connection now. `read_bytes`
@@ -43,6 +45,19 @@ pub(super) fn poll_metered<F: Future>(
     let mut result = Poll::Pending;
     meter.measure(&mut || result = future.as_mut().poll(cx));
     result
+}
+
+/// Spawns the tasks of a connection's HTTP/2 streams under its meter. Routing a request and refusing
+/// it happen there, outside any handler.
+#[derive(Debug, Clone)]
+pub(super) struct MeteredExecutor(pub(super) Option<Arc<dyn ConnectionMeter>>);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for MeteredExecutor {
+    fn execute(&self, stream: F) {
+        let (meter, mut stream) = (self.0.clone(), Box::pin(stream));
+        TokioExecutor::new()
+            .execute(poll_fn(move |cx| poll_metered(meter.as_deref(), stream.as_mut(), cx)));
+    }
 }
 
 /// Holds a connection's reads back while its meter says so.

@@ -63,7 +63,7 @@ pub async fn serve_small_requests(
 }
 
 async fn serve_connection(stream: TcpStream, router: Router, stop: CancellationToken) {
-    let builder = http_builder(&Limits::default());
+    let builder = http_builder(&Limits::default(), None);
     let service = service_fn(move |request| respond(router.clone(), request));
     let mut serving = pin!(builder.serve_connection(TokioIo::new(stream), service));
     tokio::select! {

@@ -20,7 +20,7 @@ use std::{
 use axum::{Router, body::Body, extract::ConnectInfo, response::Response};
 use hyper::{Request, Version, body::Incoming};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::conn::auto,
 };
 use parking_lot::Mutex;
@@ -34,7 +34,7 @@ use tower::ServiceExt;
 
 use super::{
     Error, Limits, ListenerState, count_refusal,
-    meter::{ReadPacer, poll_metered},
+    meter::{ConnectionMeter, MeteredExecutor, ReadPacer, poll_metered},
     requests::{DrainOnDrop, OpenRequest},
     responses,
     timeouts::HttpStream,
@@ -270,10 +270,10 @@ async fn serve<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let builder = http_builder(&state.limits);
     let stall_timeout = state.limits.response_stall_timeout;
     let meters = state.meters.as_ref().filter(|_| !state.proxies.contains(connection.peer.ip()));
     let meter = meters.map(|meters| meters.open(connection.peer.ip()));
+    let builder = http_builder(&state.limits, meter.clone());
     let service = hyper::service::service_fn({
         let (state, connection) = (Arc::clone(&state), Arc::clone(&connection));
         let meter = meter.clone();
@@ -347,8 +347,11 @@ enum TimeoutPhase {
     ShuttingDown,
 }
 
-pub(super) fn http_builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+pub(super) fn http_builder(
+    limits: &Limits,
+    meter: Option<Arc<dyn ConnectionMeter>>,
+) -> auto::Builder<MeteredExecutor> {
+    let mut builder = auto::Builder::new(MeteredExecutor(meter));
     builder
         .http1()
         .timer(TokioTimer::new())
