@@ -88,8 +88,8 @@ pub enum EncryptError {
     /// No other member has a device that supports encryption, or the cluster does not allow this
     /// user to enable it. In a group, only owners and admins may. Calling again retries.
     #[error(
-        "cannot enable encryption: no other member has a device that supports it, or you are \
-         not a group owner or admin"
+        "cannot enable encryption: no other member has a device that supports it, or the \
+         cluster does not allow you to enable it"
     )]
     NoRecipients,
     /// The user is not an owner or admin of the group. Nothing was changed.

@@ -18,9 +18,9 @@ use crate::exit::{Exit, Failure, call_failure, request_failure};
 const ENCRYPT_TIMEOUT: Duration = Duration::from_secs(3);
 const ENABLED_NOTICE: &str =
     "encryption is on permanently: only the members of this conversation can read new messages";
-/// The error when no other member has a device with keys.
+/// The error when no other member has a device with keys, or the cluster refuses the handshake.
 const NO_RECIPIENT_KEYS: &str = "no other member has a device that supports encryption: ask them to run `synod chat` once \
-     or to sign in with a browser";
+     or to sign in with a browser. If they have, the cluster's policy or hook has refused it";
 /// The placeholder for an encrypted message in commands that have no keys.
 pub(crate) const NO_KEYS_PLACEHOLDER: &str = "(encrypted: read it with `synod chat`)";
 /// The placeholder for a message sent before this device had the keys. The user's other devices may

@@ -7,11 +7,15 @@ use icu_properties::props::{
     BidiClass, BidiControl, BinaryProperty as _, DefaultIgnorableCodePoint, EnumeratedProperty as _,
 };
 
+/// Only this many characters are looked at, which is far more than any name may have.
+const CHARS_MAX: usize = 4096;
+
 /// Returns `name` as one trimmed line that cannot override the direction of the text after it.
 /// A name without a visible character becomes empty, so that clients show their fallback.
 pub(crate) fn normalize(name: &str) -> String {
     let line: String = name
         .chars()
+        .take(CHARS_MAX)
         .filter(|c| !is_explicit_bidi_control(*c))
         .map(|c| if c.is_control() || matches!(c, '\u{2028}' | '\u{2029}') { ' ' } else { c })
         .collect();
@@ -30,6 +34,12 @@ fn is_explicit_bidi_control(c: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn huge_name_is_cut_but_stays_too_long() {
+        let length = normalize(&"a".repeat(440_000)).len();
+        assert!((chat::limits::NAME_BYTES_MAX + 1..=CHARS_MAX).contains(&length));
+    }
 
     #[test]
     fn controls_and_blank_names_are_removed() {

@@ -47,6 +47,9 @@ pub(crate) enum Payer {
     Operator(String),
     /// The clients at an address that have not authenticated. `None` if the address is unknown.
     Address(Option<IpAddr>),
+    /// The connections of an address that have had no chance yet to present a credential. They are
+    /// served during a flood on its other connections.
+    NewConnections(Option<IpAddr>),
 }
 
 /// The state of a metered task.

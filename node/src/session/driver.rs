@@ -53,7 +53,7 @@ use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
 use crate::delivery::presence::{PresenceUpdate, WatchHandle};
 use crate::delivery::resume::{AppliedIndexes, ResumeToken};
-use crate::runtime::cost::{self, Payer};
+use crate::runtime::cost;
 use crate::send::ProposalError;
 use crate::session::SessionContext;
 use crate::shard::history::{HistoryPage, SeqRanges};
@@ -236,7 +236,7 @@ async fn close(
     signals: NodeSignals,
 ) {
     if cost::current_budget().is_none() {
-        cost::set_budget(driver.context.limits.budgets.of(&Payer::Address(driver.address)));
+        cost::set_budget(driver.anonymous_budget());
     }
     // Drop the driver first, so that a client that does not answer the close does not keep the user
     // online.

@@ -33,6 +33,9 @@ use crate::runtime::cost;
 /// How many times a refused command is charged. It stays in the log and its archive, but no storage
 /// quota covers it.
 const REFUSED_COMMAND_WEIGHT: usize = 16;
+/// What is charged for each member that a command adds. The shard then sends a command of its own to
+/// the shard of each, and another when the member leaves or the group is deleted.
+const ADDED_MEMBER_BYTES: usize = 4 << 10;
 
 /// Why a command produced no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -149,10 +152,13 @@ impl Router {
 
     /// See [`RouterBackend::submit`].
     pub(crate) fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
-        match proto::decode_command(&command).map(|decoded| decoded.check_size()) {
-            Ok(Err(refusal)) => refuse(refusal),
-            _ => charge_command(command.len(), self.0.submit(slot, command)),
+        if let Ok(decoded) = proto::decode_command(&command) {
+            if let Err(refusal) = decoded.check_size() {
+                return refuse(refusal);
+            }
+            charge_added_members(&decoded);
         }
+        charge_command(command.len(), self.0.submit(slot, command))
     }
 
     /// Encodes and submits a command for conversation `id`; see [`RouterBackend::submit_ordered`].
@@ -219,4 +225,14 @@ fn charge_command(bytes: usize, outcome: OutcomeFuture) -> OutcomeFuture {
             budget.charge_log(bytes * (REFUSED_COMMAND_WEIGHT - 1));
         }
     }))
+}
+
+fn charge_added_members(command: &proto::Command) {
+    use chat::Command::{AddMembers, CreateGroup};
+    if let proto::Command::Conversation { command, .. } = command
+        && let CreateGroup { members, .. } | AddMembers { members, .. } = command
+        && let Some(budget) = cost::current_budget()
+    {
+        budget.charge_log(members.len() * ADDED_MEMBER_BYTES);
+    }
 }

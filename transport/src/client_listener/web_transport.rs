@@ -5,7 +5,7 @@
 //! the request and one data stream, so it cannot open a second session or stream.
 
 use quinn::{Connection, RecvStream, SendStream, VarInt};
-use tokio::time::timeout;
+use tokio::{io::AsyncReadExt as _, time::timeout};
 use web_transport_proto::{
     ConnectRequest, ConnectResponse, Frame, VarInt as Number, http::StatusCode,
 };
@@ -14,7 +14,7 @@ use crate::{
     CloseReason,
     connection::{
         CLOSE_TIMEOUT,
-        quic::session::{WebTransportSession, exchange_settings},
+        quic::session::{CONTROL_BYTES_MAX, WebTransportSession, exchange_settings},
     },
 };
 
@@ -33,8 +33,8 @@ pub(super) async fn accept(
         CloseReason::Protocol
     })?;
     let (mut request_send, mut request_recv) = map_closed(connection.accept_bi().await)?;
-    if !ConnectRequest::read(&mut request_recv).await.is_ok_and(|request| is_chat_request(&request))
-    {
+    let request = ConnectRequest::read(&mut (&mut request_recv).take(CONTROL_BYTES_MAX)).await;
+    if !request.is_ok_and(|request| is_chat_request(&request)) {
         reject_not_found(&mut request_send).await;
         return Err(CloseReason::NotServed);
     }

@@ -83,7 +83,7 @@ impl Budget {
         let [user, backend, anonymous] = &CPU_CHARGED;
         let cpu_metric = match payer {
             Payer::User(_) | Payer::AssetLinks(_) => Some(user),
-            Payer::Address(_) => Some(anonymous),
+            Payer::Address(_) | Payer::NewConnections(_) => Some(anonymous),
             // These act for the whole application, so the node's capacity is theirs to spend.
             Payer::ApiKey(_) | Payer::Operator(_) => {
                 return Self { cpu_metric: Some(backend), ..Self::unlimited() };

@@ -12,8 +12,8 @@ use transport::client_listener::{ConnectionMeter, ConnectionMeters, address_buck
 
 use super::{Budget, Budgets, CpuStopwatch, Payer};
 
-/// A connection is read until it has used this much CPU time, so that it can present a credential
-/// during a flood from its address.
+/// A connection counts as new until it has used this much CPU time, so that it can present a
+/// credential during a flood from its address.
 const GRACE_CPU_TIME: Duration = Duration::from_millis(2);
 /// Reading this many bytes also uses the grace up, because they are buffered before they cost time.
 const GRACE_BYTES: usize = 16 << 10;
@@ -33,6 +33,9 @@ struct HttpConnectionMeter(Mutex<MeterState>);
 #[derive(Debug)]
 struct MeterState {
     address: Arc<Budget>,
+    new_connections: Arc<Budget>,
+    /// The last read was within the grace, so `new_connections` pays for the work that follows.
+    is_new: bool,
     /// The budget of the account that last authenticated, and when a lease was last held.
     account: Option<(Arc<Budget>, Instant)>,
     lease: ConnectionLease,
@@ -41,8 +44,12 @@ struct MeterState {
 }
 
 impl MeterState {
-    fn budget(&self) -> &Budget {
-        self.account.as_ref().map_or(&self.address, |(budget, _)| budget)
+    fn budget(&self, is_new: bool) -> &Budget {
+        match &self.account {
+            Some((budget, _)) => budget,
+            None if is_new => &self.new_connections,
+            None => &self.address,
+        }
     }
 }
 
@@ -56,8 +63,11 @@ pub(crate) fn pay_for_connection(meter: &dyn ConnectionMeter) -> Option<Connecti
 
 impl ConnectionMeters for Budgets {
     fn open(&self, address: IpAddr) -> Arc<dyn ConnectionMeter> {
+        let address = Some(address_bucket(address));
         Arc::new(HttpConnectionMeter(Mutex::new(MeterState {
-            address: self.of(&Payer::Address(Some(address_bucket(address)))),
+            address: self.of(&Payer::Address(address)),
+            new_connections: self.of(&Payer::NewConnections(address)),
+            is_new: true,
             account: None,
             lease: ConnectionLease::default(),
             grace_used: Duration::ZERO,
@@ -73,7 +83,7 @@ impl ConnectionMeter for HttpConnectionMeter {
         let (time, now, state) = (stopwatch.finish(), Instant::now(), &mut *self.0.lock());
         let refill = (now - std::mem::replace(&mut state.measured_at, now)) / GRACE_REFILL_DIVISOR;
         state.grace_used = state.grace_used.saturating_sub(refill) + time;
-        state.budget().charge_cpu(time);
+        state.budget(state.is_new).charge_cpu(time);
         match &mut state.account {
             Some((_, leased_at)) if Arc::strong_count(&state.lease.0) > 1 => *leased_at = now,
             Some((_, leased_at)) if now - *leased_at > LEASE_LINGER_TIME => {
@@ -86,7 +96,12 @@ impl ConnectionMeter for HttpConnectionMeter {
     fn paused_until(&self, read_bytes: usize) -> Option<Instant> {
         let mut state = self.0.lock();
         state.grace_used += GRACE_CPU_TIME.mul_f64(read_bytes as f64 / GRACE_BYTES as f64);
-        if state.grace_used < GRACE_CPU_TIME { None } else { state.budget().queue_for_cpu() }
+        let is_new = state.grace_used < GRACE_CPU_TIME;
+        let until = state.budget(is_new).queue_for_cpu();
+        if until.is_none() {
+            state.is_new = is_new;
+        }
+        until
     }
 }
 
@@ -94,6 +109,18 @@ impl ConnectionMeter for HttpConnectionMeter {
 mod tests {
     use super::*;
     use crate::api::fake::user;
+
+    #[tokio::test(start_paused = true)]
+    async fn new_connections_of_an_address_share_a_limit_of_their_own() {
+        let (budgets, address) = (Budgets::new(&Default::default()), IpAddr::from([10, 0, 0, 1]));
+        budgets.of(&Payer::Address(Some(address))).charge_cpu(Duration::from_secs(9));
+        let meter = budgets.open(address);
+        assert_eq!(meter.paused_until(0), None);
+        assert!(meter.paused_until(GRACE_BYTES).is_some());
+        budgets.of(&Payer::NewConnections(Some(address))).charge_cpu(Duration::from_secs(9));
+        assert!(budgets.open(address).paused_until(0).is_some(), "reconnecting gains nothing");
+        assert_eq!(budgets.open(IpAddr::from([10, 0, 0, 2])).paused_until(0), None);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn account_pays_for_a_connection_only_while_it_uses_it() {

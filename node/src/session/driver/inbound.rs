@@ -1,13 +1,15 @@
 //! Reads the client's frames and passes the decoded requests to the session, as many per iteration
 //! as its in-flight limits allow.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use proto::{Problem, ProblemCode};
 use tokio::time::Instant;
 use transport::{CloseReason, FrameReader, TransportError};
 
 use super::{Completion, Disconnect, Driver};
-use crate::runtime::cost::{self, Payer};
+use crate::runtime::cost::{self, Budget, Payer};
 
 /// Frames read per loop iteration, so that a fast sender does not starve its own output.
 const FRAMES_PER_ITERATION: usize = 64;
@@ -15,7 +17,8 @@ const FRAMES_PER_ITERATION: usize = 64;
 const BYTES_PER_ITERATION: usize = 64 << 10;
 /// Reading stops while this many bytes await approval, for example by a slow before-send hook.
 const UNAPPROVED_BYTES_MAX: usize = 256 << 10;
-/// A first frame up to this size, enough for the tokens, is decoded whatever its address has used.
+/// A first frame up to this size, enough for the tokens, waits for its address's debt. A larger
+/// one is refused meanwhile, because waiting would hold its memory.
 const SMALL_FIRST_FRAME_BYTES: usize = 16 << 10;
 
 impl Driver {
@@ -37,26 +40,27 @@ impl Driver {
             && self.unapproved_bytes < UNAPPROVED_BYTES_MAX
     }
 
+    /// Returns the budget that pays if the client never authenticates.
+    pub(super) fn anonymous_budget(&self) -> Arc<Budget> {
+        self.context.limits.budgets.of(&Payer::NewConnections(self.address))
+    }
+
     /// Handles `frame` and any further frames that are already buffered.
     pub(super) async fn handle_frames(
         &mut self,
         mut frame: Bytes,
         reader: &mut FrameReader,
     ) -> Option<Disconnect> {
-        if self.identity.is_none()
-            && frame.len() > SMALL_FIRST_FRAME_BYTES
-            && self
-                .context
-                .limits
-                .budgets
-                .of(&Payer::Address(self.address))
-                .cpu_available_at()
-                .is_some()
-        {
-            let detail = "this address has used its share of CPU time; send the token alone first";
-            let problem = Problem::new(ProblemCode::RateLimited, detail);
-            self.session.fail(problem, CloseReason::TryAgainLater);
-            return None;
+        if self.identity.is_none() {
+            let budget = self.anonymous_budget();
+            if frame.len() > SMALL_FIRST_FRAME_BYTES && budget.is_in_debt() {
+                let detail =
+                    "this address has used its share of CPU time; send the token alone first";
+                let problem = Problem::new(ProblemCode::RateLimited, detail);
+                self.session.fail(problem, CloseReason::TryAgainLater);
+                return None;
+            }
+            Box::pin(budget.wait_for_cpu()).await;
         }
         cost::pace().await;
         let mut bytes = 0;

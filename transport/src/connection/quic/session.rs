@@ -13,6 +13,7 @@ use std::{
 
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::{
+    io::AsyncReadExt as _,
     io::AsyncWriteExt,
     time::{Instant, timeout_at},
 };
@@ -27,6 +28,9 @@ use crate::{CloseReason, TransportError};
 /// Unidirectional streams that an HTTP/3 peer must be allowed to open: one control and two QPACK
 /// streams (RFC 9114, 6.2).
 pub(crate) const CONTROL_STREAMS: u32 = 3;
+/// The most bytes read for the settings, for the request, and for the capsules of a session. HTTP/3
+/// allows any number of padding frames among them, and no caller is charged for skipping those.
+pub(crate) const CONTROL_BYTES_MAX: u64 = 4 << 10;
 /// Maximum capsules per session. A well-behaved peer sends only one, to close it.
 const CAPSULES_MAX: usize = 64;
 /// The HTTP/3 code for a close without error (RFC 9114, 8.1).
@@ -65,7 +69,7 @@ pub(crate) async fn exchange_settings(
     let mut remote = Vec::new();
     for _ in 0..CONTROL_STREAMS {
         let mut stream = connection.accept_uni().await?;
-        let settings = Settings::read(&mut stream).await;
+        let settings = Settings::read(&mut (&mut stream).take(CONTROL_BYTES_MAX)).await;
         remote.push(stream);
         match settings {
             Ok(settings) if settings.supports_webtransport() > 0 => {
@@ -124,7 +128,7 @@ impl CloseWatcher {
 }
 
 async fn wait_for_close(connection: Connection, stream: RecvStream) -> Result<(), TransportError> {
-    let mut capsules = Http3CapsuleReader::new(stream);
+    let mut capsules = Http3CapsuleReader::new(stream.take(CONTROL_BYTES_MAX));
     for _ in 0..CAPSULES_MAX {
         match capsules.read().await {
             Ok(Some(Capsule::CloseWebTransportSession { code, .. })) => {
