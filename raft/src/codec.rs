@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use cluster_config::GroupId;
-use openraft::EmptyNode;
+use openraft::{EmptyNode, raft::AppendError};
 use prost::Message as _;
 use proto::peer as wire;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     Error, Position,
     type_config::{
-        AppendEntriesRequest, AppendEntriesResponse, Entry, EntryData, EntryPayload, LogId,
-        Membership, SnapshotMeta, StoredMembership, TransferLeaderRequest, Vote, VoteRequest,
-        VoteResponse, leader_id, log_id, position,
+        AppendEntriesRequest, AppendResult, Entry, EntryData, EntryPayload, LogId, Membership,
+        SnapshotMeta, StoredMembership, TransferLeaderRequest, Vote, VoteRequest, VoteResponse,
+        leader_id, log_id, position,
     },
 };
 
@@ -58,7 +58,7 @@ pub(crate) enum RpcRequest {
 /// The response to an [`RpcRequest`].
 #[derive(Debug)]
 pub(crate) enum RpcResponse {
-    AppendEntries(AppendEntriesResponse),
+    AppendEntries(AppendResult),
     /// Answers both `Vote` and `PreVote`.
     Vote(VoteResponse),
     /// The transfer request was received.
@@ -123,14 +123,14 @@ pub(crate) fn encode_response(rpc: &RpcResponse) -> Bytes {
     let response = match rpc {
         RpcResponse::AppendEntries(append) => {
             let rpc = match append {
-                AppendEntriesResponse::Success => Append::Success(wire::Empty {}),
-                AppendEntriesResponse::PartialSuccess(matching) => {
-                    Append::Partial(wire::PartialSuccess {
-                        matching: matching.as_ref().map(position_to_wire),
-                    })
+                Ok(matching) => Append::Accepted(wire::Accepted {
+                    matching: matching.as_ref().map(position_to_wire),
+                }),
+                // Without the hint, the leader finds the matching entry by bisection.
+                Err(AppendError::Conflict { log_id, hint: _ }) => {
+                    Append::Conflict(position_to_wire(log_id))
                 }
-                AppendEntriesResponse::Conflict => Append::Conflict(wire::Empty {}),
-                AppendEntriesResponse::HigherVote(vote) => Append::HigherVote(vote_to_wire(vote)),
+                Err(AppendError::HigherVote(vote)) => Append::HigherVote(vote_to_wire(vote)),
             };
             Response::Append(wire::AppendResponse { status: Some(rpc) })
         }
@@ -158,13 +158,14 @@ pub(crate) fn decode_response(bytes: Bytes) -> Result<RpcResponse, Error> {
     Ok(match response.response.ok_or_else(|| malformed(WHAT, "empty"))? {
         Response::Append(append) => RpcResponse::AppendEntries(
             match append.status.ok_or_else(|| malformed(WHAT, "empty append"))? {
-                Append::Success(_) => AppendEntriesResponse::Success,
-                Append::Partial(partial) => AppendEntriesResponse::PartialSuccess(
-                    partial.matching.map(position_from_wire).transpose()?,
-                ),
-                Append::Conflict(_) => AppendEntriesResponse::Conflict,
+                Append::Accepted(accepted) => {
+                    Ok(accepted.matching.map(position_from_wire).transpose()?)
+                }
+                Append::Conflict(at) => {
+                    Err(AppendError::Conflict { log_id: position_from_wire(at)?, hint: None })
+                }
                 Append::HigherVote(vote) => {
-                    AppendEntriesResponse::HigherVote(vote_from_wire(Some(vote))?)
+                    Err(AppendError::HigherVote(vote_from_wire(Some(vote))?))
                 }
             },
         ),
@@ -316,7 +317,7 @@ fn membership_to_wire(membership: &Membership) -> wire::Membership {
     let voters = membership.get_joint_config().iter();
     wire::Membership {
         voters: voters.map(|set| wire::VoterSet { nodes: set.iter().copied().collect() }).collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
     }
 }
 
@@ -344,7 +345,7 @@ fn vote_request_to_wire(request: &VoteRequest) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(vote_to_wire(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(position_to_wire),
-        leadership_transfer: request.leadership_transfer,
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote_to_wire),
     }
 }
 
@@ -355,7 +356,8 @@ fn vote_request_from_wire(request: wire::VoteRequest) -> Result<VoteRequest, Err
     }
     let mut decoded =
         VoteRequest::new(vote, request.last_log_id.map(position_from_wire).transpose()?);
-    decoded.leadership_transfer = request.leadership_transfer;
+    decoded.leadership_transfer_from =
+        request.transfer_from.map(|vote| vote_from_wire(Some(vote))).transpose()?;
     Ok(decoded)
 }
 

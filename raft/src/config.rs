@@ -19,8 +19,7 @@ pub enum ThreadingMode {
     /// tasks. A command then needs no cross-thread wakeup, which is the dominant cost at low
     /// concurrency.
     Shared,
-    /// Like `Shared`, but deterministic: no work is moved to other threads and timers are not
-    /// aligned.
+    /// Like `Shared`, but deterministic: no work is moved to other threads.
     Simulation,
 }
 
@@ -116,12 +115,6 @@ impl Config {
             }
             None => Ok(()),
         }
-    }
-
-    /// Returns the period to which long sleeps are aligned. It is about one openraft tick, and can
-    /// delay a tick by that much.
-    pub(crate) fn timer_alignment(&self) -> Duration {
-        (self.heartbeat_interval / 5).max(Duration::from_millis(1))
     }
 
     /// Builds openraft's configuration. Automatic snapshots and purges are disabled: the

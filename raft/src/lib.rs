@@ -35,7 +35,6 @@ mod network;
 mod proposal;
 mod recovery;
 mod replica;
-mod runtime;
 mod snapshot;
 mod startup;
 mod stats;

@@ -78,7 +78,7 @@ impl Raft {
     ) -> Result<Self, Error> {
         config.validate()?;
         let engine_config = Arc::new(config.engine_config()?);
-        let threads = GroupRuntimes::start(config.threading, config.timer_alignment())?;
+        let threads = GroupRuntimes::start(config.threading)?;
         let fatal_latch = FatalLatch::new();
         let hook = fatal_latch.clone();
         journal.set_on_fatal(Box::new(move |error| hook.report(error.clone().into())));

@@ -4,8 +4,6 @@
 //! In measurements, pinning gave 1.3 to 1.9 times the throughput of a shared thread pool, because
 //! thread-local wakeups let batches form naturally.
 
-use std::time::Duration;
-
 use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Handle},
@@ -13,7 +11,6 @@ use tokio::{
 };
 
 use crate::proposal::dispatcher::Dispatcher;
-use crate::runtime::set_timer_alignment;
 use crate::storage::flush_notifier::FlushNotifier;
 use crate::{Error, FatalError, GroupId, ThreadingMode};
 
@@ -30,9 +27,8 @@ struct WorkerThread {
 }
 
 impl GroupRuntimes {
-    /// Starts the dedicated threads or adopts the current runtime. Except in simulation, long
-    /// sleeps are aligned to `timer_alignment`.
-    pub(crate) fn start(mode: ThreadingMode, timer_alignment: Duration) -> Result<Self, Error> {
+    /// Starts the dedicated threads or adopts the current runtime.
+    pub(crate) fn start(mode: ThreadingMode) -> Result<Self, Error> {
         let count = match mode {
             ThreadingMode::Dedicated(count) => count,
             ThreadingMode::Shared | ThreadingMode::Simulation => {
@@ -40,7 +36,6 @@ impl GroupRuntimes {
                     Error::NotReady(format!("no runtime to run the groups on: {e}"))
                 })?;
                 let flush_notifier = if mode == ThreadingMode::Shared {
-                    set_timer_alignment(timer_alignment);
                     FlushNotifier::start(&handle)
                 } else {
                     FlushNotifier::default()
@@ -55,7 +50,7 @@ impl GroupRuntimes {
         let mut runtimes = Vec::with_capacity(count);
         let mut workers = Vec::with_capacity(count);
         for number in 0..count {
-            let (handle, worker) = spawn_worker(number, timer_alignment)?;
+            let (handle, worker) = spawn_worker(number)?;
             let flush_notifier = FlushNotifier::start(&handle);
             let dispatcher = Dispatcher::start(&handle);
             runtimes.push((handle, flush_notifier, dispatcher));
@@ -102,7 +97,7 @@ impl GroupRuntimes {
     clippy::disallowed_methods,
     reason = "the one place in this crate that spawns threads for groups"
 )]
-fn spawn_worker(number: usize, timer_alignment: Duration) -> Result<(Handle, WorkerThread), Error> {
+fn spawn_worker(number: usize) -> Result<(Handle, WorkerThread), Error> {
     let runtime = Builder::new_current_thread()
         .enable_time()
         .build()
@@ -113,12 +108,8 @@ fn spawn_worker(number: usize, timer_alignment: Duration) -> Result<(Handle, Wor
     std::thread::Builder::new()
         .name(format!("raft-{number}"))
         .spawn(move || {
-            let stopped = async {
-                set_timer_alignment(timer_alignment);
-                // An error means that the sender was dropped, which stops the thread as well.
-                let _ = stopped.await;
-            };
-            runtime.block_on(stopped);
+            // An error means that the sender was dropped, which stops the thread as well.
+            let _ = runtime.block_on(stopped);
             drop(runtime);
             let _ = exit_tx.send(());
         })

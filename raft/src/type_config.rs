@@ -8,12 +8,11 @@ use std::fmt;
 use bytes::Bytes;
 use openraft::{
     EmptyNode, OptionalSend, RaftTypeConfig,
-    impls::{BoxedErrorSource, InlineBatch, leader_id_adv},
+    impls::{BoxedErrorSource, InlineBatch, TokioRuntime, leader_id_adv},
     raft::responder::Responder,
 };
 
 use crate::Position;
-use crate::runtime::AlignedRuntime;
 use crate::storage::apply::StateMachineAdapter;
 
 /// A leader's term and node id. Totally ordered, so that two candidates in the same term cannot
@@ -22,13 +21,13 @@ pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::Vote<LeaderId>;
 pub(crate) type Membership = openraft::Membership<u64, EmptyNode>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, EmptyNode>;
-pub(crate) type EntryPayload = openraft::EntryPayload<EntryData, u64, EmptyNode>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type EntryPayload = openraft::EntryPayload<EntryData, Membership>;
 pub(crate) type Entry = openraft::Entry<LeaderId, EntryPayload>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, EmptyNode>;
-pub(crate) type Snapshot<D> = openraft::Snapshot<LeaderId, u64, EmptyNode, D>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
+pub(crate) type Snapshot<D> = openraft::Snapshot<LeaderId, Membership, D>;
 pub(crate) type AppendEntriesRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-pub(crate) type AppendEntriesResponse = openraft::raft::AppendEntriesResponse<TypeConfig>;
+pub(crate) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<TypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<TypeConfig>;
 pub(crate) type TransferLeaderRequest = openraft::raft::TransferLeaderRequest<TypeConfig>;
@@ -48,9 +47,11 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, EmptyNode>;
     type Payload = EntryPayload;
     type Entry = Entry;
-    type AsyncRuntime = AlignedRuntime;
+    type AsyncRuntime = TokioRuntime;
     type Responder<T>
         = Completion<T>
     where

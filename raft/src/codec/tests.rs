@@ -80,7 +80,7 @@ proptest! {
     ) {
         let vote = Vote { leader_id: leader_id(term, node), committed: false };
         let mut request = VoteRequest::new(vote, last);
-        request.leadership_transfer = is_transfer;
+        request.leadership_transfer_from = is_transfer.then_some(vote);
         let bytes = encode_request(GroupId(1), RpcRequest::Vote(request.clone()));
         let (_, RpcRequest::Vote(decoded)) = decode_request(bytes).expect("round trip") else {
             panic!("not a vote request")
@@ -97,11 +97,10 @@ proptest! {
     fn responses_round_trip(id in log_ids(), granted: bool) {
         let vote = Vote { leader_id: id.leader_id, committed: granted };
         let responses = [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(Some(id)),
-            AppendEntriesResponse::PartialSuccess(None),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(vote),
+            Ok(Some(id)),
+            Ok(None),
+            Err(AppendError::Conflict { log_id: id, hint: None }),
+            Err(AppendError::HigherVote(vote)),
         ];
         for response in responses {
             let bytes = encode_response(&RpcResponse::AppendEntries(response.clone()));

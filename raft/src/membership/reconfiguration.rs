@@ -171,7 +171,7 @@ impl Replica {
 }
 
 pub(crate) fn learners(membership: &StoredMembership) -> BTreeSet<NodeId> {
-    membership.membership().learner_ids().map(NodeId).collect()
+    membership.membership().non_write_voter_ids().map(NodeId).collect()
 }
 
 fn raw_ids(nodes: &BTreeSet<NodeId>) -> BTreeSet<u64> {

@@ -15,7 +15,7 @@ use crate::network::catch_up::is_far_behind;
 use crate::recovery::suspect_log;
 use crate::replica::{EngineView, Replica};
 use crate::storage::log_store;
-use crate::type_config::{AppendEntriesResponse, Entry, EntryPayload, VoteRequest, VoteResponse};
+use crate::type_config::{Entry, EntryPayload, VoteRequest, VoteResponse};
 use crate::{Error, NodeId, ReadError, eager};
 
 /// Error code: the group does not run on this node, or not yet.
@@ -104,7 +104,7 @@ impl Replica {
                     let response = replica.engine.append_entries(append).await;
                     // Rejected entries are never applied, and the leader needs the response to back
                     // off to an earlier index.
-                    let is_stored = matches!(response, Ok(AppendEntriesResponse::Success));
+                    let is_stored = matches!(response, Ok(Ok(_)));
                     if let Some(last) = last.filter(|_| is_stored) {
                         // Applying is most of the cost, and the leader derives its catch-up delay
                         // from the response time.
@@ -167,7 +167,10 @@ impl Replica {
     }
 
     async fn handle_vote(&self, from: NodeId, mut request: VoteRequest) -> RpcResponse {
-        request.leadership_transfer |= self.lease_is_void(from, &self.engine_view());
+        let view = self.engine_view();
+        if self.lease_is_void(from, &view) {
+            request.leadership_transfer_from = Some(view.vote);
+        }
         match self.engine.vote(self.suspect_log.filter_vote_request(request)).await {
             Ok(response) => RpcResponse::Vote(response),
             Err(_) => failure(STOPPED),
@@ -178,8 +181,7 @@ impl Replica {
         let view = self.engine_view();
         let lease_void = self.lease_is_void(from, &view);
         if lease_void {
-            // A pre-vote has no `leadership_transfer` flag to override the lease, so release the
-            // lease itself.
+            // A pre-vote cannot override the lease, so release the lease itself.
             self.release_lease(&view).await;
         }
         let original = request.clone();

@@ -26,7 +26,7 @@ use crate::snapshot::receiver::is_transient_refusal;
 use crate::storage::apply::SnapshotContent;
 use crate::storage::log_store::SharedLogState;
 use crate::type_config::{
-    AppendEntriesRequest, AppendEntriesResponse, Snapshot, TransferLeaderRequest, TypeConfig, Vote,
+    AppendEntriesRequest, AppendResult, Snapshot, TransferLeaderRequest, TypeConfig, Vote,
     VoteRequest, VoteResponse,
 };
 use crate::{
@@ -154,7 +154,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse> {
+    ) -> RpcResult<AppendResult> {
         let is_empty = rpc.entries.is_empty();
         if self.disk_full && !is_empty && self.health().critical_disk {
             // The peer would reject the entries again, a megabyte at a time. Wait only briefly,

@@ -167,12 +167,23 @@ async fn sole_voter_continues_only_if_its_learner_has_no_lost_entry() {
     }
 }
 
-/// Has `candidate` ask B for its vote in `term`, and returns B's answer.
+/// Has `candidate` ask B for its vote in `term`, overriding any lease, and returns B's answer.
 async fn request_vote(cluster: &Cluster, candidate: NodeId, term: u64) -> peer::VoteResponse {
+    // A refusal names the leader that holds the lease.
+    let leader = send_vote_request(cluster, candidate, term, None).await.vote;
+    send_vote_request(cluster, candidate, term, leader).await
+}
+
+async fn send_vote_request(
+    cluster: &Cluster,
+    candidate: NodeId,
+    term: u64,
+    transfer_from: Option<peer::Vote>,
+) -> peer::VoteResponse {
     let vote = peer::VoteRequest {
         vote: Some(peer::Vote { term, node: candidate.0, committed: false }),
         last_log_id: Some(peer::LogId { term: term - 1, node: candidate.0, index: 1000 }),
-        leadership_transfer: true,
+        transfer_from,
     };
     let request = peer::RaftRequest { group: GROUP.0, request: Some(Request::Vote(vote)) };
     let response = cluster.raft(B).handle_request(candidate, request.encode_to_vec().into()).await;

@@ -30,7 +30,7 @@ async fn a_follower_that_is_far_behind_rejects_entries_without_waiting() {
     let response =
         cluster.raft(follower).handle_request(leader, request.encode_to_vec().into()).await;
     let response = peer::RaftResponse::decode(response.expect("answered")).expect("well-formed");
-    let conflict = peer::AppendResponse { status: Some(Status::Conflict(peer::Empty {})) };
+    let conflict = peer::AppendResponse { status: position(500).map(Status::Conflict) };
     assert_eq!(response.response, Some(Response::Append(conflict)));
     assert!(sent.elapsed() < Duration::from_millis(100), "virtual time: {:?}", sent.elapsed());
     cluster.stop().await;

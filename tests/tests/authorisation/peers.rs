@@ -159,8 +159,7 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
     // An old term, so that even an accepted request changes nothing.
     let vote = Some(wire::Vote { term: 1, node: IMPERSONATED_NODE, committed: false });
     let leader_vote = Some(wire::Vote { term: 1, node: IMPERSONATED_NODE, committed: true });
-    let stale_vote_request =
-        wire::VoteRequest { vote, last_log_id: None, leadership_transfer: false };
+    let stale_vote_request = wire::VoteRequest { vote, last_log_id: None, transfer_from: None };
     let raft = [
         (
             "append",
@@ -279,7 +278,7 @@ async fn check_node_requests(peer_transport: &PeerTransport, matrix: &AuthzMatri
     }
     // Requests in another node's name: a certificate is valid only for its own node.
     let vote = Some(wire::Vote { term: 1 << 40, node: 2, committed: false });
-    let vote_request = wire::VoteRequest { vote, last_log_id: None, leadership_transfer: true };
+    let vote_request = wire::VoteRequest { vote, last_log_id: None, transfer_from: None };
     let leader_vote = Some(wire::Vote { term: 1 << 40, node: 2, committed: true });
     for (name, request) in [
         (
