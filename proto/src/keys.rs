@@ -1,212 +1,228 @@
-//! The key layout of the state tables.
+//! The key layout of the state tables. The row values are encoded by [`crate::row`].
 //!
 //! A key starts with its **slot** (two bytes, big-endian), so a shard can be split by changing slot
 //! ownership without moving data. One kind byte follows, then the ids of the row in an
-//! order-preserving encoding. Each kind of key has its own submodule.
+//! order-preserving encoding. Each kind of key is one entry of the table in this file:
 //!
 //! ```text
-//! [slot u16] 0x10 [conversation 14] 0x00                           conversation head
-//! [slot u16] 0x10 [conversation 14] 0x01 [user]                    member
-//! [slot u16] 0x10 [conversation 14] 0x02 [device u64]              producer state
-//! [slot u16] 0x10 [conversation 14] 0x03 [device u64]              cursor
-//! [slot u16] 0x10 [conversation 14] 0x04                           blocks
-//! [slot u16] 0x10 [conversation 14] 0x05                           receipt summary
-//! [slot u16] 0x10 [conversation 14] 0x07 [user]                    ended devices
-//! [slot u16] 0x10 [conversation 14] 0x09 [user]                    usage
-//! [slot u16] 0x10 [conversation 14] 0x80 [user]                    channel member
-//! [slot u16] 0x10 [conversation 14] 0x81 [user]                    usage of a channel member
-//! [slot u16] 0x20 [conversation 14] [seq u64]                      message
-//! [slot u16] 0x30 [conversation 14] [message id] 0x00 [device]     message id index
-//! [slot u16] 0x38 [conversation 14] [asset 16] [seq u64]           attachment index
-//! [slot u16] 0x40 [user] 0x00 0x00                                 account
-//! [slot u16] 0x40 [user] 0x00 0x01 [device u64]                    device
-//! [slot u16] 0x40 [user] 0x00 0x02 [conversation 16]               conversation list entry
-//! [slot u16] 0x40 [user] 0x00 0x10                                 settings
-//! [slot u16] 0x40 [user] 0x00 0x18 [registration u64]              push registration
-//! [slot u16] 0x40 [user] 0x00 0x19 [registration] [number u64]     push notification
-//! [slot u16] 0x40 [user] 0x00 0x1a [registration] [conv. 16]       push mark
-//! [slot u16] 0x40 [user] 0x00 0x1b [registration] [number u64]     dead letter
-//! [slot u16] 0x40 [user] 0x00 0x20 [user]                          block list entry
-//! [slot u16] 0x50 [conversation 14] 0x00 [number u64]              change
-//! [slot u16] 0x50 [conversation 14] 0x01 [seq u64]                 message overlay
-//! [slot u16] 0x50 [conversation 14] 0x02 [change id] 0x00 [device] change id index
-//! [slot u16] 0x60 0x00 [asset 16]                                  asset
-//! [slot u16] 0x60 0x01 [user] 0x00 0x00                            storage usage
-//! [slot u16] 0x60 0x01 [user] 0x00 0x01 [asset 16]                 storage charge
-//! [slot u16] 0x70 [user] 0x00                                      push user index
-//! [slot u16] 0x80 [conversation 14]                                retention index
-//! [slot u16] 0x90 [conversation 14]                                MLS group info
-//! [slot u16] 0xa0 [conversation 14]                                asset grant fence
-//! [slot u16] 0xa8 [lowercase name] 0x00                            name claim
-//! [slot u16] 0xb4 [user] 0x00                                      avatar
-//! [slot u16] 0xb8 [conversation 14]                                custom data of a group
-//! 0x0000     0xc0                                                  all webhooks of the event feed
-//! [slot u16] 0xc8 [conversation 14] [user]                         departure
-//! [slot u16] 0xc9 [conversation 14] [user]                         ban index
-//! [slot u16] 0xca [conversation 14] [user]                         revoked invitations
-//! 0x0000     0xcb [number u64]                                     report
-//! 0x0000     0xcc [user]                                           open reports of a user
-//! 0x0000     0xcd                                                  number of the latest report
-//! [slot u16] 0xd0 [user] 0x00 [conversation 16]                    former conversation
-//! [slot u16] 0xd1 [user] 0x00                                      pending cleanup index
-//! [slot u16] 0xd8 [user] 0x00 [conversation 16]                    usage report
-//! [slot u16] 0xe8 [user] 0x00 0x00                                 key backup
-//! [slot u16] 0xe8 [user] 0x00 0x01 [generation u64] [entry id]     entry of a key backup
-//! 0xFFFF     0x01 [group u32]                                      applied state of a Raft group
-//! 0xFFFF     0x02 [group u32] [number u64]                         outbox item of a Raft group
-//! 0xFFFF     0x03 [group u32] [key]                                staged snapshot row
-//! 0xFFFF     0x04 [group u32]                                      snapshot install marker
-//! 0xFFFF     0x05                                                  cluster config (group 0)
-//! 0xFFFF     0x06                                                  scrub progress of this node
-//! 0xFFFF     0x07 [time u64] [log index u64] [command u32]         audit record (group 0)
-//! 0xFFFF     0x08 [group u32] [number u64]                         feed events of one log entry
+//! Member, member, decode_member = [0x10 (id: ConversationId) 0x01 (user: &UserId)];
 //! ```
 //!
-//! The first two bytes of a 16-byte conversation id are its slot, so only the other 14 follow the
-//! kind byte. User ids and message ids contain no zero byte, so a zero byte terminates them. The
-//! row values are encoded by [`crate::row`].
+//! This defines [`Key::Member`], the builder [`member`] and the optional decoder [`decode_member`],
+//! and adds the key to [`parse`]. The brackets list what follows the slot: literal bytes, and
+//! fields in parentheses.
+//!
+//! - A constant before the brackets is the slot. Without one, the first field is the row's
+//!   **owner** (a conversation, user or asset), and the key is in the owner's slot.
+//! - Numbers are big-endian.
+//! - The first two bytes of a 16-byte conversation id are its slot, so only the other 14 are
+//!   written for an owner.
+//! - User ids and message ids contain no zero byte, so a zero byte terminates them. A string at the
+//!   end of a key has no terminator, unless it is the owner.
 
-mod account;
-mod applied;
-mod asset;
-mod attachment;
-mod audit;
-mod avatar;
-mod change;
-mod change_ref;
-mod channel;
-mod cleanup;
-mod cluster_config;
-mod cursor;
-mod device;
 mod encoding;
-mod feed;
-mod fence;
-mod group_custom;
-mod group_info;
-mod head;
-mod installing;
-mod key_backup;
-mod link;
-mod member;
-mod message;
-mod message_ref;
-mod moderation;
-mod name_claim;
-mod outbox;
-mod overlay;
-mod parser;
-mod producer;
-mod push;
-mod receipts;
-mod retention;
-mod scrub;
-mod settings;
-mod staging;
-mod storage;
-mod usage;
-
-use std::ops::Range;
+mod macros;
+mod ranges;
 
 use bytes::Bytes;
+use chat::{
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushId,
+    REPORTS_SLOT, Seq, UserId, WEBHOOK_SLOT,
+};
+use cluster_config::GroupId;
 
-pub use account::{decode_user, user, user_range, users_from};
-pub use applied::{applied, applied_range, decode_applied};
-pub use asset::{asset, asset_range, decode_asset};
-pub use attachment::{attachment, attachment_range, decode_attachment};
-pub use audit::{AuditId, audit, audit_range, decode_audit};
-pub use avatar::avatar;
-pub use change::{change, change_range, decode_change};
-pub use change_ref::{change_ref, decode_change_ref};
-pub use channel::{channel_member, channel_member_range, channel_usage, decode_channel_member};
-pub use cleanup::{
-    decode_former_link, decode_pending_cleanup, decode_user_record, former_link, former_link_range,
-    pending_cleanup, pending_cleanup_range, user_record,
-};
-pub use cluster_config::cluster_config;
-pub use cursor::{cursor, cursor_range, decode_cursor};
-pub use device::{decode_device, device, device_range};
-pub use feed::{decode_feed, feed, feed_range, webhooks};
-pub use fence::{decode_fence, fence};
-pub use group_custom::{decode_group_custom, group_custom};
-pub use group_info::{decode_group_info, group_info};
-pub use head::{conversation_states_range, decode_head, head};
-pub use installing::{decode_installing, installing};
-pub use key_backup::{
-    key_backup, key_backup_entry, key_backup_entry_range, key_backup_generation_range,
-};
-pub use link::{decode_link, link, link_range};
-pub use member::{decode_member, member, member_range};
-pub use message::{all_messages_range, decode_message, message, message_range};
-pub use message_ref::{all_message_refs_range, decode_message_ref, message_ref, message_ref_range};
-pub use moderation::{
-    ban, ban_range, block_list_entry, block_list_range, blocks, departure, last_report,
-    open_reports, report, report_range, revoked_invitations,
-};
-pub use name_claim::{decode_name_claim, name_claim};
-pub use outbox::{decode_outbox, outbox, outbox_range};
-pub use overlay::{decode_overlay, overlay, overlay_range};
-pub use parser::{Key, parse};
-pub use producer::{decode_producer, producer, producer_range};
-pub use push::{
-    dead_letter, decode_dead_letter, decode_push_mark, decode_push_notification,
-    decode_push_registration, decode_push_user, push_mark, push_notification, push_range,
-    push_registration, push_user, push_user_range,
-};
-pub use receipts::receipts;
-pub use retention::{decode_retention, retention, retention_range};
-pub use scrub::scrub;
-pub use settings::{decode_settings, settings};
-pub use staging::{decode_staging, staging, staging_range};
-pub use storage::{
-    decode_storage_charge, decode_storage_usage, storage_charge, storage_range, storage_usage,
-};
-pub use usage::{usage, usage_report};
+use crate::DecodeError;
+use encoding::{Field, KeyBuilder, Layout};
+use macros::{decoder, keys, optional, owned};
+pub use ranges::*;
 
-use chat::ConversationId;
-use encoding::{CHANNEL_MEMBER, KeyBuilder, RESERVED, STATE, successor};
+/// The prefix of rows that belong to no slot. It sorts after all slots.
+const RESERVED: u16 = 0xFFFF;
 
 const _: () = assert!(
-    chat::SLOTS == cluster_config::CLUSTER_SLOTS,
+    chat::SLOTS == cluster_config::SLOTS,
     "chat and cluster-config must agree on the slot count"
 );
 const _: () = assert!(chat::SLOTS < RESERVED, "the reserved prefix must sort after all slots");
 
-/// Returns the key range of a conversation's state: its head, members, producers, cursors and
-/// blocks. Messages, their ids and the rows of a channel's members are not included.
-pub fn conversation_range(conversation: ConversationId) -> Range<Bytes> {
-    let prefix = || KeyBuilder::conversation(STATE, conversation);
-    prefix().finish()..prefix().byte(CHANNEL_MEMBER).finish()
+keys! {
+    // The state of a conversation, which is loaded as a whole (`conversation_range`).
+
+    /// A conversation's head, the part of its state that every message updates.
+    Head, head, decode_head = [0x10 (id: ConversationId) 0x00];
+    /// A member of a conversation.
+    Member, member, decode_member = [0x10 (id: ConversationId) 0x01 (user: &UserId)];
+    /// A device's producer state, which tracks the last message that it sent to the conversation.
+    Producer, producer, decode_producer = [0x10 (id: ConversationId) 0x02 (device: DeviceId)];
+    /// A device's delivery and read position.
+    Cursor, cursor, decode_cursor = [0x10 (id: ConversationId) 0x03 (device: DeviceId)];
+    /// The blocks between the two users of a direct conversation.
+    Blocks, blocks = [0x10 (id: ConversationId) 0x04];
+    /// How far the members of a large group have received and read it.
+    Receipts, receipts = [0x10 (id: ConversationId) 0x05];
+    /// A user's record in a conversation: their ended devices.
+    UserRecord, user_record, decode_user_record = [0x10 (id: ConversationId) 0x07 (user: &UserId)];
+    /// The bytes that a user stores in a conversation.
+    Usage, usage = [0x10 (id: ConversationId) 0x09 (user: &UserId)];
+
+    // Subkinds from 0x80 are not loaded with the conversation. They follow its state directly, so a
+    // snapshot can install a channel's members with the head.
+
+    /// A member of a channel.
+    ChannelMember, channel_member, decode_channel_member =
+        [0x10 (id: ConversationId) 0x80 (user: &UserId)];
+    /// The bytes stored in a channel by a user who has never been its owner or admin.
+    ChannelUsage, channel_usage = [0x10 (id: ConversationId) 0x81 (user: &UserId)];
+
+    // Messages.
+
+    /// A message.
+    Message, message, decode_message = [0x20 (id: ConversationId) (seq: Seq)];
+    /// The seq of a device's message id. It deduplicates retried sends, without a time window.
+    MessageRef, message_ref, decode_message_ref =
+        [0x30 (id: ConversationId) (message: &MessageId) (device: DeviceId)];
+    /// An empty row which records that a message refers to an asset, until the message is deleted
+    /// or expires.
+    Attachment, attachment, decode_attachment =
+        [0x38 (id: ConversationId) (asset: AssetId) (seq: Seq)];
+
+    // The state of a user, which is loaded and cached as a whole (`user_range`).
+
+    /// An account. A group of the same name would have the same slot.
+    User, user, decode_user = [0x40 (user: &UserId) 0x00];
+    /// A device's name and session.
+    Device, device, decode_device = [0x40 (user: &UserId) 0x01 (device: DeviceId)];
+    /// An entry of a user's conversation list.
+    Link, link, decode_link = [0x40 (user: &UserId) 0x02 (id: ConversationId)];
+    /// A user's settings.
+    Settings, settings, decode_settings = [0x40 (user: &UserId) 0x10];
+    /// A push registration.
+    PushRegistration, push_registration, decode_push_registration =
+        [0x40 (user: &UserId) 0x18 (push: PushId)];
+    /// A push notification of a registration.
+    PushNotification, push_notification, decode_push_notification =
+        [0x40 (user: &UserId) 0x19 (push: PushId) (number: u64)];
+    /// The seq up to which a registration has notifications for a conversation.
+    PushMark, push_mark, decode_push_mark =
+        [0x40 (user: &UserId) 0x1a (push: PushId) (id: ConversationId)];
+    /// A registration's dead letter.
+    DeadLetter, dead_letter, decode_dead_letter =
+        [0x40 (user: &UserId) 0x1b (push: PushId) (number: u64)];
+    /// The entry for the second user in the block list of the first.
+    BlockListEntry, block_list_entry = [0x40 (user: &UserId) 0x20 (other: &UserId)];
+
+    // Changes to messages.
+
+    /// A change.
+    Change, change, decode_change = [0x50 (id: ConversationId) 0x00 (number: ChangeNumber)];
+    /// The edits, deletion and reactions of a message.
+    Overlay, overlay, decode_overlay = [0x50 (id: ConversationId) 0x01 (seq: Seq)];
+    /// The number of a device's change id. It deduplicates retried changes, without a time window.
+    ChangeRef, change_ref, decode_change_ref =
+        [0x50 (id: ConversationId) 0x02 (change: &MessageId) (device: DeviceId)];
+
+    // Assets and storage accounting.
+
+    /// An asset's record.
+    Asset, asset, decode_asset = [0x60 0x00 (asset: AssetId)];
+    /// A user's total storage usage.
+    StorageUsage, storage_usage, decode_storage_usage = [0x60 0x01 (user: &UserId) 0x00];
+    /// One asset's charge against a user's storage quota.
+    StorageCharge, storage_charge, decode_storage_charge =
+        [0x60 0x01 (user: &UserId) 0x01 (asset: AssetId)];
+
+    // Indexes, and other rows that are stored apart from the state of their conversation or user.
+
+    /// An entry of the index of users who have push registrations.
+    PushUser, push_user, decode_push_user = [0x70 (user: &UserId)];
+    /// A conversation's retention period. One short scan of this index finds the few conversations
+    /// in a slot whose messages expire.
+    Retention, retention, decode_retention = [0x80 (id: ConversationId)];
+    /// The MLS group info, which a device needs to join an encrypted conversation. It is stored
+    /// apart from the state, which every message loads, and from the messages, which can expire.
+    GroupInfo, group_info, decode_group_info = [0x90 (id: ConversationId)];
+    /// A conversation's fence, which rules out older asset grants. It can exist before the
+    /// conversation does, and only messages with attachments read it.
+    Fence, fence, decode_fence = [0xa0 (id: ConversationId)];
+    /// The claim on all spellings of a lowercase user or group id: the spelling that holds it.
+    NameClaim, name_claim, decode_name_claim = [0xa8 (lowercase: &UserId)];
+    /// A user's avatar: the bytes of the image, without further encoding.
+    Avatar, avatar = [0xb4 (user: &UserId)];
+    /// The application's data of a group. It is not in the head, which every message rewrites.
+    GroupCustom, group_custom, decode_group_custom = [0xb8 (id: ConversationId)];
+    /// All webhooks of the event feed.
+    Webhooks, webhooks = WEBHOOK_SLOT [0xc0];
+    /// A user's departure from a group.
+    Departure, departure = [0xc8 (id: ConversationId) (user: &UserId)];
+    /// An entry of the index of a group's banned users. Its value is empty.
+    Ban, ban = [0xc9 (id: ConversationId) (user: &UserId)];
+    /// An inviter's revoked invitations to a group.
+    RevokedInvitations, revoked_invitations = [0xca (id: ConversationId) (inviter: &UserId)];
+    /// A report.
+    Report, report = REPORTS_SLOT [0xcb (number: u64)];
+    /// A user's open reports.
+    OpenReports, open_reports = REPORTS_SLOT [0xcc (reporter: &UserId)];
+    /// The number of the latest report.
+    LastReport, last_report = REPORTS_SLOT [0xcd];
+    /// An empty row for a conversation that a user was in, and that left their list or never fitted
+    /// it. These rows are unbounded, and serve to clean up ended devices and deleted users.
+    FormerLink, former_link, decode_former_link = [0xd0 (user: &UserId) (id: ConversationId)];
+    /// An entry of the index of users with pending cleanup. Its value is empty.
+    PendingCleanup, pending_cleanup, decode_pending_cleanup = [0xd1 (user: &UserId)];
+    /// A conversation's last report of a [`Key::Usage`] to the user's shard.
+    UsageReport, usage_report = [0xd8 (user: &UserId) (id: ConversationId)];
+    /// The state of a user's key backup.
+    KeyBackup, key_backup = [0xe8 (user: &UserId) 0x00];
+    /// The data of an entry of a user's key backup, by generation. These rows are unbounded.
+    KeyBackupEntry, key_backup_entry =
+        [0xe8 (user: &UserId) 0x01 (generation: u64) (entry: &BackupEntryId)];
+
+    // Rows that belong to no slot.
+
+    /// How much of a Raft group's log is applied to the tables.
+    Applied, applied, decode_applied = RESERVED [0x01 (group: GroupId)];
+    /// An update that a shard still has to send to another shard, numbered in order of creation.
+    Outbox, outbox, decode_outbox = RESERVED [0x02 (group: GroupId) (number: u64)];
+    /// A staged row of an incoming snapshot, with the key that it will be installed under.
+    Staging, staging = RESERVED [0x03 (group: GroupId) (key: &[u8])];
+    /// The marker that a snapshot is completely staged, so its installation rolls forward.
+    Installing, installing, decode_installing = RESERVED [0x04 (group: GroupId)];
+    /// The cluster config, the first row of the metadata group (group 0).
+    ClusterConfig, cluster_config = RESERVED [0x05];
+    /// This node's scrub progress. It is the only row that belongs to no Raft group.
+    Scrub, scrub = RESERVED [0x06];
+    /// An audit record. It belongs to the metadata group (group 0).
+    Audit, audit, decode_audit = RESERVED [0x07 (id: AuditId)];
+    /// The feed events of one log entry, under the number of the last of them.
+    Feed, feed, decode_feed = RESERVED [0x08 (group: GroupId) (number: u64)];
 }
 
-/// Returns the key from which the states of later conversations follow.
-pub fn after_conversation(conversation: ConversationId) -> Bytes {
-    KeyBuilder::conversation(STATE, conversation).prefix_range().end
-}
-
-/// Returns the key range of all rows in the slots `from..to`. It never includes the reserved
-/// prefix.
+/// Decodes a staging key into its group and the row's final key, without copying the latter.
 ///
-/// # Panics
-/// If `from > to` or `to` exceeds [`chat::SLOTS`].
-pub fn slot_range(from: u16, to: u16) -> Range<Bytes> {
-    assert!(from <= to && to <= chat::SLOTS, "invalid slot range {from}..{to}");
-    let bound = |slot: u16| Bytes::copy_from_slice(&slot.to_be_bytes());
-    bound(from)..bound(to)
+/// # Errors
+/// If `key` is not a staging key.
+pub fn decode_staging(key: &[u8]) -> Result<(GroupId, &[u8]), DecodeError> {
+    let layout = Kind::Staging.layout();
+    let [group, final_key] = layout.split(key).ok_or_else(|| layout.mismatch())?;
+    Ok((layout.decode::<GroupId>(group)?, final_key.bytes))
 }
 
-/// Returns the key range of the rows that belong to no slot: applied states, outboxes, staged
-/// snapshots, the cluster config and node-local rows.
-pub fn reserved_range() -> Range<Bytes> {
-    let start = RESERVED.to_be_bytes();
-    // The kind byte after the reserved prefix is never 0xFF, so every key sorts below this bound.
-    Bytes::copy_from_slice(&start)..Bytes::from_static(&[0xFF; 16])
+/// Identifies an audit record. Records are ordered by time, then by their place in the log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AuditId {
+    /// The time of the log entry, in Unix milliseconds.
+    pub at_ms: u64,
+    /// The index of the entry in the metadata group's log.
+    pub index: u64,
+    /// The position of the command in the entry.
+    pub command: u32,
 }
 
-/// Returns the smallest key that sorts after every key starting with `prefix`, for use as the end
-/// of a range.
-pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    successor(prefix)
+impl AuditId {
+    /// Returns the lowest id at the time `at_ms`.
+    pub fn first_at(at_ms: u64) -> Self {
+        Self { at_ms, ..Self::default() }
+    }
 }
 
 #[cfg(test)]

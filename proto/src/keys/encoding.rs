@@ -1,325 +1,279 @@
-//! The building blocks of keys: the kind bytes, a builder and a reader. The other submodules of
-//! `keys` combine them into the actual keys.
+//! Writes and reads keys according to their [`Layout`].
 
+use std::error::Error;
 use std::ops::Range;
 
-use bytes::Bytes;
-use chat::{ConversationId, DeviceId, MessageId, UserId};
+use bytes::{Buf as _, Bytes};
+use chat::{
+    AssetId, BackupEntryId, ChangeNumber, ConversationId, DeviceId, MessageId, PushId, Seq, UserId,
+};
+use cluster_config::GroupId;
 
+use super::{AuditId, Kind, prefix_end};
 use crate::{DecodeError, wire};
 
-/// The prefix of rows that belong to no slot. It sorts after all slots.
-pub(super) const RESERVED: u16 = 0xFFFF;
-
-/// Conversation state: head, members, producers and cursors.
-pub(super) const STATE: u8 = 0x10;
-/// Messages.
-pub(super) const MESSAGE: u8 = 0x20;
-/// The message id index.
-pub(super) const MESSAGE_REF: u8 = 0x30;
-/// The attachment index.
-pub(super) const ATTACHMENT: u8 = 0x38;
-/// User rows: account, devices, conversation list, settings and push registrations.
-pub(super) const USER: u8 = 0x40;
-/// Changes, overlays and the change id index.
-pub(super) const CHANGES: u8 = 0x50;
-/// Asset records and storage accounting.
-pub(super) const ASSETS: u8 = 0x60;
-
-/// The index of users who have push registrations.
-pub(super) const PUSH_USER: u8 = 0x70;
-
-/// The conversations that users were in and that are not on their lists.
-pub(super) const FORMER_LINK: u8 = 0xd0;
-
-/// The index of users with pending cleanup.
-pub(super) const PENDING_CLEANUP: u8 = 0xd1;
-
-/// The index of conversations that have a retention period.
-pub(super) const RETENTION: u8 = 0x80;
-
-/// The MLS group info of encrypted conversations.
-pub(super) const GROUP_INFO: u8 = 0x90;
-
-/// The avatars of users.
-pub(super) const AVATAR: u8 = 0xb4;
-
-/// The custom data of groups.
-pub(super) const GROUP_CUSTOM: u8 = 0xb8;
-
-/// The asset grant fences of conversations.
-pub(super) const FENCE: u8 = 0xa0;
-
-/// The claims on user and group ids.
-pub(super) const NAME_CLAIM: u8 = 0xa8;
-
-/// The webhooks of the event feed.
-pub(super) const WEBHOOKS: u8 = 0xc0;
-
-/// The departures, the index of banned users and the revoked invitations of groups.
-pub(super) const DEPARTURE: u8 = 0xc8;
-pub(super) const BAN: u8 = 0xc9;
-pub(super) const REVOKED_INVITATIONS: u8 = 0xca;
-
-/// Reports, each user's open ones, and the latest number. Only in [`chat::REPORTS_SLOT`].
-pub(super) const REPORT: u8 = 0xcb;
-pub(super) const OPEN_REPORTS: u8 = 0xcc;
-pub(super) const LAST_REPORT: u8 = 0xcd;
-
-/// The state and the entries of key backups.
-pub(super) const KEY_BACKUP: u8 = 0xe8;
-
-/// Kinds under [`RESERVED`].
-pub(super) const APPLIED: u8 = 0x01;
-pub(super) const OUTBOX: u8 = 0x02;
-pub(super) const STAGING: u8 = 0x03;
-pub(super) const INSTALLING: u8 = 0x04;
-pub(super) const CLUSTER_CONFIG: u8 = 0x05;
-pub(super) const SCRUB: u8 = 0x06;
-pub(super) const AUDIT: u8 = 0x07;
-pub(super) const FEED: u8 = 0x08;
-
-/// Subkinds of [`STATE`].
-pub(super) const HEAD: u8 = 0x00;
-pub(super) const MEMBER: u8 = 0x01;
-pub(super) const PRODUCER: u8 = 0x02;
-pub(super) const CURSOR: u8 = 0x03;
-pub(super) const BLOCKS: u8 = 0x04;
-pub(super) const RECEIPTS: u8 = 0x05;
-pub(super) const USER_RECORD: u8 = 0x07;
-/// This and higher subkinds are not loaded with the conversation.
-pub(super) const CHANNEL_MEMBER: u8 = 0x80;
-pub(super) const CHANNEL_USAGE: u8 = 0x81;
-
-/// Subkinds of [`CHANGES`].
-pub(super) const CHANGE: u8 = 0x00;
-pub(super) const OVERLAY: u8 = 0x01;
-pub(super) const CHANGE_REF: u8 = 0x02;
-
-/// Subkinds of [`USER`].
-pub(super) const ACCOUNT: u8 = 0x00;
-pub(super) const DEVICE: u8 = 0x01;
-pub(super) const LINK: u8 = 0x02;
-pub(super) const SETTINGS: u8 = 0x10;
-pub(super) const PUSH_REGISTRATION: u8 = 0x18;
-pub(super) const PUSH_NOTIFICATION: u8 = 0x19;
-pub(super) const PUSH_MARK: u8 = 0x1a;
-pub(super) const DEAD_LETTER: u8 = 0x1b;
-pub(super) const BLOCK_LIST: u8 = 0x20;
-
-/// Subkinds of [`ASSETS`].
-pub(super) const ASSET: u8 = 0x00;
-pub(super) const STORAGE: u8 = 0x01;
-
-/// Subkinds of [`STORAGE`], after the user id.
-pub(super) const USAGE: u8 = 0x00;
-pub(super) const CHARGE: u8 = 0x01;
+const SLOT_LEN: usize = 2;
 
 /// Terminates a string inside a key. No id contains this byte.
 const TERMINATOR: u8 = 0;
 
-/// Initial buffer capacity. It is less than twice the length of most keys, so
-/// [`wire::shrink_to_bytes`] can shrink the buffer in place.
-const KEY_CAPACITY: usize = 32;
+/// One entry of the table of keys.
+pub(super) struct Layout {
+    /// The name of the key in errors.
+    pub(super) name: &'static str,
+    /// The slot, or `None` if it is that of the first field, the owner.
+    pub(super) slot: Option<u16>,
+    /// The literal bytes between the slot and the first field.
+    pub(super) prefix: &'static [u8],
+    /// Each field, with the literal bytes that follow it.
+    pub(super) fields: &'static [(Encoding, &'static [u8])],
+}
 
-/// Builds a key by appending its components.
-pub(super) struct KeyBuilder(Vec<u8>);
+/// How the bytes of a field appear in a key.
+#[derive(Clone, Copy)]
+pub(super) enum Encoding {
+    /// This many bytes.
+    Fixed(usize),
+    /// This many bytes, which start with a slot. An owner does not repeat its slot.
+    SlotPrefixed(usize),
+    /// A string and its terminator, so that more can follow and no string is a prefix of another.
+    Terminated,
+    /// The rest of the key.
+    Trailing,
+}
+
+/// A field that has been located in a key, but not validated.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RawField<'a> {
+    pub(super) bytes: &'a [u8],
+    /// The slot of the key, if this field is the owner.
+    slot: Option<u16>,
+}
+
+impl Layout {
+    fn is_owner(&self, index: usize) -> bool {
+        index == 0 && self.slot.is_none()
+    }
+
+    /// Returns the encoding of a field, adjusted for its position in the key.
+    fn encoding(&self, index: usize) -> Encoding {
+        let (encoding, suffix) = self.fields[index];
+        let ends_key = index + 1 == self.fields.len() && suffix.is_empty();
+        match encoding {
+            _ if self.is_owner(index) => encoding,
+            Encoding::SlotPrefixed(len) => Encoding::Fixed(len),
+            Encoding::Terminated if ends_key => Encoding::Trailing,
+            _ => encoding,
+        }
+    }
+
+    /// Splits `key` into its `N` fields, or returns `None` if it has another layout. This neither
+    /// allocates nor hashes, so `parse` can try every layout that has the key's kind byte.
+    pub(super) fn split<'a, const N: usize>(&self, key: &'a [u8]) -> Option<[RawField<'a>; N]> {
+        let (slot, rest) = key.split_first_chunk()?;
+        let slot = u16::from_be_bytes(*slot);
+        let mut rest = rest.strip_prefix(self.prefix)?;
+        let mut fields = [RawField::default(); N];
+        for (index, (_, suffix)) in self.fields.iter().enumerate() {
+            let (bytes, after) = match self.encoding(index) {
+                Encoding::Fixed(len) => rest.split_at_checked(len)?,
+                Encoding::SlotPrefixed(len) => rest.split_at_checked(len - SLOT_LEN)?,
+                Encoding::Terminated => {
+                    let end = rest.iter().position(|byte| *byte == TERMINATOR)?;
+                    (&rest[..end], &rest[end + 1..])
+                }
+                Encoding::Trailing => rest.split_at(rest.len()),
+            };
+            fields[index] = RawField { bytes, slot: self.is_owner(index).then_some(slot) };
+            rest = after.strip_prefix(*suffix)?;
+        }
+        (rest.is_empty() && self.slot.is_none_or(|fixed| fixed == slot)).then_some(fields)
+    }
+
+    /// Returns the error for a key that [`Self::split`] refuses.
+    pub(super) fn mismatch(&self) -> DecodeError {
+        DecodeError::new(self.name, "unexpected kind or wrong length")
+    }
+
+    pub(super) fn decode<F: Field>(&self, raw: RawField<'_>) -> Result<F::Owned, DecodeError> {
+        F::decode(raw).map_err(DecodeError::for_field(self.name))
+    }
+}
+
+/// Builds a key, or the start of one, by appending its fields in order.
+pub(super) struct KeyBuilder {
+    layout: &'static Layout,
+    key: Vec<u8>,
+    next_field: usize,
+}
 
 impl KeyBuilder {
-    pub(super) fn slot(slot: u16, kind: u8) -> KeyBuilder {
-        KeyBuilder::with_capacity(slot, kind, KEY_CAPACITY)
+    pub(super) fn new(kind: Kind) -> Self {
+        /// Enough for the bounds of most ranges.
+        const FIELDS_LEN: usize = 26;
+        Self::with_capacity(kind, FIELDS_LEN)
     }
 
-    fn with_capacity(slot: u16, kind: u8, capacity: usize) -> KeyBuilder {
-        let mut key = Vec::with_capacity(capacity);
-        key.extend_from_slice(&slot.to_be_bytes());
-        key.push(kind);
-        KeyBuilder(key)
+    /// Reserves space for `fields_len` bytes of fields. Little is left over, so
+    /// [`wire::shrink_to_bytes`] can shrink the buffer in place.
+    pub(super) fn with_capacity(kind: Kind, fields_len: usize) -> Self {
+        /// Enough for the literal bytes and terminators of any key.
+        const LITERALS_LEN: usize = 4;
+        let layout = kind.layout();
+        let mut key = Vec::with_capacity(SLOT_LEN + LITERALS_LEN + fields_len);
+        key.extend_from_slice(&layout.slot.unwrap_or_default().to_be_bytes());
+        key.extend_from_slice(layout.prefix);
+        Self { layout, key, next_field: 0 }
     }
 
-    pub(super) fn reserved(kind: u8) -> KeyBuilder {
-        KeyBuilder::slot(RESERVED, kind)
-    }
-
-    pub(super) fn conversation(kind: u8, id: ConversationId) -> KeyBuilder {
-        KeyBuilder::slot(id.slot(), kind).bytes(&id.as_bytes()[2..])
-    }
-
-    /// Starts a conversation key followed by a string, and reserves space for the string up front.
-    pub(super) fn conversation_with_text(kind: u8, id: ConversationId, text: &str) -> KeyBuilder {
-        let key = KeyBuilder::with_capacity(id.slot(), kind, KEY_CAPACITY + text.len());
-        key.bytes(&id.as_bytes()[2..]).text(text)
-    }
-
-    pub(super) fn user(id: &UserId) -> KeyBuilder {
-        KeyBuilder::slot(id.slot(), USER).text(id.as_str())
-    }
-
-    pub(super) fn byte(mut self, byte: u8) -> KeyBuilder {
-        self.0.push(byte);
+    /// Sets the slot, as appending the owner does.
+    pub(super) fn in_slot(mut self, slot: u16) -> Self {
+        self.key[..SLOT_LEN].copy_from_slice(&slot.to_be_bytes());
         self
     }
 
-    pub(super) fn u32(self, number: u32) -> KeyBuilder {
-        self.bytes(&number.to_be_bytes())
+    /// Appends the next field and the literal bytes that follow it.
+    pub(super) fn field(self, value: impl Field) -> Self {
+        let (_, suffix) = self.layout.fields[self.next_field];
+        self.field_without_suffix(value).bytes(suffix)
     }
 
-    pub(super) fn u64(self, number: u64) -> KeyBuilder {
-        self.bytes(&number.to_be_bytes())
+    /// Appends only the next field, for a prefix that several kinds of key share.
+    pub(super) fn field_without_suffix(mut self, value: impl Field) -> Self {
+        let index = self.next_field;
+        self.next_field += 1;
+        if self.layout.is_owner(index) {
+            self = self.in_slot(value.owner_slot().expect("a key has a fixed slot or an owner"));
+        }
+        let bytes = value.key_bytes();
+        let bytes = bytes.as_ref();
+        match self.layout.encoding(index) {
+            Encoding::Fixed(_) | Encoding::Trailing => self.bytes(bytes),
+            Encoding::SlotPrefixed(_) => self.bytes(&bytes[SLOT_LEN..]),
+            Encoding::Terminated => {
+                debug_assert!(!bytes.contains(&TERMINATOR), "ids must not contain a zero byte");
+                self.bytes(bytes).bytes(&[TERMINATOR])
+            }
+        }
     }
 
-    pub(super) fn bytes(mut self, bytes: &[u8]) -> KeyBuilder {
-        self.0.extend_from_slice(bytes);
+    pub(super) fn bytes(mut self, bytes: &[u8]) -> Self {
+        self.key.extend_from_slice(bytes);
         self
-    }
-
-    /// Appends a string and its terminator, so that more components can follow and no encoded
-    /// string is a prefix of another.
-    pub(super) fn text(self, text: &str) -> KeyBuilder {
-        debug_assert!(!text.as_bytes().contains(&TERMINATOR), "ids must not contain a zero byte");
-        self.bytes(text.as_bytes()).byte(TERMINATOR)
     }
 
     pub(super) fn finish(self) -> Bytes {
-        wire::shrink_to_bytes(self.0)
+        wire::shrink_to_bytes(self.key)
     }
 
     /// Returns the range of all keys that start with the bytes appended so far.
     pub(super) fn prefix_range(self) -> Range<Bytes> {
-        let end = successor(&self.0);
+        let end = prefix_end(&self.key);
         self.finish()..end
     }
+
+    /// Returns the part of [`Self::prefix_range`] in which the last field sorts after `after`.
+    pub(super) fn range_after(self, after: Option<impl Field>) -> Range<Bytes> {
+        let Some(after) = after else { return self.prefix_range() };
+        let end = prefix_end(&self.key);
+        self.field(after).bytes(&[0]).finish()..end
+    }
 }
 
-/// Returns the smallest key that sorts after every key starting with `prefix`. An empty or all-0xFF
-/// prefix has no such key; 16 bytes of 0xFF, which sort after every real key, are returned instead.
-pub(super) fn successor(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xFF {
-            end.push(last + 1);
-            return Bytes::from(end);
+/// A type that can be a field of a key, in the form in which builders take it.
+pub(super) trait Field {
+    type Owned;
+    const ENCODING: Encoding;
+
+    /// Returns the slot of the rows that this value owns, if its type can own rows.
+    fn owner_slot(&self) -> Option<u16> {
+        None
+    }
+
+    /// Returns bytes that sort like the value.
+    fn key_bytes(&self) -> impl AsRef<[u8]>;
+
+    fn decode(raw: RawField<'_>) -> Result<Self::Owned, Box<dyn Error>>;
+}
+
+/// Implements [`Field`] from a list of `type => owned type, encoding, to bytes, from bytes`. A type
+/// that can own rows adds the function that returns its slot.
+macro_rules! fields {
+    ($(
+        $Type:ty => $Owned:ty, $encoding:expr,
+        |$value:ident| $encode:expr, |$raw:ident| $decode:expr $(, $slot:path)?;
+    )*) => {$(
+        impl Field for $Type {
+            type Owned = $Owned;
+            const ENCODING: Encoding = $encoding;
+
+            $(fn owner_slot(&self) -> Option<u16> {
+                Some($slot(self))
+            })?
+
+            fn key_bytes(&self) -> impl AsRef<[u8]> {
+                let $value = self;
+                $encode
+            }
+
+            fn decode($raw: RawField<'_>) -> Result<$Owned, Box<dyn Error>> {
+                let value = $decode;
+                $(if $raw.slot.is_some_and(|slot| slot != $slot(&value)) {
+                    return Err("the slot does not match the id".into());
+                })?
+                Ok(value)
+            }
         }
-    }
-    Bytes::from_static(&[0xFF; 16])
+    )*};
 }
 
-/// Reads the components of a key from left to right.
-pub(super) struct KeyReader<'a> {
-    rest: &'a [u8],
-    field: &'static str,
+fields! {
+    ConversationId => Self, Encoding::SlotPrefixed(16),
+        |id| id.as_bytes(), |raw| Self::from_bytes(&raw.with_slot())?, ConversationId::slot;
+    AssetId => Self, Encoding::Fixed(16),
+        |id| id.as_bytes(), |raw| Self::from_bytes(raw.bytes)?, AssetId::slot;
+    &UserId => UserId, Encoding::Terminated,
+        |id| id.as_str(), |raw| UserId::parse(str::from_utf8(raw.bytes)?)?, UserId::slot;
+    &MessageId => MessageId, Encoding::Terminated,
+        |id| id.as_str(), |raw| MessageId::parse(str::from_utf8(raw.bytes)?)?;
+    &BackupEntryId => BackupEntryId, Encoding::Trailing,
+        |id| id.as_str(), |raw| BackupEntryId::parse(str::from_utf8(raw.bytes)?)?;
+    &[u8] => Vec<u8>, Encoding::Trailing, |bytes| *bytes, |raw| raw.bytes.to_vec();
+    u64 => Self, Encoding::Fixed(8), |n| n.to_be_bytes(), |raw| raw.u64()?;
+    Seq => Self, Encoding::Fixed(8), |n| n.0.to_be_bytes(), |raw| Self(raw.u64()?);
+    ChangeNumber => Self, Encoding::Fixed(8), |n| n.0.to_be_bytes(), |raw| Self(raw.u64()?);
+    DeviceId => Self, Encoding::Fixed(8), |id| id.0.to_be_bytes(), |raw| Self(raw.u64()?);
+    PushId => Self, Encoding::Fixed(8), |id| id.0.to_be_bytes(), |raw| Self(raw.u64()?);
+    GroupId => Self, Encoding::Fixed(4),
+        |id| id.0.to_be_bytes(), |raw| Self(u32::from_be_bytes(raw.bytes.try_into()?));
 }
 
-impl<'a> KeyReader<'a> {
-    pub(super) fn new(key: &'a [u8], field: &'static str) -> KeyReader<'a> {
-        KeyReader { rest: key, field }
+impl Field for AuditId {
+    type Owned = Self;
+    const ENCODING: Encoding = Encoding::Fixed(20);
+
+    fn key_bytes(&self) -> impl AsRef<[u8]> {
+        let Self { at_ms, index, command } = self;
+        [&at_ms.to_be_bytes()[..], &index.to_be_bytes(), &command.to_be_bytes()].concat()
     }
 
-    pub(super) fn error(&self, reason: &str) -> DecodeError {
-        DecodeError::new(self.field, reason)
+    fn decode(raw: RawField<'_>) -> Result<Self, Box<dyn Error>> {
+        let mut bytes = raw.bytes;
+        let (at_ms, index) = (bytes.try_get_u64()?, bytes.try_get_u64()?);
+        Ok(Self { at_ms, index, command: bytes.try_get_u32()? })
+    }
+}
+
+impl RawField<'_> {
+    fn u64(self) -> Result<u64, Box<dyn Error>> {
+        Ok(u64::from_be_bytes(self.bytes.try_into()?))
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let (head, rest) =
-            self.rest.split_first_chunk::<N>().ok_or_else(|| self.error("the key is too short"))?;
-        self.rest = rest;
-        Ok(*head)
-    }
-
-    pub(super) fn u16(&mut self) -> Result<u16, DecodeError> {
-        self.array().map(u16::from_be_bytes)
-    }
-
-    pub(super) fn u32(&mut self) -> Result<u32, DecodeError> {
-        self.array().map(u32::from_be_bytes)
-    }
-
-    pub(super) fn u64(&mut self) -> Result<u64, DecodeError> {
-        self.array().map(u64::from_be_bytes)
-    }
-
-    pub(super) fn expect(&mut self, byte: u8) -> Result<(), DecodeError> {
-        match self.array::<1>()? {
-            [found] if found == byte => Ok(()),
-            _ => Err(self.error("unexpected key kind")),
-        }
-    }
-
-    /// Reads the slot, the kind byte and the remaining 14 bytes of a conversation id.
-    pub(super) fn conversation(&mut self, kind: u8) -> Result<ConversationId, DecodeError> {
+    /// Returns all 16 bytes of a conversation id, restoring the slot that an owner omits.
+    fn with_slot(self) -> [u8; 16] {
         let mut id = [0; 16];
-        id[..2].copy_from_slice(&self.array::<2>()?);
-        self.expect(kind)?;
-        id[2..].copy_from_slice(&self.array::<14>()?);
-        ConversationId::from_bytes(&id).map_err(DecodeError::for_field(self.field))
-    }
-
-    /// Reads a full 16-byte conversation id.
-    pub(super) fn conversation_id(&mut self) -> Result<ConversationId, DecodeError> {
-        let id: [u8; 16] = self.array()?;
-        ConversationId::from_bytes(&id).map_err(DecodeError::for_field(self.field))
-    }
-
-    /// Reads the slot, the [`USER`] kind byte and the user id.
-    pub(super) fn user(&mut self) -> Result<UserId, DecodeError> {
-        let slot = self.u16()?;
-        self.expect(USER)?;
-        self.user_in_slot(slot)
-    }
-
-    /// Reads the slot, the given kind byte and the user id.
-    pub(super) fn user_with_kind(&mut self, kind: u8) -> Result<UserId, DecodeError> {
-        let slot = self.u16()?;
-        self.expect(kind)?;
-        self.user_in_slot(slot)
-    }
-
-    /// Reads the prefix of a storage accounting key: the slot, both kind bytes and the user id.
-    pub(super) fn storage_user(&mut self) -> Result<UserId, DecodeError> {
-        let slot = self.u16()?;
-        self.expect(ASSETS)?;
-        self.expect(STORAGE)?;
-        self.user_in_slot(slot)
-    }
-
-    fn user_in_slot(&mut self, slot: u16) -> Result<UserId, DecodeError> {
-        let user = UserId::parse(self.text()?).map_err(DecodeError::for_field(self.field))?;
-        if user.slot() == slot {
-            Ok(user)
-        } else {
-            Err(self.error("the slot does not match the user id"))
-        }
-    }
-
-    pub(super) fn reserved(&mut self, kind: u8) -> Result<(), DecodeError> {
-        if self.u16()? != RESERVED {
-            return Err(self.error("expected the reserved prefix, found a slot"));
-        }
-        self.expect(kind)
-    }
-
-    pub(super) fn device(&mut self) -> Result<DeviceId, DecodeError> {
-        self.u64().map(DeviceId)
-    }
-
-    pub(super) fn message_id(&mut self) -> Result<MessageId, DecodeError> {
-        MessageId::parse(self.text()?).map_err(DecodeError::for_field(self.field))
-    }
-
-    fn text(&mut self) -> Result<&'a str, DecodeError> {
-        let end = self.rest.iter().position(|byte| *byte == TERMINATOR);
-        let end = end.ok_or_else(|| self.error("unterminated string"))?;
-        let (text, rest) = (&self.rest[..end], &self.rest[end + 1..]);
-        self.rest = rest;
-        std::str::from_utf8(text).map_err(DecodeError::for_field(self.field))
-    }
-
-    pub(super) fn rest(&mut self) -> &'a [u8] {
-        std::mem::take(&mut self.rest)
-    }
-
-    /// Returns `value` if the entire key was read.
-    pub(super) fn finish<T>(&self, value: T) -> Result<T, DecodeError> {
-        if self.rest.is_empty() { Ok(value) } else { Err(self.error("the key is too long")) }
+        id[..SLOT_LEN].copy_from_slice(&self.slot.unwrap_or_default().to_be_bytes());
+        id[16 - self.bytes.len()..].copy_from_slice(self.bytes);
+        id
     }
 }

@@ -1,5 +1,7 @@
 //! Tests that keys round-trip, sort like their components and fall into the right ranges.
 
+use std::ops::Range;
+
 use proptest::prelude::*;
 
 use super::*;
