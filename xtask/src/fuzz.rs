@@ -2,8 +2,10 @@
 //! compiler.
 //!
 //! This program acts as `RUSTC_WORKSPACE_WRAPPER` and adds coverage instrumentation to the
-//! workspace's own crates. Failing inputs are written to `tests/fuzz/corpus/<target>/`, where a
+//! workspace's own crates. Failing inputs are appended to `tests/fuzz/corpus/<target>.hex`, where a
 //! plain `cargo test` replays them.
+
+mod corpus;
 
 use std::ffi::OsString;
 use std::fs;
@@ -11,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 
 use crate::{paths, subprocess};
+use corpus::Corpus;
 
 /// Environment variable that is set while this program acts as the rustc wrapper.
 const WRAPPER_ENV: &str = "XTASK_INSTRUMENT";
@@ -135,34 +138,38 @@ struct FuzzRun {
     fuzzer: PathBuf,
     log: PathBuf,
     new_inputs: PathBuf,
-    corpus: PathBuf,
+    corpus: Corpus,
     child: Option<Child>,
 }
 
 impl FuzzRun {
     fn start(root: &Path, fuzzer: &Path, work: &Path, name: &str, options: &FuzzOptions) -> Self {
-        let corpus = root.join("tests/fuzz/corpus").join(name);
+        let corpus = Corpus {
+            file: root.join(format!("tests/fuzz/corpus/{name}.hex")),
+            dir: work.join(name).join("corpus"),
+        };
         let (new_inputs, seeds) = (work.join(name).join("grown"), work.join(name).join("seeds"));
-        for dir in [&corpus, &new_inputs, &seeds] {
+        for dir in [&new_inputs, &seeds] {
             let _ = fs::create_dir_all(dir);
         }
         let log = work.join(name).join("log");
         let output = || fs::File::create(&log).map_or_else(|_| Stdio::null(), Stdio::from);
-        let child = Command::new(fuzzer)
+        let mut command = Command::new(fuzzer);
+        command
             .env("FUZZ_TARGET", name)
             .env("FUZZ_SEEDS", &seeds)
-            .args([&new_inputs, &corpus, &seeds])
+            .args([&new_inputs, &corpus.dir, &seeds])
             .arg(format!("-max_total_time={}", options.seconds))
             .args(options.seed.map(|seed| format!("-seed={seed}")))
             .arg(format!("-rss_limit_mb={MEMORY_MIB_MAX}"))
             .arg(format!("-timeout={INPUT_TIMEOUT_SECONDS}"))
             .arg(format!("-max_len={INPUT_BYTES_MAX}"))
-            .arg(format!("-artifact_prefix={}/", corpus.display()))
+            .arg(format!("-artifact_prefix={}/", corpus.dir.display()))
             .args(["-print_final_stats=1", "-use_value_profile=1"])
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(output())
-            .spawn();
+            .stderr(output());
+        let child = corpus.unpack().and_then(|()| command.spawn());
         if let Err(error) = &child {
             eprintln!("{name}: cannot start the fuzzer: {error}");
         }
@@ -178,7 +185,7 @@ impl FuzzRun {
 
     fn finish(self, options: &FuzzOptions) -> bool {
         let Some(mut child) = self.child else { return false };
-        let passed = child.wait().is_ok_and(|status| status.success());
+        let mut passed = child.wait().is_ok_and(|status| status.success());
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let stat = |name: &str| {
             let line = log.lines().rev().find_map(|line| line.strip_prefix(name));
@@ -204,10 +211,14 @@ impl FuzzRun {
             let merged = Command::new(&self.fuzzer)
                 .env("FUZZ_TARGET", &self.name)
                 .arg("-merge=1")
-                .args([&self.corpus, &self.new_inputs])
+                .args([&self.corpus.dir, &self.new_inputs])
                 .stderr(Stdio::null())
                 .status();
-            return merged.is_ok_and(|status| status.success());
+            passed = merged.is_ok_and(|status| status.success());
+        }
+        if let Err(error) = self.corpus.append_new_inputs() {
+            eprintln!("failed: cannot update {}: {error}", self.corpus.file.display());
+            return false;
         }
         passed
     }

@@ -9,7 +9,7 @@ mod rows;
 /// A fuzz target: one decoder and the checks on its output.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// The name used on the command line and for the corpus directory.
+    /// The name used on the command line and for the corpus file.
     pub name: &'static str,
     /// Runs the target on one input. Panics if the decoder panics or a check fails.
     pub run: fn(&[u8]),

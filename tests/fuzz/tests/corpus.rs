@@ -4,11 +4,17 @@ use std::path::PathBuf;
 
 use fuzz::{TARGETS, seeds};
 
-fn read_corpus(target: &str) -> Vec<(PathBuf, Vec<u8>)> {
-    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
-    let Ok(files) = std::fs::read_dir(dir) else { return Vec::new() };
-    let paths = files.map(|file| file.expect("the directory is readable").path());
-    paths.map(|path| (path.clone(), std::fs::read(path).expect("the file is readable"))).collect()
+fn corpus_dir() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus")
+}
+
+/// Returns the lines of a target's corpus. A new target has none.
+fn read_corpus(target: &str) -> String {
+    let path = corpus_dir().join(format!("{target}.hex"));
+    if !path.exists() {
+        return String::new();
+    }
+    std::fs::read_to_string(path).expect("the file is readable")
 }
 
 #[test]
@@ -23,25 +29,20 @@ fn seeds_and_corpus_pass_every_target() {
                 (target.run)(&seed[..len]);
             }
         }
-        for (path, input) in read_corpus(target.name) {
-            println!("{}", path.display());
-            (target.run)(&input);
+        for line in read_corpus(target.name).lines() {
+            let (name, digits) = line.split_once(' ').unwrap_or((line, ""));
+            println!("{}: {name}", target.name);
+            (target.run)(&hex::decode(digits).expect("the input is hex"));
         }
     }
 }
 
 #[test]
-fn every_corpus_directory_belongs_to_a_target() {
-    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("corpus");
-    for entry in std::fs::read_dir(dir).expect("the corpus directory exists") {
+fn every_corpus_file_belongs_to_a_target() {
+    for entry in std::fs::read_dir(corpus_dir()).expect("the corpus directory exists") {
         let entry = entry.expect("the directory is readable");
         let name = entry.file_name().to_string_lossy().into_owned();
-        if !entry.path().is_dir() {
-            continue;
-        }
-        assert!(
-            TARGETS.iter().any(|target| target.name == name),
-            "corpus directory {name} has no target"
-        );
+        let target = name.strip_suffix(".hex").and_then(fuzz::find_target);
+        assert!(target.is_some() || name == "README.md", "corpus file {name} has no target");
     }
 }
