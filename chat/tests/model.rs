@@ -5,9 +5,7 @@
 //! all accepted messages and confirmations. Users, devices, ids and orders are drawn from small
 //! sets, so that retries, gaps and collisions are frequent.
 
-#[path = "model/changes.rs"]
 mod changes;
-#[path = "model/encryption.rs"]
 mod encryption;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -8,11 +8,8 @@
 //! The runner also stands in for a shard's tables: it stores messages and deduplication records,
 //! and prefetches them for each command.
 
-#[path = "scripts/show.rs"]
 mod show;
-#[path = "scripts/tokenizer.rs"]
 mod tokenizer;
-#[path = "scripts/world.rs"]
 mod world;
 
 use std::path::{Path, PathBuf};

@@ -9,9 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::BoxStream};
 use transport::peer::{Lane, PeerError};
 
-#[path = "peer_support/nodes.rs"]
-mod nodes;
-use nodes::{Options, TEST_TIMEOUT, TestNode, connected_pair, eventually};
+use crate::nodes::{Options, TEST_TIMEOUT, TestNode, connected_pair, eventually};
 
 const CHUNK_BYTES: usize = 64 << 10;
 

@@ -5,9 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use transport::peer::{Lane, PeerError};
 
-#[path = "peer_support/nodes.rs"]
-mod nodes;
-use nodes::{Options, TEST_TIMEOUT, connected_pair, eventually};
+use crate::nodes::{Options, TEST_TIMEOUT, connected_pair, eventually};
 
 fn number(n: usize) -> Bytes {
     Bytes::from(n.to_string())

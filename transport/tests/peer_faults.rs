@@ -7,9 +7,7 @@ use bytes::Bytes;
 use tokio::sync::broadcast;
 use transport::peer::{Lane, LivenessEvent, PeerConnectionError, PeerError};
 
-#[path = "peer_support/nodes.rs"]
-mod nodes;
-use nodes::{
+use crate::nodes::{
     CLUSTER, Options, TEST_TIMEOUT, TestNode, add_as_peers, connected_pair, eventually, new_ca,
     start, wait_connected,
 };

@@ -8,9 +8,9 @@ use futures::FutureExt as _;
 use tokio::time::timeout;
 use transport::peer::{Lane, NodeRejection, PeerConnectionError, PeerError};
 
-#[path = "peer_support/nodes.rs"]
-mod nodes;
-use nodes::{Options, TEST_TIMEOUT, TestNode, add_as_peers, eventually, new_ca, start};
+use crate::nodes::{
+    self, Options, TEST_TIMEOUT, TestNode, add_as_peers, eventually, new_ca, start,
+};
 
 async fn call(node: &TestNode, to: u64) -> Result<Bytes, PeerError> {
     node.transport.call(to, Lane::Raft, Bytes::from_static(b"hi"), Duration::from_secs(5)).await

@@ -8,9 +8,7 @@ use transport::peer::{
     Incarnation, Lane, NodeHealth, NodeRejection, PeerConnectionError, PeerError,
 };
 
-#[path = "peer_support/nodes.rs"]
-mod nodes;
-use nodes::{
+use crate::nodes::{
     Options, TEST_TIMEOUT, TestNode, add_as_peers, eventually, new_ca, start, wait_connected,
 };
 

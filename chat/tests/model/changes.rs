@@ -10,7 +10,7 @@ use chat::{
 };
 use proptest::prelude::*;
 
-use crate::{device_of, user};
+use super::{device_of, user};
 
 const OP_TEXTS: [&str; 3] = ["", "one", "two"];
 

@@ -12,7 +12,7 @@ use chat::{
 };
 use proptest::prelude::*;
 
-use crate::{USERS, device_of, user};
+use super::{USERS, device_of, user};
 
 /// Number of recent epochs whose messages are accepted.
 const EPOCH_WINDOW: u64 = 4;

@@ -12,8 +12,8 @@ use chat::{
     SendDedupRecord, SendMessage, Seq, Timestamp, User, UserCommand, UserId, apply, apply_user,
 };
 
-use crate::show;
-use crate::tokenizer::Tokenizer;
+use super::show;
+use super::tokenizer::Tokenizer;
 
 /// All state of one script run.
 #[derive(Default)]

@@ -19,7 +19,7 @@ use transport::{
     client_listener::Limits, dial, http,
 };
 
-use crate::support::{
+use super::support::{
     EchoServer, frames, raw_websocket, start, start_with_limits, tungstenite_client, wait_for,
 };
 
@@ -182,7 +182,7 @@ async fn quic_client_cannot_open_a_second_stream() {
 #[tokio::test]
 async fn oversized_http_header_is_rejected() {
     let mut server = start().await;
-    let mut stream = crate::support::raw_tls_stream(&server, &["http/1.1"]).await;
+    let mut stream = super::support::raw_tls_stream(&server, &["http/1.1"]).await;
     let head = format!("GET /chat HTTP/1.1\r\nHost: x\r\nX-Long: {}\r\n", "a".repeat(1 << 20));
     // The server may close the connection before all of it is sent.
     let _ = stream.write_all(head.as_bytes()).await;
@@ -284,7 +284,7 @@ async fn full_listener_evicts_unauthenticated_connections_of_every_kind() {
     let mut signed_in = tungstenite_client(&server, "text").await;
     server.next_opened().await;
     let mut bare = tokio::net::TcpStream::connect(server.address).await.unwrap();
-    let mut silent = crate::support::raw_tls_stream(&server, &["h2"]).await;
+    let mut silent = super::support::raw_tls_stream(&server, &["h2"]).await;
     let mut rest = Vec::new();
     let _ = wait_for("eviction", bare.read_to_end(&mut rest)).await;
     let (_endpoint, quic) = raw_quic_connection(&server, b"synod/1").await;

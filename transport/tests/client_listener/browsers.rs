@@ -10,8 +10,8 @@ use web_transport_proto::{
     ConnectRequest, ConnectResponse, Settings, error_from_http3, http::StatusCode,
 };
 
-use crate::insecure_verifier::AcceptAnyCertificate;
-use crate::support::{EchoServer, frames, start, start_with_limits, wait_for};
+use super::insecure_verifier::AcceptAnyCertificate;
+use super::support::{EchoServer, frames, start, start_with_limits, wait_for};
 
 /// Opens an HTTP/3 connection without sending anything on it.
 async fn raw_h3_connection(server: &EchoServer) -> (quinn::Endpoint, Connection) {
@@ -223,6 +223,6 @@ async fn only_web_transport_gets_the_hash_pinned_certificate() {
     assert!(matches!(early, DialError::Untrusted { .. }), "{early:?}");
     // Native clients verify against the CA, so they must get the other certificate.
     dial::quic(&server.tls, server.address).await.unwrap();
-    server.browser_identity.rotate_if_due(crate::support::NOW_MS + 10 * 24 * 3_600_000).unwrap();
+    server.browser_identity.rotate_if_due(super::support::NOW_MS + 10 * 24 * 3_600_000).unwrap();
     dial::web_transport(&server.tls, server.address, &[next]).await.unwrap();
 }

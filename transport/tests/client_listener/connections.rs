@@ -13,7 +13,7 @@ use transport::{
     memory_connection,
 };
 
-use crate::support::{
+use super::support::{
     frames, start, start_with_runtime, tungstenite_client, tungstenite_client_h2, wait_for,
 };
 
@@ -149,7 +149,7 @@ async fn tungstenite_client_interoperates_over_http2() {
 async fn fragments_are_reassembled_around_a_ping() {
     use tokio::io::AsyncWriteExt;
     let server = start().await;
-    let mut stream = crate::support::raw_websocket(&server, "text").await;
+    let mut stream = super::support::raw_websocket(&server, "text").await;
     // "hel" not final, a ping, "lo" final; masks of zeros leave the text readable.
     stream.write_all(b"\x01\x83\0\0\0\0hel\x89\x80\0\0\0\0\x80\x82\0\0\0\0lo").await.unwrap();
     let mut socket = tokio_tungstenite::WebSocketStream::from_raw_socket(

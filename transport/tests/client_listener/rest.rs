@@ -26,7 +26,7 @@ use transport::{
     http::{Client, Method, plain_request},
 };
 
-use crate::support::{NOW_MS, raw_tls_stream, start, start_with, wait_for};
+use super::support::{NOW_MS, raw_tls_stream, start, start_with, wait_for};
 
 fn router() -> Router {
     Router::new()

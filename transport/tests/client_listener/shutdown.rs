@@ -13,7 +13,7 @@ use transport::{
     dial,
 };
 
-use crate::support::{NOW_MS, frames, start, wait_for};
+use super::support::{NOW_MS, frames, start, wait_for};
 
 /// Starts a listener with the given handler. Returns it with a client configuration that trusts it.
 async fn serve(

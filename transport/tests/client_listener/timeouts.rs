@@ -13,7 +13,7 @@ use tokio::{
 use tokio_tungstenite::tungstenite::Message;
 use transport::{Encoding, TransportError, client_listener::Limits, dial};
 
-use crate::support::{
+use super::support::{
     frames, raw_tls_stream, raw_websocket, start_with, start_with_limits, tungstenite_client,
     wait_for,
 };

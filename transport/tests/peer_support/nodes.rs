@@ -1,8 +1,6 @@
 //! Support for the peer tests: transports on free loopback ports, a test CA, and a handler that
 //! records what it receives.
 
-#![allow(dead_code, unreachable_pub, reason = "each test file uses only part of this module")]
-
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -15,23 +13,23 @@ use transport::{
     peer::{Config, Incarnation, Lane, PeerError, PeerHandler, PeerIdentity, PeerTransport},
 };
 
-pub const CLUSTER: &str = "test";
+pub(crate) const CLUSTER: &str = "test";
 /// How long a condition may take to hold on a loaded machine.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The calls and bulk chunks that a node has received.
 #[derive(Default)]
-pub struct Recorder {
-    pub calls: Mutex<Vec<(u64, Lane, Bytes)>>,
-    pub chunks: Mutex<Vec<Result<Bytes, PeerError>>>,
+pub(crate) struct Recorder {
+    pub(crate) calls: Mutex<Vec<(u64, Lane, Bytes)>>,
+    pub(crate) chunks: Mutex<Vec<Result<Bytes, PeerError>>>,
     /// Transfers whose header is `slow` wait for this after each chunk.
-    pub resume: Arc<Notify>,
-    pub first_chunk: Arc<Notify>,
-    pub aborted: Arc<Notify>,
+    pub(crate) resume: Arc<Notify>,
+    pub(crate) first_chunk: Arc<Notify>,
+    pub(crate) aborted: Arc<Notify>,
 }
 
 impl Recorder {
-    pub fn held_call_count(&self) -> usize {
+    pub(crate) fn held_call_count(&self) -> usize {
         self.calls.lock().iter().filter(|(_, _, body)| body.starts_with(b"hold")).count()
     }
 }
@@ -49,7 +47,7 @@ impl Drop for AbortGuard {
 
 /// Records and echoes calls. Never answers those that start with `hold`, and refuses those that
 /// start with `refuse`.
-pub struct RecordingHandler(pub Arc<Recorder>);
+pub(crate) struct RecordingHandler(pub(crate) Arc<Recorder>);
 
 impl PeerHandler for RecordingHandler {
     fn call(
@@ -107,10 +105,10 @@ impl PeerHandler for RecordingHandler {
 }
 
 /// One node of a test cluster.
-pub struct TestNode {
-    pub transport: PeerTransport,
-    pub recorder: Arc<Recorder>,
-    pub stop: CancellationToken,
+pub(crate) struct TestNode {
+    pub(crate) transport: PeerTransport,
+    pub(crate) recorder: Arc<Recorder>,
+    pub(crate) stop: CancellationToken,
 }
 
 impl Drop for TestNode {
@@ -119,11 +117,11 @@ impl Drop for TestNode {
     }
 }
 
-pub struct Options {
-    pub cluster: &'static str,
-    pub heartbeat_interval: Duration,
-    pub failure_timeout: Duration,
-    pub incarnation: Option<Incarnation>,
+pub(crate) struct Options {
+    pub(crate) cluster: &'static str,
+    pub(crate) heartbeat_interval: Duration,
+    pub(crate) failure_timeout: Duration,
+    pub(crate) incarnation: Option<Incarnation>,
 }
 
 impl Default for Options {
@@ -138,12 +136,12 @@ impl Default for Options {
 }
 
 /// Creates a CA for the test cluster.
-pub fn new_ca() -> CertificateAuthority {
+pub(crate) fn new_ca() -> CertificateAuthority {
     CertificateAuthority::create(CLUSTER).expect("the name is usable").0
 }
 
 /// Starts a node without any peers.
-pub async fn start(ca: &CertificateAuthority, node: u64, options: Options) -> TestNode {
+pub(crate) async fn start(ca: &CertificateAuthority, node: u64, options: Options) -> TestNode {
     let issued = ca.issue_peer_certificate(options.cluster, node).expect("the name is usable");
     let identity = PeerIdentity::from_pem(
         issued.certificate_pem.as_bytes(),
@@ -167,13 +165,13 @@ pub async fn start(ca: &CertificateAuthority, node: u64, options: Options) -> Te
 }
 
 /// Adds two nodes as each other's peers.
-pub fn add_as_peers(a: (u64, &PeerTransport), b: (u64, &PeerTransport)) {
+pub(crate) fn add_as_peers(a: (u64, &PeerTransport), b: (u64, &PeerTransport)) {
     a.1.add_peer(b.0, b.1.local_addr().to_string());
     b.1.add_peer(a.0, a.1.local_addr().to_string());
 }
 
 /// Starts nodes 1 and 2 and waits until they are connected on every lane.
-pub async fn connected_pair(options: impl Fn() -> Options) -> (TestNode, TestNode) {
+pub(crate) async fn connected_pair(options: impl Fn() -> Options) -> (TestNode, TestNode) {
     let ca = new_ca();
     let a = start(&ca, 1, options()).await;
     let b = start(&ca, 2, options()).await;
@@ -186,7 +184,7 @@ pub async fn connected_pair(options: impl Fn() -> Options) -> (TestNode, TestNod
 }
 
 /// Waits until `peer` answers calls on every lane and is considered alive.
-pub async fn wait_connected(transport: &PeerTransport, peer: u64) {
+pub(crate) async fn wait_connected(transport: &PeerTransport, peer: u64) {
     for lane in Lane::ALL {
         eventually("a call is answered", async || {
             transport.call(peer, lane, Bytes::from_static(b"hello"), TEST_TIMEOUT).await.is_ok()
@@ -197,7 +195,7 @@ pub async fn wait_connected(transport: &PeerTransport, peer: u64) {
 }
 
 /// Polls until `condition` holds, and panics with `what` on timeout.
-pub async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
+pub(crate) async fn eventually(what: &str, condition: impl AsyncFn() -> bool) {
     let waited = tokio::time::timeout(TEST_TIMEOUT, async {
         while !condition().await {
             tokio::time::sleep(Duration::from_millis(2)).await;
