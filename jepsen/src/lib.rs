@@ -6,15 +6,12 @@
 //! (`nemesis`), heals them and performs final reads on every replica. It then passes the history
 //! (`recorder`) to the `checkers` crate, which decides whether the guarantees held.
 //!
-//! Three smaller tools need no root. `campaign` repeats `synod demo` over many seeds. `lifecycle`
-//! performs operator actions on a cluster under load and measures their effect on clients. `fanout`
-//! compares a group's fan-out with an MQTT broker's.
+//! `lifecycle` needs no root. It performs operator actions on a cluster under load and measures
+//! their effect on clients.
 
-pub mod campaign;
 pub mod clients;
 pub mod cluster;
 pub mod disk;
-pub mod fanout;
 pub mod latency;
 pub mod ledger;
 pub mod lifecycle;

@@ -9,8 +9,6 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use jepsen::campaign::Campaign;
-use jepsen::fanout::FanoutArgs;
 use jepsen::lifecycle::{AttackPlan, LifecycleArgs};
 use jepsen::matrix::{Matrix, MatrixConfig, Rotation};
 use jepsen::run::RunError;
@@ -119,27 +117,6 @@ enum CliCommand {
     },
     /// Show which faults this machine supports.
     Doctor,
-    /// Run `synod demo` repeatedly with consecutive seeds. Does not need root.
-    Demo {
-        /// Binary under test. Defaults to the `synod` next to this program.
-        #[arg(long)]
-        synod: Option<PathBuf>,
-        /// Number of runs.
-        #[arg(long, default_value_t = 10)]
-        runs: u64,
-        /// Seed of the first run.
-        #[arg(long, default_value_t = 1)]
-        seed: u64,
-        /// Duration of each run's workload, in seconds.
-        #[arg(long, default_value_t = 30)]
-        seconds: u64,
-        /// First port to listen on.
-        #[arg(long, default_value_t = 7600)]
-        port_base: u16,
-        /// The number of nodes.
-        #[arg(long, default_value_t = 3)]
-        nodes: u16,
-    },
     /// Measure client latency while growing, draining, replacing and killing nodes under load. Does
     /// not need root.
     Lifecycle {
@@ -148,14 +125,6 @@ enum CliCommand {
         synod: Option<PathBuf>,
         #[command(flatten)]
         args: LifecycleArgs,
-    },
-    /// Compare a group's fan-out with a mosquitto topic of the same size. Does not need root.
-    Fanout {
-        /// Binary to measure. Defaults to the `synod` next to this program.
-        #[arg(long)]
-        synod: Option<PathBuf>,
-        #[command(flatten)]
-        fanout: FanoutArgs,
     },
     /// Run the attacker process. Used internally by `lifecycle --only attacks`.
     #[command(hide = true)]
@@ -235,20 +204,10 @@ fn execute(command: CliCommand) -> Result<u8, String> {
             )
         }
         CliCommand::Doctor => Ok(doctor()),
-        CliCommand::Demo { synod, runs, seed, seconds, port_base, nodes } => {
-            let synod = synod_binary(synod)?;
-            let campaign = Campaign { synod: &synod, runs, seed, seconds, port_base, nodes };
-            let summary = campaign.run(|line| println!("{line}"));
-            println!("{summary}");
-            Ok(summary.exit_code())
-        }
         CliCommand::Lifecycle { synod, args } => {
             let report = args.run(&synod_binary(synod)?, |line| println!("{line}"))?;
             println!("{report}");
             Ok(report.exit_code())
-        }
-        CliCommand::Fanout { synod, fanout } => {
-            fanout.run(&synod_binary(synod)?, |line| println!("{line}")).map(|()| 0)
         }
         CliCommand::Attacker { plan } => AttackPlan::run(&plan).map(|()| 0),
         CliCommand::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),

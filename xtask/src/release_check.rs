@@ -1,8 +1,8 @@
 //! `cargo xtask release-check`: the checks that are too long for every change.
 //!
-//! Every step has a fixed number of seeds or scenarios and can run alone. A step passes only with
-//! exit code 0: a release is not checked by a step that was skipped. Logs and a Markdown report go
-//! to `target/release-check`.
+//! Every step has a fixed number of seeds or scenarios and needs no other step but `build`. A step
+//! passes only with exit code 0: a release is not checked by a step that was skipped. Logs and a
+//! Markdown report go to `target/release-check`.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -14,9 +14,13 @@ use std::time::Instant;
 use crate::{paths, subprocess};
 
 /// The name of each step, and its arguments to `cargo`. These may follow one `VARIABLE=value`.
+///
+/// A step that starts with `synod` runs the binary of the `build` step instead. `cargo run` could
+/// resolve other features and build it again.
 const STEPS: [(&str, &str); 15] = [
     ("build", "build --release --locked --package synod --package jepsen"),
-    ("demo", "xtask jepsen demo --runs 2 --seconds 30"),
+    // The demo exits with 0 only if messages were acknowledged and every fault took effect.
+    ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
     // `xtask jepsen` runs release builds, which are fast enough to expose races that debug builds
     // hide.
     ("faults", "xtask jepsen matrix --tier ci --seed 1"),
@@ -24,7 +28,7 @@ const STEPS: [(&str, &str); 15] = [
     ("snapshots", "xtask jepsen run snapshots --seed 1"),
     ("membership", "xtask jepsen run membership --seed 1"),
     ("scale", "xtask jepsen run scale --seed 1"),
-    ("six-node-demo", "xtask jepsen demo --runs 1 --seconds 30 --nodes 6"),
+    ("six-node-demo", "synod demo --json --for 30s --seed 1 --port-base 7600 --nodes 6"),
     // The integration tests again, with each node in its own process instead of a task.
     ("processes", "test --workspace --test integration"),
     // And again with more nodes than replicas.
@@ -76,6 +80,7 @@ fn split_variable(step: &str) -> (Option<(&str, &str)>, &str) {
 fn command_line(step: &str) -> String {
     match split_variable(step) {
         (Some((name, value)), arguments) => format!("{name}={value} cargo {arguments}"),
+        (None, _) if step.starts_with("synod ") => format!("target/release/{step}"),
         (None, arguments) => format!("cargo {arguments}"),
     }
 }
@@ -91,7 +96,11 @@ fn run_steps(steps: &[(&str, &str)], logs: &Path) -> io::Result<bool> {
         let path = logs.join(format!("{name}.log"));
         println!("{name}: {command} > {}", path.display());
         let (log, started_at) = (File::create(&path)?, Instant::now());
-        let status = subprocess::cargo()
+        let (mut program, arguments) = match arguments.strip_prefix("synod ") {
+            Some(rest) => (subprocess::program(paths::target_dir().join("release/synod")), rest),
+            None => (subprocess::cargo(), arguments),
+        };
+        let status = program
             .args(arguments.split(' '))
             .env("SYNOD_TEST_NODE", paths::target_dir().join("debug/test_node"))
             .envs(variable)
@@ -99,10 +108,14 @@ fn run_steps(steps: &[(&str, &str)], logs: &Path) -> io::Result<bool> {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            .status()?;
+            .status();
         let seconds = started_at.elapsed().as_secs();
-        let result = if status.success() { "passed".into() } else { format!("FAILED ({status})") };
-        failures += usize::from(!status.success());
+        let result = match status {
+            Ok(status) if status.success() => "passed".to_owned(),
+            Ok(status) => format!("FAILED ({status})"),
+            Err(error) => format!("FAILED (cannot start: {error})"),
+        };
+        failures += usize::from(result != "passed");
         println!("{name}: {result} after {seconds} s");
         let _ = writeln!(report, "| {name} | `{command}` | {result} | {seconds} |");
     }
