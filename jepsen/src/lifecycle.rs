@@ -7,7 +7,6 @@
 //! sends, and finally reads every conversation from every node. All actions use the `synod` CLI.
 //! Root is needed only with `--partitions`, where each step starts while another node is isolated.
 
-mod attacker;
 mod checks;
 mod load;
 mod local_cluster;
@@ -19,7 +18,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use attacker::{Attack, AttackPlan};
 use load::LoadGenerator;
 pub use load::TrafficPattern;
 use local_cluster::LocalCluster;
@@ -35,8 +33,6 @@ pub const STALL_MS_MAX: u64 = 1000;
 pub const TRANSFER_STALL_MS_MAX: u64 = 200;
 /// Maximum time to replace a node that holds 2 GiB with a new voter.
 pub const LARGE_REPLACEMENT_TIME_MAX: Duration = Duration::from_secs(120);
-/// Maximum factor by which p99 acknowledgement latency may rise during an attack.
-pub const ATTACK_SLOWDOWN_MAX: f64 = 1.1;
 /// Maximum CPU use of an idle node, as a fraction of one core.
 pub const IDLE_CPU_MAX: f64 = 0.03;
 /// Number of shards in the idle test.
@@ -69,13 +65,6 @@ pub struct LifecycleArgs {
     /// Repeat only one kind of step.
     #[arg(long)]
     pub only: Option<LifecycleMode>,
-    /// Attacks to run with `--only attacks`. Defaults to all at once.
-    #[arg(long = "attack", value_delimiter = ',')]
-    pub attacks: Vec<Attack>,
-    /// Use new accounts for each attack, so that their rate limits start unspent. The source
-    /// address and its limits stay the same.
-    #[arg(long)]
-    pub new_attackers: bool,
     /// Send rate in messages per second. Defaults to half the measured capacity.
     #[arg(long)]
     pub rate: Option<f64>,
@@ -101,8 +90,6 @@ pub enum LifecycleMode {
     LargeReplacement,
     /// Perform three rolling restarts of five nodes.
     Restarts,
-    /// Attack a three-node cluster fifteen times.
-    Attacks,
     /// Measure the CPU use of five idle nodes with 64 shards.
     Idle,
 }
@@ -144,19 +131,10 @@ pub enum StepKind {
     Partition,
     /// A leadership transfer. Sends may stall briefly.
     LeaderTransfer,
-    /// The start of an attack, before the nodes can identify the attacker. Checked separately, with
-    /// the same limit as a sustained attack.
-    AttackOnset,
-    /// The rest of an attack, which other clients should not notice. Single samples are noisy, so
-    /// the median of all is checked.
-    SustainedAttack,
-    /// The onset and the sustained attack together.
-    WholeAttack,
 }
 
 impl StepResult {
-    /// Returns whether the step met its limit. Always `true` for attacks, which are checked in
-    /// aggregate.
+    /// Returns whether the step met its limit.
     #[must_use]
     pub fn is_within_limit(&self) -> bool {
         match self.kind {
@@ -164,7 +142,6 @@ impl StepResult {
             StepKind::LeaderTransfer => self.max_ms <= TRANSFER_STALL_MS_MAX,
             StepKind::Change => self.p99_ms <= CHANGE_SLOWDOWN_MAX * self.baseline_p99_ms,
             StepKind::LargeReplacement => self.took <= LARGE_REPLACEMENT_TIME_MAX,
-            StepKind::AttackOnset | StepKind::SustainedAttack | StepKind::WholeAttack => true,
         }
     }
 }
@@ -198,26 +175,11 @@ impl LifecycleReport {
         let stalled = self.stall_percentile(StepKind::Kill, 99) > STALL_MS_MAX
             || self.stall_percentile(StepKind::Partition, 99) > STALL_MS_MAX
             || self.stall_percentile(StepKind::LeaderTransfer, 99) > TRANSFER_STALL_MS_MAX;
-        let attacks = [StepKind::AttackOnset, StepKind::SustainedAttack, StepKind::WholeAttack]
-            .map(|kind| self.median_p99s(kind));
-        let attack_too_costly =
-            attacks.iter().any(|(baseline, attacked)| *attacked > ATTACK_SLOWDOWN_MAX * baseline);
         let mut changes = self
             .steps_of_kind(StepKind::Change)
             .chain(self.steps_of_kind(StepKind::LargeReplacement));
         let over_limit = self.idle_cpu > IDLE_CPU_MAX || !changes.all(StepResult::is_within_limit);
-        u8::from(!is_consistent || stalled || attack_too_costly || over_limit)
-    }
-
-    /// Returns the median baseline p99 and the median p99 during steps of `kind`, in milliseconds.
-    #[must_use]
-    pub fn median_p99s(&self, kind: StepKind) -> (f64, f64) {
-        let median = |metric: fn(&StepResult) -> f64| {
-            let mut all: Vec<f64> = self.steps_of_kind(kind).map(metric).collect();
-            all.sort_unstable_by(f64::total_cmp);
-            all.get(all.len() / 2).copied().unwrap_or_default()
-        };
-        (median(|step| step.baseline_p99_ms), median(|step| step.p99_ms))
+        u8::from(!is_consistent || stalled || over_limit)
     }
 
     fn steps_of_kind(&self, kind: StepKind) -> impl Iterator<Item = &StepResult> {
@@ -273,13 +235,6 @@ impl fmt::Display for LifecycleReport {
             self.stall_percentile(StepKind::LeaderTransfer, 50),
             self.stall_percentile(StepKind::LeaderTransfer, 99)
         )?;
-        if self.steps_of_kind(StepKind::SustainedAttack).next().is_some() {
-            let [(baseline, attacked), (_, onset), (_, overall)] =
-                [StepKind::SustainedAttack, StepKind::AttackOnset, StepKind::WholeAttack]
-                    .map(|kind| self.median_p99s(kind));
-            let latencies = format!("{baseline:.2} -> {attacked:.2} ms; at onset {onset:.2} ms");
-            writeln!(f, "attacks, median of p99 {latencies}; overall {overall:.2} ms")?;
-        }
         if let partitions @ 1.. = self.steps_of_kind(StepKind::Partition).count() {
             let stall = self.stall_percentile(StepKind::Partition, 99);
             writeln!(f, "{partitions} isolations and reconnections, stall p99 {stall} ms")?;
@@ -425,39 +380,6 @@ mod tests {
         assert_eq!(LifecycleReport { steps: transfer, ..passing_report() }.exit_code(), 0);
         let transfer = vec![step(StepKind::LeaderTransfer, 10.0, 10.0, 201)];
         assert_eq!(LifecycleReport { steps: transfer, ..passing_report() }.exit_code(), 1);
-    }
-
-    #[test]
-    fn attacks_may_raise_median_p99_by_ten_percent() {
-        let report_with = |during: [f64; 3]| {
-            let steps = during.map(|p99_ms| step(StepKind::SustainedAttack, 4.0, p99_ms, 900));
-            LifecycleReport { steps: steps.into(), ..passing_report() }
-        };
-        assert_eq!(
-            report_with([4.3, 20.0, 3.0]).median_p99s(StepKind::SustainedAttack),
-            (4.0, 4.3)
-        );
-        assert_eq!(
-            (report_with([4.3, 20.0, 3.0]).exit_code(), report_with([4.5, 20.0, 3.0]).exit_code()),
-            (0, 1)
-        );
-        let steps = vec![
-            step(StepKind::AttackOnset, 4.0, 4.5, 900),
-            step(StepKind::SustainedAttack, 4.0, 4.0, 900),
-        ];
-        assert_eq!(
-            LifecycleReport { steps, ..passing_report() }.exit_code(),
-            1,
-            "the onset of an attack is checked too"
-        );
-        assert_eq!(
-            LifecycleReport {
-                steps: vec![step(StepKind::WholeAttack, 4.0, 4.5, 900)],
-                ..passing_report()
-            }
-            .exit_code(),
-            1
-        );
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Parser, Subcommand};
 use comfy_table::{Table, presets::NOTHING};
-use jepsen::lifecycle::{AttackPlan, LifecycleArgs};
+use jepsen::lifecycle::LifecycleArgs;
 use jepsen::matrix::{Matrix, MatrixConfig, Rotation};
 use jepsen::run::RunError;
 use jepsen::scenario::Scenario;
@@ -126,12 +126,6 @@ enum CliCommand {
         #[command(flatten)]
         args: LifecycleArgs,
     },
-    /// Run the attacker process. Used internally by `lifecycle --only attacks`.
-    #[command(hide = true)]
-    Attacker {
-        /// Attack plan (JSON file).
-        plan: PathBuf,
-    },
     /// Run the client process. Used internally by `run`.
     #[command(hide = true)]
     Clients {
@@ -209,7 +203,6 @@ fn execute(command: CliCommand) -> Result<u8, String> {
             println!("{report}");
             Ok(report.exit_code())
         }
-        CliCommand::Attacker { plan } => AttackPlan::run(&plan).map(|()| 0),
         CliCommand::Clients { plan } => jepsen::clients::run(&plan).map(|()| 0),
     }
 }

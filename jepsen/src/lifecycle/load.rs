@@ -29,7 +29,7 @@ const CLIENTS: usize = 64;
 const ONLINE_RECIPIENT_ONE_IN: usize = 16;
 /// The message size of `synod bench send`.
 pub(super) const BENCH_BYTES: usize = 300;
-pub(super) const PASSWORD: &str = "correct horse battery";
+const PASSWORD: &str = "correct horse battery";
 const PAGE_SIZE: u32 = 100;
 /// The client's own send timeout plus a margin.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -207,12 +207,8 @@ fn user_id(number: usize) -> UserId {
     UserId::parse(&format!("life-{number}")).expect("the generated user id is valid")
 }
 
-pub(super) fn all_senders() -> impl Iterator<Item = UserId> {
-    (0..CLIENTS).map(user_id)
-}
-
 /// Returns a registered user who never connects.
-pub(super) fn offline_user() -> UserId {
+fn offline_user() -> UserId {
     user_id(CLIENTS)
 }
 

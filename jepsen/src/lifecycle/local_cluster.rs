@@ -11,15 +11,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::attacker::{Attack, AttackPlan};
 use super::load::BENCH_BYTES;
 use super::network::LifecycleNetwork;
 use super::{IDLE_SHARDS, LifecycleArgs, LifecycleMode};
 use crate::cluster::time::poll_until;
 use crate::cluster::{Host, http_get, sum_counter};
 
-/// The attacker's plan, in the run directory.
-const ATTACK_PLAN_FILE: &str = "attack.json";
 const PORTS_PER_NODE: u16 = 10;
 /// Time allowed for the cluster to complete an operator action.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -174,38 +171,6 @@ impl LocalCluster {
             stored += acked * FILL_MESSAGE_BYTES as f64;
         }
         Ok(())
-    }
-
-    /// Registers the accounts of attacker `number` and returns its plan.
-    pub(super) fn prepare_attack(
-        &self,
-        number: u32,
-        attacks: &[Attack],
-        duration: Duration,
-    ) -> Result<AttackPlan, String> {
-        AttackPlan::prepare(
-            self.addresses(),
-            self.run_dir.join("ca.pem"),
-            number,
-            duration,
-            attacks,
-        )
-    }
-
-    /// Runs the attacker process at idle priority until it finishes.
-    pub(super) fn run_attack(&self, plan: &AttackPlan) -> Result<(), String> {
-        let plan = serde_json::to_vec(plan).map_err(|e| e.to_string())?;
-        fs::write(self.run_dir.join(ATTACK_PLAN_FILE), plan)
-            .map_err(|e| format!("{ATTACK_PLAN_FILE}: {e}"))?;
-        let mut command = Command::new("chrt");
-        // Use `/proc` to run this same executable even if the file has been replaced.
-        command.args(["--idle", "0", &format!("/proc/{}/exe", std::process::id()), "attacker"]);
-        command.arg(self.run_dir.join(ATTACK_PLAN_FILE));
-        match command.stdin(Stdio::null()).status() {
-            Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(format!("the attacker process failed: {status}")),
-            Err(error) => Err(format!("cannot run chrt (util-linux): {error}")),
-        }
     }
 
     /// Creates the directory and config of a new node, without starting it.

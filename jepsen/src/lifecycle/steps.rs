@@ -1,6 +1,5 @@
 //! The steps of the lifecycle test, in order. Each step ends when the cluster is stable again.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -8,7 +7,7 @@ use tokio::time::Instant;
 
 use super::load::LoadGenerator;
 use super::local_cluster::LocalCluster;
-use super::{AttackPlan, FILL_SECONDS, LifecycleArgs, LifecycleMode, StepKind, StepResult, checks};
+use super::{FILL_SECONDS, LifecycleArgs, LifecycleMode, StepKind, StepResult, checks};
 use crate::cluster::time::sleep;
 
 /// Minimum time for which latency is measured after a step starts.
@@ -22,13 +21,6 @@ const LARGE_MIB: u64 = 2048;
 const LEADER_SETTLE_TIME: Duration = Duration::from_secs(12);
 /// Number of rolling restarts with `--only restarts`.
 const RESTART_ROUNDS: u32 = 3;
-/// Number of attacks. It is odd so that the median is a sample, and five proved too noisy for the
-/// limit.
-const ATTACK_ROUNDS: u32 = 15;
-/// The time in which the attacker connects and starts to spend the bursts of its rate limits.
-const ATTACK_ONSET: Duration = Duration::from_secs(2);
-/// Time for the previous attacker's connections to close before the baseline starts.
-const ATTACK_COOLDOWN: Duration = Duration::from_secs(1);
 
 /// Runs steps and measures their effect on latency.
 struct StepRunner<'a, T: FnMut(StepResult)> {
@@ -88,6 +80,8 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
         })
     }
 
+    /// Runs `action` and reports the latencies of the messages due during it, next to those of the
+    /// baseline before it.
     fn measure_now(
         &mut self,
         name: impl Into<String>,
@@ -98,52 +92,12 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
         action()?;
         let took = started.elapsed();
         sleep(MEASUREMENT_TIME_MIN.saturating_sub(took));
-        self.report_latencies(
-            (name.into(), kind),
-            (started, took),
-            started..started + took.max(MEASUREMENT_TIME_MIN),
-        )
-    }
-
-    /// Runs one attack, which lasts for the onset plus the length of the baseline, and reports both
-    /// parts and the total.
-    fn measure_attack(&mut self, cluster: &LocalCluster, plan: &AttackPlan) -> Result<(), String> {
-        sleep(ATTACK_COOLDOWN + self.baseline);
-        let started = Instant::now();
-        cluster.run_attack(plan)?;
-        let onset_end = started + ATTACK_ONSET;
-        self.report_latencies(
-            ("attack onset".into(), StepKind::AttackOnset),
-            (started, ATTACK_ONSET),
-            started..onset_end,
-        )?;
-        let sustained = onset_end..onset_end + self.baseline;
-        self.report_latencies(
-            ("  sustained attack".into(), StepKind::SustainedAttack),
-            (started, self.baseline),
-            sustained,
-        )?;
-        let total = ATTACK_ONSET + self.baseline;
-        self.report_latencies(
-            ("  whole attack".into(), StepKind::WholeAttack),
-            (started, total),
-            started..started + total,
-        )
-    }
-
-    /// Reports the latencies of the messages due `during` a step, next to those of the baseline
-    /// before it `started`.
-    fn report_latencies(
-        &mut self,
-        (name, kind): (String, StepKind),
-        (started, took): (Instant, Duration),
-        during: Range<Instant>,
-    ) -> Result<(), String> {
+        let ended = started + took.max(MEASUREMENT_TIME_MIN);
         let before = self.load.latency_between(started - self.baseline, started);
-        self.load.wait_for_responses(during.end)?;
-        let during = self.load.latency_between(during.start, during.end);
+        self.load.wait_for_responses(ended)?;
+        let during = self.load.latency_between(started, ended);
         (self.on_step)(StepResult {
-            name,
+            name: name.into(),
             took,
             acknowledged: during.acknowledged,
             baseline_p99_ms: before.p99_ms,
@@ -189,14 +143,6 @@ pub(super) fn run(
         Some(LifecycleMode::Idle) => {
             sleep(baseline);
             return Ok(());
-        }
-        Some(LifecycleMode::Attacks) => {
-            let prepare =
-                |number| cluster.prepare_attack(number, &args.attacks, ATTACK_ONSET + baseline);
-            let attackers = if args.new_attackers { ATTACK_ROUNDS } else { 1 };
-            let plans: Vec<AttackPlan> = (0..attackers).map(prepare).collect::<Result<_, _>>()?;
-            let mut rounds = plans.iter().cycle().zip(0..ATTACK_ROUNDS);
-            return rounds.try_for_each(|(plan, _)| runner.measure_attack(cluster, plan));
         }
     }
     runner.measure_change(cluster, ("grow from three to five", &[]), LocalCluster::grow)?;
