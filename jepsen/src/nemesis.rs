@@ -9,7 +9,6 @@ mod doctor;
 mod faults;
 mod runner;
 mod schedule;
-mod trial;
 
 use crate::cluster::{Cluster, HarnessError};
 use crate::rng::SeededRng;
@@ -21,7 +20,6 @@ pub use runner::{Nemesis, NemesisEvent, NemesisPhase, NemesisSummary};
 pub use schedule::{
     FaultImpact, FaultSpec, Schedule, ScheduleAction, ScheduleMode, ScheduleOptions, Victims,
 };
-pub use trial::{FaultTrial, try_each};
 
 /// The result of installing a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -18,7 +18,6 @@ use super::faults::split::SplitFault;
 use super::faults::storage::{DiskFault, DiskFaultKind};
 use super::faults::storms::{StormFault, StormKind};
 use super::faults::traffic::{NetworkFault, NetworkFaultKind};
-use super::faults::unimplemented::UnimplementedFault;
 use super::faults::upgrade::UpgradeFault;
 
 /// Returns all faults, grouped by what they affect.
@@ -80,10 +79,6 @@ pub fn catalogue() -> Vec<Box<dyn Fault>> {
         all.push(Box::new(UpgradeFault::new(name, with_partitions)));
     }
     all.push(Box::new(CaRotation::new()));
-    all.push(Box::new(UnimplementedFault {
-        name: "torn-writes",
-        reason: "not implemented: torn writes need a custom file system (FUSE)",
-    }));
     all
 }
 

@@ -1,7 +1,7 @@
 //! Reports which fault injection mechanisms this machine supports, and what is missing for the
 //! others.
 //!
-//! It only inspects tools, kernel features and privileges. `trial` verifies that the faults really
+//! It only inspects tools, kernel features and privileges. Each run verifies that its faults really
 //! take effect.
 
 use std::path::Path;

@@ -14,7 +14,6 @@ pub(super) mod split;
 pub(super) mod storage;
 pub(super) mod storms;
 pub(super) mod traffic;
-pub(super) mod unimplemented;
 pub(super) mod upgrade;
 
 use std::time::Duration;
