@@ -2,13 +2,13 @@
 //! that the histories of several processes can be merged.
 
 use std::fs::File;
-use std::io::{self, BufWriter, Write as _};
+use std::io::{self, BufWriter};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use checkers::{
-    ConversationRef, DeviceRef, ErrorCodeRef, History, HistoryError, OpKind, OpTransport, OpValue,
-    Recorder, UserRef, write_op,
+    ConversationRef, DeviceRef, ErrorCodeRef, History, HistoryError, HistoryWriter, OpKind,
+    OpTransport, OpValue, Recorder, UserRef,
 };
 
 use crate::cluster::now_ns;
@@ -99,7 +99,7 @@ impl HistoryRecorder {
 /// A history file to which recorded ops are appended incrementally.
 #[derive(Debug)]
 pub struct HistoryFile {
-    file: BufWriter<File>,
+    writer: HistoryWriter<BufWriter<File>>,
 }
 
 impl HistoryFile {
@@ -108,7 +108,9 @@ impl HistoryFile {
     /// # Errors
     /// If the file cannot be created.
     pub fn create(path: &Path) -> io::Result<Self> {
-        Ok(Self { file: BufWriter::with_capacity(1 << 20, File::create(path)?) })
+        Ok(Self {
+            writer: HistoryWriter::new(BufWriter::with_capacity(1 << 20, File::create(path)?)),
+        })
     }
 
     /// Moves the ops recorded since the last call from `recorder` to the file.
@@ -117,10 +119,6 @@ impl HistoryFile {
     /// If the file cannot be written.
     pub fn append(&mut self, recorder: &HistoryRecorder) -> Result<(), HistoryError> {
         let (ops, names) = recorder.inner.drain();
-        for op in &ops {
-            write_op(&mut self.file, &names, op)?;
-        }
-        self.file.flush()?;
-        Ok(())
+        self.writer.append(&names, &ops)
     }
 }

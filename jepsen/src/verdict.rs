@@ -2,7 +2,7 @@
 //! as text or JSON.
 
 use std::fs::File;
-use std::io::{BufReader, Write as _};
+use std::io::BufReader;
 use std::path::Path;
 
 use checkers::{
@@ -102,10 +102,7 @@ pub fn load_history(path: &Path) -> Result<History, String> {
 pub fn store_history(history: &History, path: &Path) -> Result<(), String> {
     let file = File::create(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let mut out = std::io::BufWriter::with_capacity(1 << 20, file);
-    for op in &history.ops {
-        checkers::write_op(&mut out, &history.names, op).map_err(|error| error.to_string())?;
-    }
-    out.flush().map_err(|error| error.to_string())
+    history.write(&mut out).map_err(|error| error.to_string())
 }
 
 /// Formats the analysis as JSON.

@@ -5,7 +5,7 @@
 //! the first invocation to the first acknowledgement. Each message is identified by a unique
 //! number.
 
-use crate::history::{History, HistoryError, OpKind, write_op};
+use crate::history::{History, HistoryError, OpKind};
 use crate::indexes::ObservedLogs;
 use logical_ops::{LogicalOp, MessageNumbers, fill_prefix, read_ops, send_ops, timeline};
 use serde_json::Value;
@@ -22,11 +22,8 @@ mod polls;
 /// # Errors
 /// If writing to `out` fails.
 pub fn edn(history: &History, out: &mut impl Write) -> Result<(), HistoryError> {
-    let mut line = Vec::new();
     for op in &history.ops {
-        line.clear();
-        write_op(&mut line, &history.names, op)?;
-        let mut value: Value = serde_json::from_slice(&line).map_err(std::io::Error::from)?;
+        let mut value = history.readable_op(op);
         if op.kind != OpKind::Invoke && history.paired_op(op).is_none() && value["process"].is_u64()
         {
             value["process"] = Value::from(OBSERVER_PROCESS);

@@ -1,7 +1,8 @@
 //! The history of a run: a time-ordered list of ops, modelled on Jepsen's histories.
 //!
 //! In memory, an op is a small typed value and all names are interned as integers, so that ten
-//! million ops can be checked in a laptop's memory. On disk, a history has one JSON line per op.
+//! million ops can be checked in a laptop's memory. On disk, a history has one JSON line per op
+//! and per name.
 
 mod interner;
 mod jsonl;
@@ -9,7 +10,7 @@ mod op;
 mod recorder;
 
 pub use interner::Interner;
-pub use jsonl::{HistoryError, write_op};
+pub use jsonl::{HistoryError, HistoryWriter};
 pub use op::{
     ChangeKind, ConversationRef, DeviceRef, ErrorCodeRef, FaultPhase, InboxEntry, MessageEntry,
     NEMESIS, Op, OpKind, OpTransport, OpValue, ReadLevel, UserRef,

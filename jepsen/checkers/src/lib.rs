@@ -22,8 +22,8 @@ pub use checks::{SecretScanner, all as all_checks};
 pub use feed_consumer::FeedConsumer;
 pub use history::{
     ChangeKind, ConversationRef, DeviceRef, ErrorCodeRef, FaultPhase, History, HistoryError,
-    InboxEntry, Interner, MessageEntry, NEMESIS, Op, OpKind, OpTransport, OpValue, ReadLevel,
-    Recorder, UserRef, payload_hash, write_op,
+    HistoryWriter, InboxEntry, Interner, MessageEntry, NEMESIS, Op, OpKind, OpTransport, OpValue,
+    ReadLevel, Recorder, UserRef, payload_hash,
 };
 pub use search::{SEARCH_OPS_MAX, SearchChecker};
 pub use verdict::{Findings, Outcome, VIOLATIONS_MAX, Verdict, Violation};

@@ -2,7 +2,7 @@
 //! context. The page is self-contained, with no scripts or external resources.
 
 use crate::analysis::Analysis;
-use crate::history::{History, write_op};
+use crate::history::History;
 use crate::verdict::{Verdict, Violation};
 use std::fmt::Write as _;
 
@@ -151,11 +151,7 @@ fn write_violations(
 const OP_CHARS_MAX: usize = 1200;
 
 fn format_op(history: &History, op: &crate::history::Op) -> String {
-    let mut bytes = Vec::new();
-    if write_op(&mut bytes, &history.names, op).is_err() {
-        return String::new();
-    }
-    let text = String::from_utf8_lossy(&bytes).into_owned();
+    let text = format!("{}\n", history.readable_op(op));
     match text.char_indices().nth(OP_CHARS_MAX) {
         Some((offset, _)) => format!("{} …\n", &text[..offset]),
         None => text,

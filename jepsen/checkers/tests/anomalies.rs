@@ -1019,16 +1019,17 @@ fn history_round_trips_and_bad_line_is_reported_by_number() {
     let mut lines = Vec::new();
     history.write(&mut lines).expect("writing to a Vec cannot fail");
     let parsed = checkers::History::read(lines.as_slice()).expect("a written history should parse");
-    assert_eq!(parsed.ops.len(), history.ops.len());
+    assert_eq!(parsed, history);
     let mut rewritten = Vec::new();
     parsed.write(&mut rewritten).expect("writing to a Vec cannot fail");
     assert_eq!(String::from_utf8(lines.clone()), String::from_utf8(rewritten));
+    let bad_line = lines.split(|byte| *byte == b'\n').count();
     lines.extend_from_slice(
-        b"{\"time\":1,\"process\":1,\"type\":\"ok\",\"f\":\"sing\",\"value\":{}}\n",
+        br#"{"index":0,"time":1,"process":1,"type":"ok","node":0,"transport":"none","f":"sing"}"#,
     );
     let error =
         checkers::History::read(lines.as_slice()).expect_err("an unknown op should be rejected");
-    assert!(error.to_string().contains(&format!("line {}", history.ops.len() + 1)), "{error}");
+    assert!(error.to_string().contains(&format!("line {bad_line}")), "{error}");
 }
 
 #[test]

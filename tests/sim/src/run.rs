@@ -220,11 +220,7 @@ fn explain_inconclusive(analysis: &Analysis) -> Vec<String> {
 fn write_history(path: &str, history: &checkers::History) {
     let write = || -> Result<(), String> {
         let file = std::fs::File::create(path).map_err(|error| error.to_string())?;
-        let mut file = std::io::BufWriter::new(file);
-        for op in &history.ops {
-            checkers::write_op(&mut file, &history.names, op).map_err(|error| error.to_string())?;
-        }
-        Ok(())
+        history.write(&mut std::io::BufWriter::new(file)).map_err(|error| error.to_string())
     };
     if let Err(error) = write() {
         eprintln!("cannot write the history to {path}: {error}");

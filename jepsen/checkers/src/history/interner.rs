@@ -2,7 +2,25 @@
 //! integers.
 
 use super::{ConversationRef, DeviceRef, ErrorCodeRef, InboxEntry, MessageEntry, OpValue, UserRef};
+use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
+
+/// What a name refers to. Each kind has its own ids.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum NameKind {
+    Conversation,
+    User,
+    Device,
+    Code,
+    Asset,
+}
+
+impl NameKind {
+    /// Users precede devices, because interning a device also interns its user.
+    pub(super) const ALL: [Self; 5] =
+        [Self::Conversation, Self::User, Self::Device, Self::Code, Self::Asset];
+}
 
 /// Maps names to integer ids and back.
 ///
@@ -69,24 +87,31 @@ impl Interner {
         self.devices.name(device.0)
     }
 
-    /// Returns the name of a user.
-    pub fn user_name(&self, user: UserRef) -> &str {
-        self.users.name(user.0)
-    }
-
-    /// Returns the text of an error code.
-    pub fn code_name(&self, code: ErrorCodeRef) -> &str {
-        self.codes.name(code.0)
-    }
-
-    /// Returns the id of an asset.
-    pub fn asset_name(&self, asset: u32) -> &str {
-        self.assets.name(asset)
-    }
-
     /// Returns the number of interned conversations.
     pub fn conversations_len(&self) -> usize {
         self.conversations.names.len()
+    }
+
+    /// Interns a name of any kind.
+    pub(super) fn intern(&mut self, kind: NameKind, name: &str) -> u32 {
+        match kind {
+            NameKind::Conversation => self.conversation(name).0,
+            NameKind::User => self.user(name).0,
+            NameKind::Device => self.device_by_name(name).0,
+            NameKind::Code => self.code(name).0,
+            NameKind::Asset => self.asset(name),
+        }
+    }
+
+    /// Returns the names of one kind, indexed by id.
+    pub(super) fn of_kind(&self, kind: NameKind) -> &[Box<str>] {
+        match kind {
+            NameKind::Conversation => &self.conversations.names,
+            NameKind::User => &self.users.names,
+            NameKind::Device => &self.devices.names,
+            NameKind::Code => &self.codes.names,
+            NameKind::Asset => &self.assets.names,
+        }
     }
 
     /// Interns all names of `other` and returns the mapping from its ids to the ids in `self`.

@@ -1,21 +1,19 @@
 //! The history file format: JSON Lines, with one op per line and Jepsen's field names.
 //!
-//! Hashes are hex strings, because not every JSON parser supports 64-bit integers. Unknown fields
-//! are ignored. An invalid line is never skipped: it is an error that gives the line number.
+//! Ops contain interned ids. Each id is defined by a line of its own, before its first use:
+//!
+//! ```text
+//! {"define":"device","id":0,"name":"alice/1"}
+//! ```
+//!
+//! Unknown fields are ignored. An invalid line is never skipped: it is an error that gives the line
+//! number.
 
-use super::{
-    ChangeKind, FaultPhase, History, InboxEntry, Interner, MessageEntry, NEMESIS, Op, OpKind,
-    OpTransport, OpValue, ReadLevel,
-};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use std::borrow::Cow;
+use super::interner::NameKind;
+use super::{History, Interner, NEMESIS, Op};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use std::io::{BufRead, Write};
-
-mod decode;
-mod encode;
-mod value;
-
-use value::Value;
 
 /// An error while reading or writing a history.
 #[derive(Debug, thiserror::Error)]
@@ -23,8 +21,8 @@ pub enum HistoryError {
     /// An I/O error.
     #[error("cannot read or write the history: {0}")]
     Io(#[from] std::io::Error),
-    /// A line is not a valid op.
-    #[error("line {line} of the history is not a valid op: {reason}")]
+    /// A line is not a valid op or name.
+    #[error("line {line} of the history is invalid: {reason}")]
     BadLine {
         /// The line number, starting at 1.
         line: u64,
@@ -33,155 +31,82 @@ pub enum HistoryError {
     },
 }
 
-/// The JSON form of an op.
+/// A line that defines an interned id.
 #[derive(Serialize, Deserialize)]
-struct OpJson<'a> {
-    #[serde(default)]
-    index: u64,
-    time: u64,
-    process: Process,
-    #[serde(rename = "type", with = "kind")]
-    kind: OpKind,
-    #[serde(borrow)]
-    f: Cow<'a, str>,
-    #[serde(borrow, default)]
-    value: Option<Value<'a>>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    node: Option<Cow<'a, str>>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    conn: Option<Cow<'a, str>>,
-    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    error: Option<ErrorJson<'a>>,
+struct NameLine {
+    define: NameKind,
+    id: u32,
+    name: Box<str>,
 }
 
-#[derive(Serialize, Deserialize)]
-struct ErrorJson<'a> {
-    #[serde(borrow)]
-    code: Cow<'a, str>,
+/// Writes a history in batches, defining each name once.
+#[derive(Debug)]
+pub struct HistoryWriter<W> {
+    out: W,
+    /// The number of names written so far, for each kind.
+    written: [u32; NameKind::ALL.len()],
 }
 
-/// A process: a number, or the string `nemesis`.
-struct Process(u32);
+impl<W: Write> HistoryWriter<W> {
+    /// Starts a history in `out`.
+    pub fn new(out: W) -> Self {
+        Self { out, written: Default::default() }
+    }
 
-impl Serialize for Process {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.0 == NEMESIS {
-            serializer.serialize_str("nemesis")
-        } else {
-            serializer.serialize_u32(self.0)
+    /// Writes the names that were interned since the last call, then `ops`, and flushes. All
+    /// batches must come from one interner.
+    pub fn append(&mut self, names: &Interner, ops: &[Op]) -> Result<(), HistoryError> {
+        for (define, written) in NameKind::ALL.into_iter().zip(&mut self.written) {
+            while let Some(name) = names.of_kind(define).get(*written as usize) {
+                write_line(&mut self.out, &NameLine { define, id: *written, name: name.clone() })?;
+                *written += 1;
+            }
+        }
+        ops.iter().try_for_each(|op| write_line(&mut self.out, op))?;
+        Ok(self.out.flush()?)
+    }
+}
+
+fn write_line(out: &mut impl Write, line: &impl Serialize) -> std::io::Result<()> {
+    serde_json::to_writer(&mut *out, line)?;
+    out.write_all(b"\n")
+}
+
+/// Adds a line to `names` or to `ops`.
+fn parse_line(text: &str, names: &mut Interner, ops: &mut Vec<Op>) -> Result<(), String> {
+    match serde_json::from_str(text) {
+        Ok(op) => {
+            check_conversation(text, names)?;
+            ops.push(op);
+        }
+        Err(op_error) => {
+            let NameLine { define, id, name } =
+                serde_json::from_str(text).map_err(|_| op_error.to_string())?;
+            let expected = names.intern(define, &name);
+            if id != expected {
+                return Err(format!("the name {name:?} has id {id}, expected {expected}"));
+            }
         }
     }
-}
-
-impl<'de> Deserialize<'de> for Process {
-    fn deserialize<De: Deserializer<'de>>(deserializer: De) -> Result<Process, De::Error> {
-        #[derive(Deserialize)]
-        #[serde(untagged)]
-        enum NumberOrName {
-            Number(u32),
-            #[allow(dead_code, reason = "any string means the nemesis, so the value is never read")]
-            Name(String),
-        }
-        Ok(match NumberOrName::deserialize(deserializer)? {
-            NumberOrName::Number(number) => Process(number),
-            NumberOrName::Name(_) => Process(NEMESIS),
-        })
-    }
-}
-
-mod kind {
-    use super::{Deserialize, Deserializer, OpKind, Serializer};
-    use serde::de::Error as _;
-    use std::borrow::Cow;
-
-    pub(super) fn serialize<S: Serializer>(
-        kind: &OpKind,
-        serializer: S,
-    ) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(match kind {
-            OpKind::Invoke => "invoke",
-            OpKind::Ok => "ok",
-            OpKind::Fail => "fail",
-            OpKind::Info => "info",
-        })
-    }
-
-    pub(super) fn deserialize<'de, De: Deserializer<'de>>(
-        deserializer: De,
-    ) -> Result<OpKind, De::Error> {
-        match Cow::<'de, str>::deserialize(deserializer)?.as_ref() {
-            "invoke" => Ok(OpKind::Invoke),
-            "ok" => Ok(OpKind::Ok),
-            "fail" => Ok(OpKind::Fail),
-            "info" => Ok(OpKind::Info),
-            other => Err(De::Error::custom(format!("unknown op type {other:?}"))),
-        }
-    }
-}
-
-/// Writes one op as a JSON line.
-pub fn write_op(out: &mut impl Write, names: &Interner, op: &Op) -> Result<(), HistoryError> {
-    let (value, code) = Value::encode(names, &op.value);
-    let line = OpJson {
-        index: op.index,
-        time: op.time,
-        process: Process(op.process),
-        kind: op.kind,
-        f: Cow::Borrowed(value::op_name(&op.value)),
-        value: Some(value),
-        node: (op.node != 0).then(|| Cow::Owned(format!("n{}", op.node))),
-        conn: transport_name(op.transport).map(Cow::Borrowed),
-        error: code.map(|code| ErrorJson { code: Cow::Borrowed(names.code_name(code)) }),
-    };
-    serde_json::to_writer(&mut *out, &line).map_err(std::io::Error::from)?;
-    out.write_all(b"\n")?;
     Ok(())
 }
 
-fn read_op(text: &str, names: &mut Interner) -> Result<Op, String> {
-    let line: OpJson<'_> = serde_json::from_str(text).map_err(|error| error.to_string())?;
-    let code = line.error.map(|error_json| names.code(&error_json.code));
-    let value = line.value.unwrap_or_default().decode(&line.f, names, code)?;
-    let node = match line.node.as_deref() {
-        None => 0,
-        Some(name) => name
-            .trim_start_matches('n')
-            .parse()
-            .map_err(|_| format!("invalid node name {name:?}"))?,
-    };
-    let transport = parse_transport(line.conn.as_deref())?;
-    Ok(Op {
-        index: line.index,
-        time: line.time,
-        process: line.process.0,
-        kind: line.kind,
-        node,
-        transport,
-        value,
-    })
-}
-
-fn transport_name(transport: OpTransport) -> Option<&'static str> {
-    match transport {
-        OpTransport::Quic => Some("quic"),
-        OpTransport::WebSocket => Some("websocket"),
-        OpTransport::WebTransport => Some("webtransport"),
-        OpTransport::Text => Some("text"),
-        OpTransport::Rest => Some("rest"),
-        OpTransport::None => None,
+/// Rejects an op whose conversation is not defined, because the checkers use its id as an index.
+fn check_conversation(text: &str, names: &Interner) -> Result<(), String> {
+    #[derive(Deserialize)]
+    struct Line {
+        value: Fields,
     }
-}
-
-fn parse_transport(name: Option<&str>) -> Result<OpTransport, String> {
-    Ok(match name {
-        None => OpTransport::None,
-        Some("quic") => OpTransport::Quic,
-        Some("websocket") => OpTransport::WebSocket,
-        Some("webtransport") => OpTransport::WebTransport,
-        Some("text") => OpTransport::Text,
-        Some("rest") => OpTransport::Rest,
-        Some(other) => return Err(format!("unknown transport {other:?}")),
-    })
+    #[derive(Deserialize)]
+    struct Fields {
+        conv: usize,
+    }
+    match serde_json::from_str(text) {
+        Ok(Line { value: Fields { conv } }) if conv >= names.conversations_len() => {
+            Err(format!("no earlier line defines conversation {conv}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 impl History {
@@ -196,36 +121,96 @@ impl History {
             }
             line += 1;
             if !text.trim().is_empty() {
-                ops.push(
-                    read_op(&text, &mut names)
-                        .map_err(|reason| HistoryError::BadLine { line, reason })?,
-                );
+                parse_line(&text, &mut names, &mut ops)
+                    .map_err(|reason| HistoryError::BadLine { line, reason })?;
             }
         }
     }
 
-    /// Writes the history as JSON lines.
+    /// Writes the history as JSON lines, and flushes `out`.
     pub fn write(&self, out: &mut impl Write) -> Result<(), HistoryError> {
-        self.ops.iter().try_for_each(|op| write_op(out, &self.names, op))
+        HistoryWriter::new(out).append(&self.names, &self.ops)
+    }
+
+    /// Returns an op as JSON for reports and exports, with names instead of ids and hashes in hex.
+    pub(crate) fn readable_op(&self, op: &Op) -> Value {
+        let mut value = json!(op);
+        self.make_readable("", &mut value);
+        value
+    }
+
+    fn make_readable(&self, field: &str, value: &mut Value) {
+        match value {
+            Value::Array(items) => {
+                items.iter_mut().for_each(|item| self.make_readable(field, item))
+            }
+            Value::Object(map) => {
+                map.iter_mut().for_each(|(key, item)| self.make_readable(key, item))
+            }
+            _ => {
+                if let Some(text) = value.as_u64().and_then(|number| self.label(field, number)) {
+                    *value = text.into();
+                }
+            }
+        }
+    }
+
+    /// Returns the text to show for `number` in a field of an op, unless it is a plain number.
+    fn label(&self, field: &str, number: u64) -> Option<String> {
+        let kind = match field {
+            "conv" => NameKind::Conversation,
+            "user" | "members" | "add" | "remove" => NameKind::User,
+            "device" | "from" | "by" | "observer" => NameKind::Device,
+            "error" => NameKind::Code,
+            "asset" => NameKind::Asset,
+            "hash" | "chain" | "digest" => return Some(format!("{number:016x}")),
+            "process" if number == u64::from(NEMESIS) => return Some("nemesis".to_owned()),
+            _ => return None,
+        };
+        self.names.of_kind(kind).get(number as usize).map(ToString::to_string)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{OpKind, OpTransport, OpValue, Recorder};
 
     #[test]
-    fn transport_names_round_trip() {
-        for transport in [
-            OpTransport::Quic,
-            OpTransport::WebSocket,
-            OpTransport::WebTransport,
-            OpTransport::Text,
-            OpTransport::Rest,
-            OpTransport::None,
-        ] {
-            assert_eq!(parse_transport(transport_name(transport)), Ok(transport));
+    fn history_written_in_batches_keeps_its_ids() {
+        let (recorder, mut file) = (Recorder::new(), Vec::new());
+        let (mut writer, mut all_ops) = (HistoryWriter::new(&mut file), Vec::new());
+        for (observed, observer) in [("bob", "alice"), ("dave", "carol")] {
+            let (user, observer) = (recorder.user(observed), recorder.device(observer, "1"));
+            let presence = OpValue::Presence { observer, user, online: true };
+            recorder.record(1, 1, OpKind::Ok, (1, OpTransport::WebTransport), presence);
+            recorder.record_observation(1, 1, OpValue::FeedPoll);
+            let (ops, names) = recorder.drain();
+            writer.append(&names, &ops).expect("writing to a Vec cannot fail");
+            all_ops.extend(ops);
         }
-        assert!(parse_transport(Some("pigeon")).is_err());
+        let history = History::read(file.as_slice()).expect("a written history should parse");
+        assert_eq!(history, History::new(all_ops, recorder.finish().names));
+        assert_eq!(
+            history.readable_op(&history.ops[2])["value"],
+            json!({ "observer": "carol/1", "user": "dave", "online": true })
+        );
+    }
+
+    #[test]
+    fn undefined_conversation_is_rejected() {
+        let (recorder, mut file) = (Recorder::new(), Vec::new());
+        let conv = crate::ConversationRef(0);
+        recorder.record_observation(1, 1, OpValue::FeedMessage { conv, seq: 1 });
+        recorder.finish().write(&mut file).expect("writing to a Vec cannot fail");
+        let error = History::read(file.as_slice()).expect_err("the conversation has no name");
+        assert!(error.to_string().ends_with("defines conversation 0"), "{error}");
+    }
+
+    #[test]
+    fn gap_in_the_ids_is_rejected() {
+        let line = r#"{"define":"user","id":1,"name":"bob"}"#;
+        let error = History::read(line.as_bytes()).expect_err("id 0 is missing");
+        assert!(error.to_string().ends_with("has id 1, expected 0"), "{error}");
     }
 }

@@ -3,23 +3,26 @@
 //! As in Jepsen, a client request is recorded as two ops of the same process: an invocation and a
 //! completion (ok, fail or info). Observations, such as deliveries and final reads, are single ops.
 
+use serde::{Deserialize, Serialize};
+
 /// The process number of the nemesis (the fault injector).
 pub const NEMESIS: u32 = u32::MAX;
 /// A conversation, interned by the history's [`Interner`](super::Interner).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ConversationRef(pub u32);
 /// An interned device.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DeviceRef(pub u32);
 /// An interned user.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UserRef(pub u32);
 /// An interned error code, such as `unavailable`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ErrorCodeRef(pub u32);
 
 /// The type of an op: Jepsen's `:type`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum OpKind {
     /// The request is about to be sent.
     Invoke,
@@ -32,7 +35,8 @@ pub enum OpKind {
 }
 
 /// The transport that an op used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum OpTransport {
     /// Binary frames over QUIC.
     Quic,
@@ -49,7 +53,8 @@ pub enum OpTransport {
 }
 
 /// The consistency level of a read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum ReadLevel {
     /// Sees everything that was acknowledged before the read was invoked.
     Linearizable,
@@ -60,7 +65,8 @@ pub enum ReadLevel {
 }
 
 /// A stage in the life cycle of a fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum FaultPhase {
     /// The fault is about to be injected.
     Install,
@@ -75,7 +81,8 @@ pub enum FaultPhase {
 }
 
 /// The kind of a change to a message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum ChangeKind {
     /// A member reacted to the message.
     Reacted,
@@ -86,7 +93,7 @@ pub enum ChangeKind {
 }
 
 /// A message as observed in a conversation's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MessageEntry {
     /// The position in the conversation, starting at 1.
     pub seq: u64,
@@ -103,7 +110,7 @@ pub struct MessageEntry {
 }
 
 /// An entry in a user's conversation list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct InboxEntry {
     /// The conversation.
     pub conv: ConversationRef,
@@ -118,7 +125,8 @@ pub struct InboxEntry {
 /// `Send`, `Read`, `Confirm`, `Change`, `Create`, `ChangeMembers`, `KeyCommit`, `Upload` and
 /// `Fetch` are requests, recorded as an invocation and a completion of the same process. `Fault` is
 /// a nemesis op. All others are single observations of kind [`OpKind::Ok`].
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "f", content = "value", rename_all = "kebab-case")]
 pub enum OpValue {
     /// A device sends a message.
     Send {
@@ -468,7 +476,7 @@ pub enum OpValue {
 }
 
 /// One event in a history: an invocation, a completion, an observation or a nemesis op.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op {
     /// The position in the history, starting at 0.
     pub index: u64,
@@ -477,12 +485,14 @@ pub struct Op {
     /// The logical process, which has at most one request in flight. [`NEMESIS`] for faults.
     pub process: u32,
     /// Invoke, ok, fail or info.
+    #[serde(rename = "type")]
     pub kind: OpKind,
     /// The node that was contacted or observed, starting at 1, or 0 for none.
     pub node: u8,
     /// The transport used.
     pub transport: OpTransport,
     /// The function and its arguments.
+    #[serde(flatten)]
     pub value: OpValue,
 }
 
