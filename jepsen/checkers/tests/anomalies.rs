@@ -2,12 +2,9 @@
 //! anomaly has a history in which the right checker reports it by its code. Also tests the file
 //! format, the HTML report and the exports.
 
-mod anomalies {
-    //! Test support.
-    pub(crate) mod builder;
-}
+mod builder;
 
-use anomalies::builder::{HistoryBuilder, sample_hash};
+use builder::{HistoryBuilder, sample_hash};
 use checkers::report::{NodeLog, RunMetadata, html};
 use checkers::{
     ChangeKind, Expectations, ExpectedFaults, FaultPhase, OpKind, OpValue, Outcome, ReadLevel,
