@@ -17,7 +17,7 @@ use crate::{paths, subprocess};
 ///
 /// A step that starts with `synod` runs the binary of the `build` step instead. `cargo run` could
 /// resolve other features and build it again.
-const STEPS: [(&str, &str); 15] = [
+const STEPS: [(&str, &str); 16] = [
     ("build", "build --release --locked --package synod --package jepsen"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
@@ -29,6 +29,7 @@ const STEPS: [(&str, &str); 15] = [
     ("membership", "xtask jepsen run membership --seed 1"),
     ("scale", "xtask jepsen run scale --seed 1"),
     ("six-node-demo", "synod demo --json --for 30s --seed 1 --port-base 7600 --nodes 6"),
+    ("lifecycle", "xtask jepsen lifecycle"),
     // The integration tests again, with each node in its own process instead of a task.
     ("processes", "test --workspace --test integration"),
     // And again with more nodes than replicas.
