@@ -31,8 +31,8 @@ pub(crate) use backup::{
     RestoreArgs,
 };
 pub(crate) use bench::{
-    BenchAssetArgs, BenchChannelArgs, BenchCommand, BenchConnectArgs, BenchFanoutArgs,
-    BenchHistoryArgs, BenchLoginArgs, BenchSendArgs, ReaderMode,
+    BenchChannelArgs, BenchCommand, BenchConnectArgs, BenchFanoutArgs, BenchHistoryArgs,
+    BenchSendArgs, ReaderMode,
 };
 pub(crate) use cert::{CertCommand, RotateCertArgs};
 pub(crate) use chat::{

@@ -181,12 +181,6 @@ fn dispatch_diagnostics(command: DiagnosticsGroup) -> CommandResult {
         DiagnosticsGroup::Bench(BenchCommand::History(args)) => {
             block_on(commands::bench::history(args))
         }
-        DiagnosticsGroup::Bench(BenchCommand::Login(args)) => {
-            block_on(commands::bench::login(args))
-        }
-        DiagnosticsGroup::Bench(BenchCommand::Asset(args)) => {
-            block_on(commands::bench::asset(args))
-        }
     }
 }
 

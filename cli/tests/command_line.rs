@@ -78,8 +78,6 @@ fn invalid_arguments_exit_with_code_2() {
         &["send"],
         &["history", "--addr", "127.0.0.1:1", "bob"],
         &["bench", "send", "--clients", "0"],
-        &["bench", "login", "--conversations", "0"],
-        &["bench", "asset", "--size", "0"],
     ] {
         let output = home.run(args);
         assert_eq!(output.status.code(), Some(2), "{args:?}: {}", stderr(&output));
@@ -237,7 +235,6 @@ const CLUSTER_CASES: &[JsonCase<'static>] = &[
         "synod/bench/v1",
     ),
     ("bench history", "--clients 1 --pages 1 --duration 1s --warmup 0s", "synod/bench/v1"),
-    ("bench login", "--conversations 2 --logins 3", "synod/bench/v1"),
     ("backup now", "", "synod/backup-finished/v1"),
     ("backup ls", "", "synod/backup-list/v1"),
 ];
@@ -247,7 +244,7 @@ const SKIPPED_COMMANDS: [(&str, &str); 4] = [
     ("user export", "it prints JSON lines, which deleted_users.rs tests"),
     ("demo", "its verdict is tested in demo.rs"),
     ("backup fetch", "it needs an object store"),
-    ("bench connect", "it waits until the node's memory has settled, as `bench asset` does"),
+    ("bench connect", "it waits until the node's memory has settled"),
 ];
 
 /// The exit code when no node responds. On a busy machine a node may miss the short status timeout.
@@ -366,8 +363,6 @@ fn every_json_command_prints_one_object_with_its_schema() {
     check(("config check", &config_arg, "synod/config-check/v1"));
     check(("config show", &config_arg, "synod/config-show/v1"));
     check(("config reload", &format!("--operations {operations}"), "synod/config-reload/v1"));
-    let small = format!("--size 100000 --operations {operations} --ctx synod");
-    check(("bench asset", &small, "synod/bench/v1"));
     drop(cluster);
     check(("inspect", &data.to_string(), "synod/inspect/v1"));
     check(("backup verify", &format!("{data}/backups"), "synod/backup-verified/v1"));

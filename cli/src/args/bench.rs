@@ -20,12 +20,6 @@ pub(crate) enum BenchCommand {
     Connect(BenchConnectArgs),
     /// Measure the throughput and latency of reading history pages
     History(BenchHistoryArgs),
-    /// Measure how long a device with many conversations and no new messages takes to connect and
-    /// catch up
-    Login(BenchLoginArgs),
-    /// Measure throughput and node memory while uploading a large file to one node and downloading
-    /// it from another
-    Asset(BenchAssetArgs),
 }
 
 /// Options shared by the benchmarks that run many clients.
@@ -197,37 +191,4 @@ pub(crate) struct BenchHistoryArgs {
     /// Read from the node's local replica, which may be stale, instead of using linearizable reads
     #[arg(long)]
     pub(crate) local: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct BenchLoginArgs {
-    #[command(flatten)]
-    pub(crate) client: ClientArgs,
-    /// Read server CPU time from this operations port of a node on this machine; may be repeated
-    #[arg(long = "operations", value_name = "HOST:PORT")]
-    pub(crate) operations: Vec<Address>,
-    /// Number of conversations that the user is in
-    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=2_000))]
-    pub(crate) conversations: u32,
-    /// Number of times the device connects, one after another
-    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    pub(crate) logins: u32,
-    /// Print the result as JSON on the last line of stdout
-    #[arg(long)]
-    pub(crate) json: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct BenchAssetArgs {
-    #[command(flatten)]
-    pub(crate) client: ClientArgs,
-    /// Read a node's memory usage from this operations port; may be repeated
-    #[arg(long = "operations", value_name = "HOST:PORT")]
-    pub(crate) operations: Vec<Address>,
-    /// Size of the file in bytes, 1 GiB by default; the nodes keep the file for a day
-    #[arg(long, value_name = "BYTES", default_value_t = 1 << 30, value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) size: u32,
-    /// Print the result as JSON on the last line of stdout
-    #[arg(long)]
-    pub(crate) json: bool,
 }

@@ -219,11 +219,6 @@ pub(super) const EXAMPLES: &[Example] = &[
         "synod bench history --clients 16 --pages 40",
     ),
     (
-        "Connect 100 times as a user with 500 conversations",
-        "synod bench login --conversations 500 --logins 100",
-    ),
-    ("Upload and download 100 MB", "synod bench asset --size 100000000"),
-    (
         "Install for bash",
         "synod completions bash > ~/.local/share/bash-completion/completions/synod",
     ),

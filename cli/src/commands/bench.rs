@@ -7,14 +7,12 @@
 
 mod accounts;
 mod arrivals;
-mod asset;
 mod channel;
 mod connect;
 mod driver;
 mod fanout;
 mod feed;
 mod history;
-mod login;
 mod pacer;
 mod rest;
 mod search;
@@ -27,10 +25,8 @@ mod usage;
 mod wire;
 mod workers;
 
-pub(crate) use asset::asset;
 pub(crate) use channel::channel;
 pub(crate) use connect::connect;
 pub(crate) use fanout::fanout;
 pub(crate) use history::history;
-pub(crate) use login::login;
 pub(crate) use send::send;

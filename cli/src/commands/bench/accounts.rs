@@ -40,7 +40,7 @@ pub(super) struct Account {
 
 /// Creates accounts and groups, spreading the requests over the nodes.
 pub(super) struct Provisioner<'a> {
-    pub(super) http: Client,
+    http: Client,
     pub(super) nodes: &'a [SocketAddr],
     /// Random prefix of all user IDs of this run.
     pub(super) prefix: String,

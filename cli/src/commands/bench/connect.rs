@@ -131,7 +131,7 @@ pub(super) async fn settled_memory(operations: &Address) -> Result<f64, Failure>
 }
 
 /// Returns the node's current resident memory in bytes.
-pub(super) async fn resident_memory(operations: &Address) -> Result<f64, Failure> {
+async fn resident_memory(operations: &Address) -> Result<f64, Failure> {
     read_metric(operations, "process_resident_memory_bytes ").await
 }
 

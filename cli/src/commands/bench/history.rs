@@ -63,8 +63,7 @@ async fn measure(
 ) -> Result<(BenchStats, MeasurementWindow, Option<f64>), Failure> {
     let messages = args.pages.saturating_mul(args.page_size);
     eprintln!("filling a conversation with {messages} messages");
-    fill_groups(&workload.worker_state(), &accounts[0], std::slice::from_ref(&group), messages)
-        .await?;
+    fill_group(&workload.worker_state(), &accounts[0], &group, messages).await?;
     let slots = accounts[..args.load.clients as usize].iter().map(|account| ClientSlot {
         account: account.clone(),
         targets: vec![send::To::Group(group.clone())],
@@ -124,11 +123,11 @@ fn print_result(
     }
 }
 
-/// Sends `count` messages in total to `groups`, round robin and pipelined.
-pub(super) async fn fill_groups(
+/// Sends `count` messages to `group`, pipelined.
+async fn fill_group(
     state: &WorkerState,
     account: &Account,
-    groups: &[String],
+    group: &str,
     count: u32,
 ) -> Result<(), Failure> {
     let mut conn =
@@ -137,14 +136,12 @@ pub(super) async fn fill_groups(
     let mut out = VecDeque::new();
     while stored < count {
         while sent_count < count && ((sent_count - stored) as usize) < FILL_IN_FLIGHT_MAX {
-            let (round, target_index) =
-                (sent_count as usize / groups.len(), sent_count as usize % groups.len());
             sent_count += 1;
             let message = PendingSend {
                 tag: u64::from(sent_count),
-                target_index,
-                to: send::To::Group(groups[target_index].clone()),
-                order: round as u64 + 1,
+                target_index: 0,
+                to: send::To::Group(group.to_owned()),
+                order: u64::from(sent_count),
                 scheduled_at: Instant::now(),
             };
             out.push_back(message.encode(state.clock, TEXT_BYTES));

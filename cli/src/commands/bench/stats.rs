@@ -4,14 +4,10 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout};
-
-use crate::exit::Failure;
+use tokio::time::Instant;
 
 /// Upper bound of the histograms (two minutes). Longer latencies are clamped to it.
 const LATENCY_MAX_US: u64 = 120_000_000;
-/// Timeout for benchmarks that run to completion rather than for a fixed duration.
-const COMPLETION_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Latencies in microseconds, to three significant digits.
 pub(super) struct LatencyHistogram(Histogram<u64>);
@@ -116,15 +112,6 @@ impl BenchStats {
         self.errors += other.errors;
         self.sample_error = self.sample_error.take().or_else(|| other.sample_error.clone());
     }
-}
-
-/// Runs `work`, failing if it takes longer than `COMPLETION_TIMEOUT`.
-pub(super) async fn with_timeout<T>(
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
-    let timed_out =
-        |_| Err(Failure::unavailable("the benchmark did not finish within ten minutes"));
-    timeout(COMPLETION_TIMEOUT, Box::pin(work)).await.unwrap_or_else(timed_out)
 }
 
 #[expect(clippy::cast_precision_loss, reason = "benchmark counts fit in an f64")]
