@@ -120,7 +120,9 @@ mod tests {
         let document: Value = serde_json::from_slice(&document).expect("JSON");
         let exposed: Vec<&str> = EXPOSED_HEADERS.split(", ").collect();
         let operations = fields(&document["paths"]).flat_map(|(_, path)| fields(path));
-        for (_, response) in operations.flat_map(|(_, operation)| fields(&operation["responses"])) {
+        let responses = operations.flat_map(|(_, operation)| fields(&operation["responses"]));
+        let inline = responses.filter(|(_, response)| response["$ref"].is_null());
+        for (_, response) in inline.chain(fields(&document["components"]["responses"])) {
             for (name, _) in fields(&response["headers"]) {
                 assert!(exposed.contains(&name.as_str()), "{name}");
             }

@@ -64,6 +64,9 @@ use super::{
 )]
 struct AdminApi;
 
+/// The name of the error response that all endpoints share.
+const ERROR_RESPONSE: &str = "RequestFailed";
+
 /// Returns the description of every endpoint under `/v1/cluster`.
 pub(crate) fn openapi() -> OpenApi {
     let problem = ContentBuilder::new().schema(Some(Ref::from_schema_name("Problem"))).build();
@@ -72,13 +75,16 @@ pub(crate) fn openapi() -> OpenApi {
         .content("application/problem+json", problem)
         .build();
     let mut document = AdminApi::openapi();
+    let components = document.components.get_or_insert_default();
+    components.responses.insert(ERROR_RESPONSE.to_owned(), error.into());
     for path in document.paths.paths.values_mut() {
         let operations = [&mut path.get, &mut path.post, &mut path.patch, &mut path.delete];
         for operation in operations.into_iter().flatten() {
             let operator = SecurityRequirement::new("operator", Vec::<String>::new());
             operation.security.get_or_insert(vec![operator]);
             operation.tags = Some(vec!["Cluster".to_owned()]);
-            operation.responses.responses.insert("default".to_owned(), error.clone().into());
+            let reference = Ref::from_response_name(ERROR_RESPONSE);
+            operation.responses.responses.insert("default".to_owned(), reference.into());
         }
     }
     document

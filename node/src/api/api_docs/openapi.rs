@@ -101,7 +101,7 @@ pub(super) fn document(extra: OpenApi) -> Value {
     for route in ROUTES.iter() {
         let pointer = operation_pointer(route);
         let mut operation = document.pointer(&pointer).expect("merged above").clone();
-        complete_operation(route, &mut operation, &document);
+        complete_operation(route, &mut operation, &mut document);
         *document.pointer_mut(&pointer).expect("merged above") = operation;
     }
     add_common_components(&mut document["components"]);
@@ -115,9 +115,9 @@ pub(super) fn operation_pointer(route: &Route) -> String {
     format!("/paths/{}/{}", route.path.replace('/', "~1"), route.method.to_lowercase())
 }
 
-/// Follows `schema` if it is a reference.
-pub(super) fn resolve<'a>(schema: &'a Value, document: &'a Value) -> &'a Value {
-    let Some(reference) = schema["$ref"].as_str() else { return schema };
+/// Follows a schema or a response if it is a reference.
+pub(super) fn resolve<'a>(value: &'a Value, document: &'a Value) -> &'a Value {
+    let Some(reference) = value["$ref"].as_str() else { return value };
     let target = document.pointer(reference.trim_start_matches('#'));
     target.unwrap_or_else(|| panic!("{reference} is not defined"))
 }
@@ -172,8 +172,9 @@ fn merge(document: &mut Value, extra: Value) {
     }
 }
 
-/// Adds what a `#[utoipa::path]` attribute does not state.
-fn complete_operation(route: &Route, operation: &mut Value, document: &Value) {
+/// Adds what a `#[utoipa::path]` attribute does not state. The operation refers to its error
+/// responses, which are added to the components of `document`.
+fn complete_operation(route: &Route, operation: &mut Value, document: &mut Value) {
     operation["summary"] = operation["summary"].as_str().map(|it| it.trim_end_matches('.')).into();
     // `security(())` yields one empty requirement, but most tools expect none.
     if operation["security"] == json!([{}]) {
@@ -199,17 +200,22 @@ fn complete_operation(route: &Route, operation: &mut Value, document: &Value) {
             header["required"] = (!OPTIONAL_HEADERS.contains(&name.as_str())).into();
         }
     }
+    responses.values_mut().for_each(add_common_headers);
     let mut by_status: BTreeMap<u16, Vec<ProblemCode>> = BTreeMap::new();
     for code in codes {
         by_status.entry(code.status()).or_default().push(code);
     }
     for (status, codes) in by_status {
-        responses.insert(status.to_string(), error_response(status, &codes));
+        let name = error_response_name(&codes);
+        let reference = json!({ "$ref": format!("#/components/responses/{name}") });
+        responses.insert(status.to_string(), reference);
+        document["components"]["responses"][name] = error_response(status, &codes);
     }
-    for response in responses.values_mut() {
-        for (name, _) in COMMON_HEADERS {
-            response["headers"][name] = json!({ "$ref": format!("#/components/headers/{name}") });
-        }
+}
+
+fn add_common_headers(response: &mut Value) {
+    for (name, _) in COMMON_HEADERS {
+        response["headers"][name] = json!({ "$ref": format!("#/components/headers/{name}") });
     }
 }
 
@@ -256,6 +262,13 @@ fn problem_codes(route: &Route, operation: &Value) -> Vec<ProblemCode> {
     ProblemCode::ALL.iter().copied().filter(|code| codes.contains(code)).collect()
 }
 
+/// Names an error response after its codes, such as `OverloadedOrUnavailable`. The codes determine
+/// the whole response, so a name does not change when other operations do.
+fn error_response_name(codes: &[ProblemCode]) -> String {
+    let names: Vec<String> = codes.iter().map(|code| format!("{code:?}")).collect();
+    names.join("Or")
+}
+
 fn error_response(status: u16, codes: &[ProblemCode]) -> Value {
     let lines: Vec<String> =
         codes.iter().map(|code| format!("`{code}`: {}", code.title())).collect();
@@ -277,5 +290,6 @@ fn error_response(status: u16, codes: &[ProblemCode]) -> Value {
         response["headers"]["Retry-After"] =
             json!({ "description": "The delay in seconds.", "schema": seconds });
     }
+    add_common_headers(&mut response);
     response
 }

@@ -94,6 +94,14 @@ fn every_ref_in_the_documents_resolves() {
 }
 
 #[test]
+fn error_responses_are_shared_and_named_after_their_codes() {
+    let document = openapi_document();
+    let response = &document["paths"]["/v1/groups"]["post"]["responses"]["503"];
+    assert_eq!(response["$ref"], "#/components/responses/OverloadedOrUnavailable");
+    assert!(resolve(response, &document)["headers"]["X-Request-Id"].is_object());
+}
+
+#[test]
 fn request_schemas_match_how_requests_are_validated() {
     let document = openapi_document();
     let group = &document["paths"]["/v1/groups"]["post"]["requestBody"];

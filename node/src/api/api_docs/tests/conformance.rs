@@ -199,6 +199,7 @@ async fn check_response(endpoint: &Endpoint<'_>, response: Response<Body>) -> Re
             return Err(format!("status {status} with {problem} is not expected"));
         }
     }
+    let documented = resolve(documented, endpoint.document);
     check_body(&documented["content"], &media_type, &body, endpoint.document)
         .map_err(|problem| format!("{status}: {problem}"))
 }
