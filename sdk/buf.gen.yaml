@@ -1,4 +1,4 @@
-# `npm run generate`: the frames of `proto/schema/frames.proto` as TypeScript. The result is committed; `cargo xtask web` checks that it is current.
+# `npm run generate`: the frames of `proto/schema/frames.proto` as TypeScript.
 version: v2
 clean: true
 inputs:

@@ -1,9 +1,8 @@
 //! `cargo xtask web`: installs, checks, builds and tests the TypeScript SDK and the web
 //! application, ending with tests against a real cluster.
 //!
-//! The application's build output and the code generated from the schemas are committed, so that
-//! building a node needs no Node.js. This task checks that both are up to date. Unlike
-//! `cargo test`, it needs Node.js and Chromium; CI runs both.
+//! The application's build output is committed, so that building a node needs no Node.js. This task
+//! checks that it is up to date. Unlike `cargo test`, it needs Node.js and Chromium; CI runs both.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,20 +13,20 @@ use crate::subprocess::{self, succeeds};
 /// The default browser path, as on Debian. The `CHROMIUM` environment variable overrides it.
 const CHROMIUM: &str = "/usr/bin/chromium";
 
-/// Directories whose contents are generated and committed.
-const GENERATED_DIRS: [&str; 2] = ["web/dist", "sdk/src/generated"];
+/// The directory whose contents are generated and committed.
+const GENERATED_DIR: &str = "web/dist";
 
 /// Runs all steps, stopping at the first failure.
 pub(crate) fn run(built: Option<PathBuf>) -> bool {
     let committed = read_generated();
-    let check_and_build =
-        |package| ["check", "test", "build"].iter().all(|script| npm(package, &["run", script]));
+    // The SDK's build comes first, because it generates code that the other scripts need.
+    let build_and_check =
+        |package| ["build", "check", "test"].iter().all(|script| npm(package, &["run", script]));
     has_browser()
         && install("sdk")
-        && npm("sdk", &["run", "generate"])
-        && check_and_build("sdk")
+        && build_and_check("sdk")
         && install("web")
-        && check_and_build("web")
+        && build_and_check("web")
         && check_up_to_date(&committed, &read_generated())
         && built.or_else(build).is_some_and(|bin_dir| {
             run_cluster_tests("sdk", "test:cluster", &bin_dir)
@@ -94,9 +93,7 @@ fn check_up_to_date(
 fn read_generated() -> BTreeMap<PathBuf, Vec<u8>> {
     let root = paths::workspace_root();
     let mut files = BTreeMap::new();
-    for dir in GENERATED_DIRS {
-        collect_files(root, &root.join(dir), &mut files);
-    }
+    collect_files(root, &root.join(GENERATED_DIR), &mut files);
     files
 }
 
@@ -119,8 +116,6 @@ mod tests {
     fn generated_files_are_committed_and_differences_are_detected() {
         let committed = read_generated();
         assert!(committed.contains_key(Path::new("web/dist/index.html")));
-        assert!(committed.contains_key(Path::new("sdk/src/generated/frames_pb.ts")));
-        assert!(committed.contains_key(Path::new("sdk/src/generated/openapi.ts")));
         assert!(check_up_to_date(&committed, &committed));
         let mut changed = committed.clone();
         changed.insert("web/dist/index.html".into(), Vec::new());
