@@ -21,7 +21,7 @@ tests:
           - exp_labels: { severity: critical, instance: n1, job: synod }
             exp_annotations:
               summary: "Scrubbing found corrupt data on a node's disk"
-              runbook: docs/operations/alerts/SynodDiskCorruption.md
+              runbook: docs/operations/alerts.md#synoddiskcorruption
       - eval_time: 27h
         alertname: SynodDiskCorruption
         exp_alerts: []
@@ -40,7 +40,7 @@ tests:
           - exp_labels: { severity: warning, instance: n2, job: synod }
             exp_annotations:
               summary: "A node's clock is off by more than five seconds"
-              runbook: docs/operations/alerts/SynodClockSkew.md
+              runbook: docs/operations/alerts.md#synodclockskew
 
   # No node has taken a backup, so the gauge is 0. The alert fires after two days of test time, and
   # immediately in production.
@@ -60,7 +60,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "The newest backup is older than two days"
-              runbook: docs/operations/alerts/SynodBackupStale.md
+              runbook: docs/operations/alerts.md#synodbackupstale
 
   # One node takes a backup after 48.5 hours.
   - interval: 5m
@@ -91,7 +91,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "The log archive is more than an hour behind"
-              runbook: docs/operations/alerts/SynodLogArchiveStale.md
+              runbook: docs/operations/alerts.md#synodlogarchivestale
 
   # Backups succeed, but none is copied to the object store.
   - interval: 5m
@@ -110,7 +110,7 @@ tests:
           - exp_labels: { severity: warning }
             exp_annotations:
               summary: "No backup has been copied to the object store for two days"
-              runbook: docs/operations/alerts/SynodBackupNotCopied.md
+              runbook: docs/operations/alerts.md#synodbackupnotcopied
       - eval_time: 50h
         alertname: SynodBackupStale
         exp_alerts: []
@@ -143,4 +143,4 @@ tests:
           - exp_labels: { severity: warning, instance: n1, peer: "3" }
             exp_annotations:
               summary: "A connection between two nodes is down"
-              runbook: docs/operations/alerts/SynodPeerConnectionDown.md
+              runbook: docs/operations/alerts.md#synodpeerconnectiondown

@@ -20,7 +20,7 @@ pub(crate) use tools::run_external_checks;
 const METRICS_PAGE: &str = "docs/reference/metrics.md";
 const ALERTS: &str = "deploy/prometheus/alerts.yaml";
 const DASHBOARDS: &str = "deploy/grafana/";
-const RUNBOOKS: &str = "docs/operations/alerts/";
+const RUNBOOKS: &str = "docs/operations/alerts.md";
 /// Labels that are valid on any metric, because Prometheus defines them.
 const BUILTIN_LABELS: [&str; 3] = ["instance", "job", "le"];
 const SEVERITIES: [&str; 3] = ["critical", "warning", "info"];
@@ -43,8 +43,9 @@ pub(crate) fn check(tree: &SourceTree) -> Vec<Finding> {
         return vec![Finding::new(METRICS_PAGE, 0, "lists no metrics")];
     }
     let mut findings = files::check(&tree.deploy);
+    let runbooks = tree.pages.get(RUNBOOKS).map_or("", String::as_str);
     match tree.deploy.get(ALERTS) {
-        Some(text) => findings.extend(check_alerts(text, &metrics, &tree.pages)),
+        Some(text) => findings.extend(check_alerts(text, &metrics, runbooks)),
         None => findings.push(Finding::new(ALERTS, 0, "is missing")),
     }
     let dashboards = tree.deploy.iter().filter(|(path, _)| path.starts_with(DASHBOARDS));
@@ -120,7 +121,8 @@ fn check_matcher(name: &str, metric: &Metric, (label, value): (&str, &str)) -> V
 }
 
 /// Checks each alert's name, expression, severity and runbook, and that every runbook has an alert.
-fn check_alerts(text: &str, metrics: &Metrics, pages: &BTreeMap<String, String>) -> Vec<Finding> {
+fn check_alerts(text: &str, metrics: &Metrics, runbooks: &str) -> Vec<Finding> {
+    let runbooks = parse_runbooks(runbooks);
     let mut findings = Vec::new();
     let mut alert_names = BTreeSet::new();
     for rule in parse_rules(text) {
@@ -139,32 +141,26 @@ fn check_alerts(text: &str, metrics: &Metrics, pages: &BTreeMap<String, String>)
         if !SEVERITIES.contains(&nested_field("labels", "severity").unwrap_or_default().as_str()) {
             report(format!("severity must be one of {SEVERITIES:?}"));
         }
-        let page = format!("{RUNBOOKS}{name}.md");
-        if nested_field("annotations", "runbook").as_deref() != Some(page.as_str()) {
-            report(format!("annotations.runbook must be {page}"));
+        let link = format!("{RUNBOOKS}#{}", name.to_lowercase());
+        if nested_field("annotations", "runbook").as_deref() != Some(link.as_str()) {
+            report(format!("annotations.runbook must be {link}"));
         }
-        let has_runbook = pages.get(&page).is_some_and(|text| {
-            text.starts_with(&format!("# {name}\n")) && text.contains(expression)
-        });
-        if !has_runbook {
-            report(format!(
-                "{page} must exist, have the alert's name as its title, and contain its \
-                 expression"
-            ));
+        if !runbooks.get(name).is_some_and(|runbook| runbook.contains(expression)) {
+            report(format!("{RUNBOOKS} needs a section `## {name}` that contains the expression"));
         }
     }
     if alert_names.is_empty() {
         findings.push(Finding::new(ALERTS, 0, "has no alerts"));
     }
-    let pages = pages.keys().filter_map(|path| path.strip_prefix(RUNBOOKS)?.strip_suffix(".md"));
-    for page in pages.filter(|page| !alert_names.contains(*page)) {
-        findings.push(Finding::new(
-            &format!("{RUNBOOKS}{page}.md"),
-            0,
-            "no alert matches this runbook",
-        ));
+    for name in runbooks.into_keys().filter(|name| !alert_names.contains(*name)) {
+        findings.push(Finding::new(RUNBOOKS, 0, format!("no alert matches the runbook {name}")));
     }
     findings
+}
+
+/// Returns the text of each second-level section, by its heading.
+fn parse_runbooks(page: &str) -> BTreeMap<&str, &str> {
+    page.split("\n## ").skip(1).filter_map(|section| section.split_once('\n')).collect()
 }
 
 fn parse_rules(text: &str) -> Vec<Yaml<'_>> {
@@ -244,26 +240,24 @@ mod tests {
     }
 
     fn rule(name: &str) -> String {
+        let anchor = name.to_lowercase();
         format!(
             "groups:\n  - name: g\n    rules:\n      - alert: {name}\n        expr: a_total > 1\n        labels:\n          \
-             severity: info\n        annotations:\n          runbook: {RUNBOOKS}{name}.md\n"
+             severity: info\n        annotations:\n          runbook: {RUNBOOKS}#{anchor}\n"
         )
     }
 
     #[test]
     fn alert_without_runbook_and_runbook_without_alert_are_reported() {
-        let page =
-            |name: &str| (format!("{RUNBOOKS}{name}.md"), format!("# {name}\n\na_total > 1\n"));
         let metrics = parse_metrics(PAGE);
-        let runbooks = BTreeMap::from([page("SynodA")]);
-        assert_eq!(check_alerts(&rule("SynodA"), &metrics, &runbooks), Vec::new());
-        assert_eq!(check_alerts(&rule("SynodB"), &metrics, &runbooks).len(), 2);
-        let stale =
-            BTreeMap::from([(format!("{RUNBOOKS}SynodA.md"), "# SynodA\n\na > 2\n".to_owned())]);
-        assert_eq!(check_alerts(&rule("SynodA"), &metrics, &stale).len(), 1);
+        let runbooks = "# Alerts\n\n## SynodA\n\na_total > 1\n\n### Meaning\n";
+        assert_eq!(check_alerts(&rule("SynodA"), &metrics, runbooks), Vec::new());
+        assert_eq!(check_alerts(&rule("SynodB"), &metrics, runbooks).len(), 2);
+        let stale = "# Alerts\n\na_total > 1\n\n## SynodA\n\na > 2\n";
+        assert_eq!(check_alerts(&rule("SynodA"), &metrics, stale).len(), 1);
         let loud = rule("SynodA").replace("severity: info", "severity: loud");
-        assert_eq!(check_alerts(&loud, &metrics, &runbooks).len(), 1);
-        assert_eq!(check_alerts("groups: []\n", &metrics, &BTreeMap::new()).len(), 1);
+        assert_eq!(check_alerts(&loud, &metrics, runbooks).len(), 1);
+        assert_eq!(check_alerts("groups: []\n", &metrics, "").len(), 1);
     }
 
     #[test]

@@ -11,8 +11,7 @@ use clap::error::ErrorKind;
 use crate::args::{Cli, ClusterGroup, Command, SettingsCommand};
 
 /// Directories that contain only operator documentation.
-const DOC_DIRS: [&str; 5] =
-    ["docs", "docs/guides", "docs/operations", "docs/operations/alerts", "docs/reference"];
+const DOC_DIRS: [&str; 4] = ["docs", "docs/guides", "docs/operations", "docs/reference"];
 const DOC_FILES: [&str; 2] = ["README.md", "deploy/README.md"];
 /// Prefixes that run a command as another user or in a container.
 const WRAPPER_PREFIXES: [&str; 2] = ["-- synod ", "exec n1 synod "];

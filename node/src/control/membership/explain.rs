@@ -323,7 +323,7 @@ impl GroupFacts<'_> {
             format!("the digests are {}", digests.collect::<Vec<_>>().join(", ")),
             "reads from a diverged replica may return wrong data; a single diverged replica \
              is resynced from the leader, at most once a day; for other cases see \
-             docs/operations/alerts/SynodReplicasDiverged.md"
+             docs/operations/alerts.md#synodreplicasdiverged"
                 .to_owned(),
         ];
         Some((
