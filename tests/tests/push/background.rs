@@ -11,7 +11,8 @@ use super::mock_server::MockServer;
 use super::webhooks::register_webhook;
 
 /// Time for a confirmation to reach every replica, and for push jobs that read the state before it
-/// to end. A user who leaves the foreground sooner may still be notified (`docs/status.md`).
+/// to end. A user who leaves the foreground sooner may still be notified
+/// (`docs/reference/push-notifications.md`).
 const CONFIRMATION_SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// A binary connection that acts like a browser tab.
