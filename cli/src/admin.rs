@@ -3,16 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use api_types::cluster::{ClusterOverview, PlanStep, ShardMove};
+use api_types::cluster::{PlanStep, ShardMove};
 use client::{AdminClient, RestError};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tokio::time::timeout;
 
 use crate::args::AdminArgs;
 use crate::context;
 use crate::exit::{CommandResult, Exit, Failure, call_failure};
-use crate::operations::REQUEST_TIMEOUT;
 use crate::output::print_table;
 
 impl From<RestError> for Failure {
@@ -25,40 +23,6 @@ impl From<RestError> for Failure {
 pub(crate) fn admin_client(admin: &AdminArgs) -> Result<AdminClient, Failure> {
     let (context, _) = context::resolve(&admin.cluster)?;
     Ok(AdminClient::new(&context.client_config()?, Some(operator_token(admin)?))?)
-}
-
-/// Creates an admin API client for a request that uses the optional `field`.
-///
-/// A node of an older release ignores unknown fields, so it would, for example, carry out a dry run
-/// for real. The client is therefore pinned to the first node that reports support for the field.
-pub(crate) async fn admin_client_supporting(
-    admin: &AdminArgs,
-    field: Option<&str>,
-) -> Result<AdminClient, Failure> {
-    let cluster = admin_client(admin)?;
-    let Some(field) = field else { return Ok(cluster) };
-    let mut last_error = Failure::unavailable("no node address is configured");
-    for address in cluster.nodes() {
-        let node = cluster.for_node(*address);
-        last_error = match timeout(REQUEST_TIMEOUT, node.overview()).await {
-            Ok(Ok(info)) if supports_field(&info, field) => return Ok(node),
-            Ok(Ok(_)) => {
-                let reason = "runs an older release that would ignore this option";
-                Failure::new(
-                    Exit::Rejected,
-                    format!("the request was not sent: {address} {reason}"),
-                )
-            }
-            Ok(Err(error)) => error.into(),
-            Err(_) => Failure::unavailable(format!("{address} did not respond in time")),
-        };
-    }
-    Err(last_error)
-}
-
-/// Returns whether a node's response to `GET /v1/cluster` lists `field` as supported.
-fn supports_field(cluster: &ClusterOverview, field: &str) -> bool {
-    cluster.supported_fields.iter().any(|name| name == field)
 }
 
 /// Reads the operator's token from `--token-file` or from the context.
@@ -147,25 +111,4 @@ pub(crate) fn join_ids(ids: &[impl ToString]) -> String {
         return "none".to_owned();
     }
     ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn field_is_unsupported_unless_the_node_lists_it() {
-        let field = "operators.dryRun";
-        let supports = |key: &str, list: &[&str]| {
-            let overview = json!({
-                "cluster": "c", "epoch": 1, "historyEpoch": 0, "answeredBy": 1, "replication": 3,
-                "metadataVoters": [1], "nodes": [], "shards": [], "operators": [],
-                "openJoinTokens": 0, key: list,
-            });
-            supports_field(&serde_json::from_value(overview).expect("an overview"), field)
-        };
-        assert!(supports("supportedFields", &["plan.epoch", field]));
-        assert!(!supports("supportedFields", &["plan.epoch"]));
-        assert!(!supports("operators", &["ada"]));
-    }
 }

@@ -302,9 +302,6 @@ fn commands_with_json(home: &TestHome) -> BTreeSet<String> {
 fn every_json_command_prints_one_object_with_its_schema() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 1);
-    eventually("the cluster has its feature level", || {
-        cluster.run_unchecked(&["upgrade", "status"])["level"].as_u64() > Some(1)
-    });
     let mut covered = BTreeSet::new();
     let mut check = |subcommand: JsonCase<'_>| {
         covered.insert(subcommand.0.to_owned());

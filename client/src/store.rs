@@ -358,15 +358,15 @@ pub enum StoreError {
         /// The device that tried to use it.
         requested: DeviceId,
     },
-    /// A newer version of this client wrote the store.
+    /// Another version of this client wrote the store.
     #[error(
-        "the store has schema version {found}, but this client supports only versions up to \
-         {supported}; upgrade the client"
+        "the store has schema version {found}, but this client supports only version \
+         {supported}; use the client that wrote it, or sign in again with a new store"
     )]
     UnsupportedVersion {
         /// The store's schema version.
         found: u32,
-        /// The highest schema version that this client supports.
+        /// The schema version that this client supports.
         supported: u32,
     },
     /// The file is not a store of this client.

@@ -53,7 +53,7 @@ pub struct AcmeState {
     pub account: Option<AcmeAccount>,
     /// The pending TLS-ALPN-01 challenges: the SHA-256 of the key authorization for each name (RFC
     /// 8737, section 3).
-    #[serde(rename = "proofs", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub challenges: BTreeMap<String, Fingerprint>,
     /// The certificate that every node presents to clients that connect with one of its names.
     #[serde(skip_serializing_if = "Option::is_none")]

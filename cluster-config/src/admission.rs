@@ -150,7 +150,7 @@ impl fmt::Debug for CaKeyPair {
 pub struct AdmissionState {
     /// The CA that issues node certificates. `None` if it is managed externally, in which case
     /// nodes cannot join by token.
-    #[serde(rename = "authority", skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<CaKeyPair>,
     /// Join tokens, each valid until it is used up or expires.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -40,7 +40,7 @@ pub enum Command {
         /// The first token signing key.
         token_key: TokenKey,
         /// The initial CA, join tokens and claims.
-        #[serde(rename = "door", default, skip_serializing_if = "AdmissionState::is_empty")]
+        #[serde(default, skip_serializing_if = "AdmissionState::is_empty")]
         admission: AdmissionState,
         /// The initial value of [`Settings::open_registration`](crate::Settings::open_registration).
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -84,17 +84,10 @@ pub enum Command {
         identity: Fingerprint,
         /// The node's addresses, zone and weight.
         node: NodeSpec,
-        /// The highest feature level that the node supports. Written only once the cluster is
-        /// beyond the first level.
-        #[serde(
-            rename = "speaks",
-            default = "FeatureLevel::first",
-            skip_serializing_if = "FeatureLevel::is_first"
-        )]
+        /// The highest feature level that the node supports.
         max_level: FeatureLevel,
     },
     /// Registers the identity key of a bootstrap node.
-    #[serde(rename = "introduce")]
     RegisterIdentity {
         /// The bootstrap node.
         node: NodeId,
@@ -104,7 +97,6 @@ pub enum Command {
     /// Adds a one-time claim with which an operator can be created.
     AddClaim(OperatorClaim),
     /// Redeems a claim to create an operator.
-    #[serde(rename = "claim")]
     RedeemClaim {
         /// The hash of the claim's secret.
         secret: Fingerprint,
@@ -198,12 +190,10 @@ pub enum Command {
         survivor: NodeId,
     },
     /// Reports which certificate a node presents and which CAs it trusts.
-    #[serde(rename = "hold_certificate")]
     ReportCertificate {
         /// The reporting node.
         node: NodeId,
         /// Its certificate status.
-        #[serde(rename = "held")]
         status: CertificateStatus,
     },
     /// Asks a node to renew its certificate.
@@ -212,23 +202,18 @@ pub enum Command {
         node: NodeId,
     },
     /// Starts a rotation to a new CA.
-    #[serde(rename = "rotate_authority")]
     RotateCa {
         /// The new CA.
         next: CaKeyPair,
     },
     /// Stores the cluster's ACME account.
-    #[serde(rename = "keep_acme_account")]
     SetAcmeAccount(AcmeAccount),
     /// Sets the ACME challenge responses that every node serves.
-    #[serde(rename = "prove_names")]
     SetAcmeChallenges {
         /// The SHA-256 of the key authorization for each DNS name. Replaces the previous set.
-        #[serde(rename = "proofs")]
         challenges: BTreeMap<String, Fingerprint>,
     },
     /// Sets the certificate that every node presents to clients that connect with one of its names.
-    #[serde(rename = "show_public_certificate")]
     SetPublicCertificate(PublicCertificate),
     /// Raises the cluster's feature level, which allows nodes to write that level's formats.
     RaiseLevel {
@@ -240,7 +225,6 @@ pub enum Command {
         release: String,
         /// The highest level that each node reported supporting. The command is refused unless
         /// every node is listed with at least `to`.
-        #[serde(rename = "speak")]
         max_levels: BTreeMap<NodeId, FeatureLevel>,
     },
 }

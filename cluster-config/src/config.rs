@@ -163,13 +163,13 @@ pub struct ClusterConfig {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before_send_hook: Option<crate::BeforeSendHook>,
     /// The CA, join tokens, claims and operators.
-    #[serde(rename = "door", default, skip_serializing_if = "AdmissionState::is_empty")]
+    #[serde(default, skip_serializing_if = "AdmissionState::is_empty")]
     pub admission: AdmissionState,
     /// The API keys, in order of creation; at most [`API_KEYS_MAX`](crate::API_KEYS_MAX).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub api_keys: Vec<ApiKey>,
     /// The ACME state for the cluster's public DNS names.
-    #[serde(rename = "public", default, skip_serializing_if = "AcmeState::is_empty")]
+    #[serde(default, skip_serializing_if = "AcmeState::is_empty")]
     pub acme: AcmeState,
 }
 

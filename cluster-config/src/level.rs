@@ -5,15 +5,8 @@
 //! written to a log, row, snapshot or peer RPC until the cluster is at that level, which requires
 //! every node to have reported support for it. The level never decreases.
 //!
-//! | level | adds |
-//! |---|---|
-//! | 1 | the original formats, without splits or certificate reports |
-//! | 2 | `RaiseLevel`, a level prefix on the metadata group's row, a joining node's supported level, shard splits, `ReportCertificate`, `RenewCertificate`, `RotateCa`, the setting `upgrade_automatic` |
-//! | 3 | end-to-end encryption: encrypted message payloads, key packages, and their rows |
-//! | 4 | ACME certificates: `SetAcmeAccount`, `SetAcmeChallenges`, `SetPublicCertificate` |
-//! | 5 | revocation of asset grants: `RaiseFence`, `RevokeAsset`, the `fence` of grants and messages, and their rows |
-//! | 6 | versioned conversation list entries: `joined` and `left` of `LinkConversation` and `UnlinkConversation`, and their row |
-//! | 7 | discarding dead letters: `DiscardDeadLetter` |
+//! All current formats are level 1. To add a format, raise [`FeatureLevel::MAX`] and make its
+//! proposer check [`ClusterConfig::level`] (decision 0018).
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -31,38 +24,12 @@ pub const RELEASE_BYTES_MAX: usize = 64;
 pub struct FeatureLevel(pub u32);
 
 impl FeatureLevel {
-    /// The level of a cluster that was never upgraded, and of a node that does not report one.
+    /// The level of a cluster that was never upgraded.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
-    /// Shards can be split, and the level itself is stored.
-    pub const SPLITS: FeatureLevel = FeatureLevel(2);
-    /// Nodes report their certificate status, and the cluster renews certificates and rotates the
-    /// CA.
-    pub const CERTIFICATES: FeatureLevel = FeatureLevel(2);
-    /// Messages can be end-to-end encrypted. An older node would store an empty text instead.
-    pub const ENCRYPTION: FeatureLevel = FeatureLevel(3);
-    /// All nodes share one ACME certificate for the cluster's public names.
-    pub const ACME: FeatureLevel = FeatureLevel(4);
-    /// Grants of assets that no message refers to are revoked. An older node ignores fences and
-    /// would accept messages that rely on a revoked grant.
-    pub const FENCES: FeatureLevel = FeatureLevel(5);
-    /// Updates of a user's conversation list carry a change number. An older node would apply a
-    /// delayed removal to a user who has since rejoined.
-    pub const VERSIONED_LINKS: FeatureLevel = FeatureLevel(6);
-    /// Dead letters can be discarded.
-    pub const DISCARD_DEAD_LETTERS: FeatureLevel = FeatureLevel(7);
     /// The lowest level that this build supports.
     pub const MIN: FeatureLevel = FeatureLevel(1);
     /// The highest level that this build supports.
-    pub const MAX: FeatureLevel = FeatureLevel(7);
-
-    pub(crate) fn first() -> FeatureLevel {
-        FeatureLevel::FIRST
-    }
-
-    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-    pub(crate) fn is_first(&self) -> bool {
-        *self == FeatureLevel::FIRST
-    }
+    pub const MAX: FeatureLevel = FeatureLevel(1);
 }
 
 impl fmt::Display for FeatureLevel {

@@ -11,11 +11,9 @@ use crate::{FeatureLevel, GroupId, NodeId, NodeState};
 pub enum Refusal {
     /// The cluster has not been bootstrapped.
     #[error("the cluster has not been bootstrapped yet")]
-    #[serde(rename = "not_founded")]
     NotBootstrapped,
     /// The cluster is already bootstrapped.
     #[error("the cluster is already bootstrapped")]
-    #[serde(rename = "founded_already")]
     AlreadyBootstrapped,
     /// The node does not exist.
     #[error("node {0} does not exist: list the nodes with `synod node ls`")]
@@ -31,7 +29,6 @@ pub enum Refusal {
     LastKey,
     /// The node state transition is not allowed.
     #[error("node {node} is {from} and cannot become {to}", from = from.as_str(), to = to.as_str())]
-    #[serde(rename = "no_such_step")]
     InvalidTransition {
         /// The affected node.
         node: NodeId,
@@ -45,7 +42,6 @@ pub enum Refusal {
         "nodes cannot join by token because the cluster does not have the CA's private key: \
          it was bootstrapped without tls.ca_key_file"
     )]
-    #[serde(rename = "no_authority")]
     NoCaKey,
     /// The join token is not valid.
     #[error(
@@ -59,7 +55,6 @@ pub enum Refusal {
          not belong to it; node ids are never reused: replace the node with `synod node \
          replace {0}`"
     )]
-    #[serde(rename = "other_identity")]
     IdentityMismatch(NodeId),
     /// The operator claim is not valid.
     #[error(
@@ -108,7 +103,6 @@ pub enum Refusal {
     EvenVoters,
     /// A node in this state cannot become a voter.
     #[error("node {node} is {state} and cannot be given replicas", state = state.as_str())]
-    #[serde(rename = "takes_no_replicas")]
     NodeNotEligible {
         /// The affected node.
         node: NodeId,
@@ -120,11 +114,9 @@ pub enum Refusal {
     NotMoving(GroupId),
     /// A group cannot be split while it is moving.
     #[error("shard {0} is moving to other nodes: wait for the move to finish")]
-    #[serde(rename = "still_moves")]
     MoveInProgress(GroupId),
     /// A shard cannot be moved or split again while it is being split.
     #[error("shard {0} is being split: wait for the split to finish")]
-    #[serde(rename = "still_splits")]
     SplitInProgress(GroupId),
     /// An operator has frozen the shard.
     #[error("shard {0} is frozen: unfreeze it with `synod shard freeze {0} --off`")]
@@ -134,7 +126,6 @@ pub enum Refusal {
     NotSplitting(GroupId),
     /// A node cannot be removed while it is a voter.
     #[error("node {node} is still a voter of group {group}")]
-    #[serde(rename = "still_votes")]
     StillVoter {
         /// The affected node.
         node: NodeId,
@@ -143,7 +134,6 @@ pub enum Refusal {
     },
     /// Only a leaving or lost node can be removed.
     #[error("node {node} is {state}: decommission it first", state = state.as_str())]
-    #[serde(rename = "still_serves")]
     NotDecommissioned {
         /// The affected node.
         node: NodeId,
@@ -158,16 +148,13 @@ pub enum Refusal {
         "a CA rotation is in progress: wait until `synod cert ls` shows that it has finished; \
          an unreachable node blocks it until the node returns or is decommissioned"
     )]
-    #[serde(rename = "rotation_under_way")]
     RotationInProgress,
     /// A node cannot take part in a certificate renewal or CA rotation.
     #[error("cannot renew the certificate of node {node}: {reason}")]
-    #[serde(rename = "not_yet_all")]
     CannotRenew {
         /// The affected node.
         node: NodeId,
         /// The reason.
-        #[serde(rename = "why")]
         reason: String,
     },
     /// The cluster's feature level is not the expected one, or is above the requested one.
@@ -175,7 +162,6 @@ pub enum Refusal {
         "the upgrade was planned at feature level {planned_at}, but the cluster is at level \
          {level}: check the current level and try again"
     )]
-    #[serde(rename = "other_level")]
     LevelMismatch {
         /// The level that the command expected.
         planned_at: FeatureLevel,
@@ -187,12 +173,10 @@ pub enum Refusal {
         "the cluster is at feature level {level}, but the joining node supports only up to \
          level {max_level}: run synod {release} or later on that node"
     )]
-    #[serde(rename = "speaks_too_little")]
     JoiningNodeTooOld {
         /// The cluster's level.
         level: FeatureLevel,
         /// The highest level that the node supports.
-        #[serde(rename = "speaks")]
         max_level: FeatureLevel,
         /// A release that supports the cluster's level.
         release: String,
@@ -203,7 +187,6 @@ pub enum Refusal {
          remove them from the cluster",
         format_nodes(.nodes)
     )]
-    #[serde(rename = "cannot_speak")]
     LevelNotSupported {
         /// The requested level.
         level: FeatureLevel,

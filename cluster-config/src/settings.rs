@@ -149,8 +149,7 @@ pub enum Setting {
     Rebalance(bool),
     /// See [`Settings::shard_split_bytes`]; zero, or at least [`SHARD_SPLIT_BYTES_MIN`].
     ShardSplitBytes(u64),
-    /// See [`Settings::upgrade_automatic`]. Requires
-    /// [`FeatureLevel::SPLITS`](crate::FeatureLevel::SPLITS).
+    /// See [`Settings::upgrade_automatic`].
     UpgradeAutomatic(bool),
     /// See [`Settings::user_search`].
     UserSearch(bool),

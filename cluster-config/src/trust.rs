@@ -30,7 +30,6 @@ pub struct CertificateStatus {
 #[serde(rename_all = "snake_case")]
 pub enum CaRotation {
     /// Nodes are adding the new CA to their trust stores. It issues nothing yet.
-    #[serde(rename = "spreading")]
     Distributing {
         /// The new CA.
         next: CaKeyPair,
@@ -51,11 +50,11 @@ pub struct TrustState {
     pub generation: u32,
     /// The certificate status of each node. Nodes with externally managed certificate files are
     /// absent.
-    #[serde(rename = "held", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub certificates: BTreeMap<NodeId, CertificateStatus>,
     /// The nodes that were asked to renew their certificate, with the time of the request in Unix
     /// milliseconds.
-    #[serde(rename = "asked", skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub renewal_requests: BTreeMap<NodeId, u64>,
     /// The CA rotation in progress, if any.
     #[serde(skip_serializing_if = "Option::is_none")]

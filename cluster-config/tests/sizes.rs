@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use cluster_config::{
-    ClusterConfig, Command, ConfigApplyResult, FeatureLevel, GroupId, Halves, NodeId, NodeState,
-    Outcome, PlanLimits, RaisedLevel, SHARDS_MAX, Setting, ShardSize, SizeReport, SplitObstacle,
-    apply, plan, plan_split,
+    ClusterConfig, Command, ConfigApplyResult, GroupId, Halves, NodeId, NodeState, Outcome,
+    PlanLimits, SHARDS_MAX, Setting, ShardSize, SizeReport, SplitObstacle, apply, plan, plan_split,
 };
 use proptest::prelude::*;
 
@@ -16,9 +15,7 @@ const GIB: u64 = 1 << 30;
 const FIRST: GroupId = GroupId(1);
 
 fn cluster(nodes: u64, shards: u32) -> ClusterConfig {
-    let mut config = bootstrap(&uniform_nodes(nodes), shards, 3);
-    config.raised = Some(RaisedLevel { level: FeatureLevel::SPLITS, release: "test".to_owned() });
-    config
+    bootstrap(&uniform_nodes(nodes), shards, 3)
 }
 
 fn run(config: &mut ClusterConfig, command: &Command) -> ConfigApplyResult {

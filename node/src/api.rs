@@ -80,7 +80,7 @@ use crate::runtime::config::SupportedTargets;
 use crate::runtime::stats::EndpointMetrics;
 use crate::search::SearchCoordinator;
 use crate::send::SendPipeline;
-use crate::shard::config_watch::{FeatureLevelSource, SettingsSource};
+use crate::shard::config_watch::SettingsSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::HistoryReader;
 use crate::shard::history::batch::Batch;
@@ -130,8 +130,6 @@ pub(crate) struct ApiState {
     pub(crate) push_key: VapidKeySource,
     /// Full-text search; `None` if disabled in the node's config.
     pub(crate) search: Option<SearchCoordinator>,
-    /// The cluster's feature level, which limits the commands that may be proposed.
-    pub(crate) feature_level: FeatureLevelSource,
     /// The replicated cluster settings.
     pub(crate) settings: SettingsSource,
     /// What browsers need to connect over WebTransport.

@@ -58,7 +58,6 @@ use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config;
 use crate::runtime::descriptors::DescriptorBudget;
 use crate::runtime::pool::{FairPool, PoolPermit};
-use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::history::batch::Batch;
 use crate::shard::peers::PeerClient;
 use crate::shard::query::{QueryServer, Shards};
@@ -116,8 +115,6 @@ pub(crate) struct AssetDeps {
     pub(crate) placement: Placement,
     pub(crate) is_leader: IsLeader,
     pub(crate) is_any_node_leaving: IsAnyNodeLeaving,
-    /// Returns the cluster's feature level.
-    pub(crate) level: FeatureLevelSource,
     pub(crate) shards: Shards,
     pub(crate) clock: Arc<dyn Clock>,
     /// Source of random asset ids.

@@ -44,7 +44,6 @@ pub(crate) use self::queries::{Permission, register_queries};
 use crate::assets::{AssetService, referenced_assets};
 use crate::auth::tokens::Identity;
 use crate::runtime::clock::Entropy;
-use crate::shard::config_watch::{FeatureLevelSource, require_encryption_support};
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::profiles::Profiles;
 use crate::shard::query::{Recency, Shards};
@@ -58,7 +57,6 @@ pub(crate) struct SendPipeline {
     pub(crate) assets: AssetService,
     pub(crate) hook: HookClient,
     pub(crate) policies: Policies,
-    pub(crate) feature_level: FeatureLevelSource,
     pub(crate) entropy: Arc<dyn Entropy>,
 }
 
@@ -109,7 +107,6 @@ impl SendPipeline {
         }
         let Command::Send(message) = &proposal.command else { return Ok(()) };
         if let Some(encrypted) = &message.body.encrypted {
-            require_encryption_support((self.feature_level)())?;
             mls_validation::validate_handshake(id, encrypted)?;
         }
         if let Some(receiver) = new_peer {

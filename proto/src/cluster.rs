@@ -4,7 +4,8 @@
 //! them in a backup. The field names are part of the stored format and must never change.
 
 use bytes::Bytes;
-use cluster_config::{AuditRecord, ClusterConfig, Command, Outcome, RaisedLevel};
+use cluster_config::{AuditRecord, ClusterConfig, Command, FeatureLevel, Outcome, RaisedLevel};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::DecodeError;
@@ -57,45 +58,39 @@ pub fn decode_audit_record(bytes: &[u8]) -> Result<AuditRecord, DecodeError> {
     crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.audit"))
 }
 
-/// The stored form of a cluster config above the first feature level. Every release that knows
-/// feature levels can read the outer fields, while the format of `config` depends on the level. An
-/// older release fails to parse it and stops.
-#[derive(Serialize)]
-struct EnvelopeRef<'a> {
-    #[serde(flatten)]
-    raised: &'a RaisedLevel,
-    config: &'a ClusterConfig,
+/// The stored form of a cluster config. Every release can read the outer fields, while the format
+/// of `config` depends on the level.
+#[derive(Serialize, Deserialize)]
+struct Envelope<C> {
+    level: FeatureLevel,
+    /// The release that raised the level; empty at the first level.
+    release: String,
+    config: C,
 }
 
-/// The deserialized form of [`EnvelopeRef`]. `config` stays untyped so that it can be parsed last.
-#[derive(Deserialize)]
-struct Envelope {
-    #[serde(flatten)]
-    raised: RaisedLevel,
-    config: crate::json::AnyValue,
+impl<C> Envelope<C> {
+    fn raised(&self) -> Option<RaisedLevel> {
+        (self.level != FeatureLevel::FIRST)
+            .then(|| RaisedLevel { level: self.level, release: self.release.clone() })
+    }
 }
 
 /// Encodes the cluster config, the first row of group 0. The result contains the secret seeds of the
 /// token keys.
 pub fn encode_cluster_config(config: &ClusterConfig) -> Bytes {
-    match &config.raised {
-        Some(raised) => encode(&EnvelopeRef { raised, config }),
-        None => encode(config),
-    }
+    let release = config.raised.as_ref().map_or_else(String::new, |raised| raised.release.clone());
+    encode(&Envelope { level: config.level(), release, config })
 }
 
 /// Returns the feature level of an encoded cluster config, even if this build does not support that
 /// level. `None` means the first level.
 ///
 /// # Errors
-/// [`DecodeError`] if `bytes` is not JSON or its level is malformed.
+/// [`DecodeError`] if `bytes` is not a valid envelope.
 pub fn decode_cluster_level(bytes: &[u8]) -> Result<Option<RaisedLevel>, DecodeError> {
-    let value: serde_json::Value =
-        crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
-    if value.get("level").is_none() {
-        return Ok(None);
-    }
-    crate::json::from_value(value).map(Some).map_err(DecodeError::for_field("cluster.level"))
+    let envelope: Envelope<IgnoredAny> =
+        crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.level"))?;
+    Ok(envelope.raised())
 }
 
 /// Decodes the cluster config.
@@ -104,18 +99,13 @@ pub fn decode_cluster_level(bytes: &[u8]) -> Result<Option<RaisedLevel>, DecodeE
 /// [`DecodeError`] if `bytes` is not a valid config, or if the config and its envelope disagree on
 /// the feature level.
 pub fn decode_cluster_config(bytes: &[u8]) -> Result<ClusterConfig, DecodeError> {
-    let to_error = DecodeError::for_field("cluster.config");
-    if decode_cluster_level(bytes)?.is_none() {
-        return crate::json::from_slice(bytes).map_err(to_error);
-    }
-    let Envelope { raised, config } =
+    let envelope: Envelope<ClusterConfig> =
         crate::json::from_slice(bytes).map_err(DecodeError::for_field("cluster.config"))?;
-    let config: ClusterConfig = crate::json::from_value(config.0).map_err(to_error)?;
-    if config.raised.as_ref() != Some(&raised) {
+    if envelope.config.raised != envelope.raised() {
         let reason = "the envelope and the config have different feature levels".to_owned();
         return Err(DecodeError::new("cluster.level", reason));
     }
-    Ok(config)
+    Ok(envelope.config)
 }
 
 fn encode(value: &impl Serialize) -> Bytes {

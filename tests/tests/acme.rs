@@ -19,8 +19,7 @@ use transport::ca::CertificateAuthority;
 
 /// The only name that resolves to this host on every machine.
 const HOST_NAME: &str = "localhost";
-/// Time for the nodes to agree on the feature level, for one to order the certificate, and for all
-/// to serve it.
+/// Time for one node to order the certificate, and for all to serve it.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The ACME server process, killed on drop.

@@ -39,6 +39,7 @@ fn join_request() -> Value {
         "secret": SECRET,
         "publicKey": PUBLIC_KEY,
         "names": ["chat.example.org"],
+        "maxLevel": 1,
         "node": {
             "addresses": { "client": address(1), "peer": address(2), "operations": address(3) },
             "zone": null, "weight": 1
@@ -87,8 +88,8 @@ async fn send_refused_requests(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_without_a_valid_secret_are_refused_and_write_nothing() {
     let cluster = Cluster::start(ClusterOptions::default()).await;
-    // A new cluster appends a few entries by itself, in no fixed order: its feature level, its push
-    // key, and each node's certificate status. Requests that wrote would do so in every round.
+    // A new cluster appends a few entries by itself, in no fixed order: its push key and each
+    // node's certificate status. Requests that wrote would do so in every round.
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let before = meta_last_index(&cluster).await;

@@ -452,7 +452,7 @@ async fn split_shard(cluster: &Cluster, operator: &str, shard: u32) {
         http::json(node, method, path, Some(operator), body.as_ref()).await
     };
     with_timeout(async {
-        // The feature level that allows splits is enabled automatically, soon after startup.
+        // A split is refused while the shard is moving or in another split.
         let response = loop {
             match request("POST", &path, Some(json!({}))).await {
                 (200..300, response) => break response,

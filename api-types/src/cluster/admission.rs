@@ -17,11 +17,9 @@ pub struct JoinRequest {
     pub node: NodeSpec,
     /// The host names for the node's client-facing certificate.
     pub names: Vec<String>,
-    /// The highest feature level that the node supports. If omitted, the first level.
-    // Nodes of different releases exchange this field, so its name cannot change.
-    #[serde(rename = "speaks")]
-    #[schema(value_type = Option<u32>)]
-    pub max_level: Option<FeatureLevel>,
+    /// The highest feature level that the node supports.
+    #[schema(value_type = u32)]
+    pub max_level: FeatureLevel,
 }
 
 /// The identity of a node that has been admitted.

@@ -34,10 +34,6 @@ pub struct ClusterOverview {
     pub invited_by: BTreeMap<String, String>,
     /// The number of join tokens that have not been used up.
     pub open_join_tokens: usize,
-    /// The request fields, as `endpoint.field`, that this node supports and older releases silently
-    /// ignore.
-    #[serde(default)]
-    pub supported_fields: Vec<String>,
 }
 
 /// Who may do something. An API key acting as a user always may.
@@ -198,7 +194,6 @@ pub struct ChangeSettingsRequest {
     #[schema(nullable = false)]
     pub upgrade_automatic: Option<bool>,
     /// Only validate the settings and report the result.
-    // Omitted when false, because older releases reject it as an unknown setting.
     #[serde(rename = "dryRun", default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// Further settings by name, for a client that leaves validation to the node. The node rejects

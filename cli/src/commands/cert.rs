@@ -14,7 +14,7 @@ use client::{AdminClient, RestError};
 use proto::spec_json::rfc3339;
 use serde::Serialize;
 
-use crate::admin::{admin_client, admin_client_supporting, join_ids, print_response};
+use crate::admin::{admin_client, join_ids, print_response};
 use crate::args::{AdminArgs, CertCommand, RotateCertArgs};
 use crate::exit::{CommandResult, Exit, Failure};
 use crate::output::{or_dash, print_table};
@@ -133,7 +133,7 @@ fn print_token_keys(response: &TokenKeyList) {
 }
 
 async fn rotate_ca_dry_run(admin: &AdminArgs) -> CommandResult {
-    let cluster = admin_client_supporting(admin, Some("authority.dryRun")).await?;
+    let cluster = admin_client(admin)?;
     let preview = cluster.rotate_ca(&RotateCaRequest { generation: None, dry_run: true }).await?;
     print_response(admin, &preview, |preview| {
         let pending = preview.rotation.iter().flat_map(|rotation| &rotation.waits_for);

@@ -12,10 +12,7 @@ use api_types::cluster::{
 use client::AdminClient;
 use serde::Serialize;
 
-use crate::admin::{
-    admin_client, admin_client_supporting, has_operator_token, print_fields, print_response,
-    print_steps,
-};
+use crate::admin::{admin_client, has_operator_token, print_fields, print_response, print_steps};
 use crate::args::{
     AdminArgs, DecommissionArgs, DrainNodeArgs, JoinTokenArgs, NodeChangeArgs, OperationsArgs,
     ReleaseReserveArgs, ReplaceNodeArgs, ShowNodeArgs, WaitArgs,
@@ -189,7 +186,7 @@ async fn set_node_state(
 /// Runs `synod node replace`: creates a join token for the node that replaces another.
 pub(crate) async fn replace_node(args: ReplaceNodeArgs) -> CommandResult {
     let ReplaceNodeArgs { admin, node, dry_run, wait } = args;
-    let cluster = admin_client_supporting(&admin, dry_run.then_some("join-tokens.dryRun")).await?;
+    let cluster = admin_client(&admin)?;
     let request =
         CreateJoinTokenRequest { uses: Some(1), ttl_seconds: None, replaces: Some(node), dry_run };
     let response = cluster.create_join_token(&request).await?;
@@ -214,7 +211,7 @@ pub(crate) async fn replace_node(args: ReplaceNodeArgs) -> CommandResult {
 /// Runs `synod node release-reserve`.
 pub(crate) async fn release_reserve(args: ReleaseReserveArgs) -> CommandResult {
     let ReleaseReserveArgs { admin, node, dry_run } = args;
-    let cluster = admin_client_supporting(&admin, dry_run.then_some("reserve.dryRun")).await?;
+    let cluster = admin_client(&admin)?;
     let response = cluster.release_reserve(node, &DryRunRequest { dry_run }).await?;
     print_response(&admin, &response, |response| {
         if response.was_low && dry_run {

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use crate::address::Address;
-use crate::admin::{admin_client, admin_client_supporting, print_response, read_token, token_file};
+use crate::admin::{admin_client, print_response, read_token, token_file};
 use crate::args::{AdminArgs, OperatorCommand};
 use crate::commands::start;
 use crate::context::{self, Context};
@@ -78,7 +78,7 @@ async fn list_secrets(admin: &AdminArgs) -> CommandResult {
 
 /// Removes an operator, and names the API keys and operators that they leave behind.
 async fn remove(admin: &AdminArgs, name: &str, dry_run: bool) -> CommandResult {
-    let cluster = admin_client_supporting(admin, dry_run.then_some("operators.dryRun")).await?;
+    let cluster = admin_client(admin)?;
     cluster.remove_operator(name, dry_run).await?;
     // The removal does not depend on these reads, which fail for an operator who removed themselves.
     let keys: Option<Vec<_>> = cluster.api_keys().await.ok().map(|list| {

@@ -3,7 +3,7 @@
 
 use api_types::cluster::{ApplyPlanRequest, ChangeSettingsRequest, PlanStep};
 
-use crate::admin::{admin_client, admin_client_supporting, print_response, print_steps};
+use crate::admin::{admin_client, print_response, print_steps};
 use crate::args::RebalanceCommand;
 use crate::exit::CommandResult;
 
@@ -19,7 +19,7 @@ pub(crate) async fn run(args: RebalanceCommand) -> CommandResult {
             })
         }
         RebalanceCommand::Apply { admin, epoch } => {
-            let cluster = admin_client_supporting(&admin, epoch.map(|_| "plan.epoch")).await?;
+            let cluster = admin_client(&admin)?;
             let applied = cluster.apply_plan(&ApplyPlanRequest { epoch }).await?;
             print_response(&admin, &applied, |applied| print_steps(&applied.moves))
         }

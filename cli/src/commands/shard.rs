@@ -7,7 +7,7 @@ use api_types::cluster::{
 };
 use client::RestError;
 
-use crate::admin::{admin_client, admin_client_supporting, join_ids, print_response};
+use crate::admin::{admin_client, join_ids, print_response};
 use crate::args::{AdminArgs, FreezeShardArgs, ShardArgs, SplitShardArgs, TransferShardArgs};
 use crate::commands::status::format_lag;
 use crate::exit::{CommandResult, Exit, Failure};
@@ -96,8 +96,7 @@ async fn change_shard(
     shard: u32,
     request: &ChangeShardRequest,
 ) -> CommandResult {
-    let cluster =
-        admin_client_supporting(admin, request.dry_run.then_some("shards.dryRun")).await?;
+    let cluster = admin_client(admin)?;
     print_response(admin, &cluster.change_shard(shard, request).await?, print_shard)
 }
 

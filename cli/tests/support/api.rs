@@ -5,7 +5,6 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use cluster_config::FeatureLevel;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
@@ -34,8 +33,8 @@ pub(crate) fn start_cluster_with<'a, const N: usize>(
     let mut cluster = TestCluster::bootstrap(home, nodes.next().expect("N is not 0"), N);
     let join_token = cluster.join_token.clone();
     nodes.for_each(|node| cluster.join(node, &join_token));
-    eventually("all features are enabled", || {
-        (1..=N).all(|node| cluster.get_from(node, &["upgrade"])["level"] == FeatureLevel::MAX.0)
+    eventually("every node has the cluster config", || {
+        (1..=N).all(|node| cluster.get_from(node, &["upgrade"])["level"].is_number())
     });
     (cluster, clients)
 }

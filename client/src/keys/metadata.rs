@@ -15,13 +15,10 @@ pub(crate) enum MembershipState {
     #[default]
     Unknown,
     /// The conversation is not encrypted, so the cluster can read its messages.
-    #[serde(rename = "Open")]
     NotEncrypted,
     /// The conversation is encrypted, but this device is not a member in the current epoch.
-    #[serde(rename = "Outside")]
     NotJoined,
     /// This device is a member of the group.
-    #[serde(rename = "Inside")]
     Joined,
 }
 
@@ -29,11 +26,8 @@ pub(crate) enum MembershipState {
 /// commit, or to commit as a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum HandshakeKind {
-    #[serde(rename = "Found")]
     Create,
-    #[serde(rename = "Join")]
     ExternalJoin,
-    #[serde(rename = "Change")]
     Commit,
 }
 
@@ -44,7 +38,6 @@ pub(super) struct PendingHandshake {
     pub(super) epoch: u64,
     pub(super) message_id: String,
     /// Another device's handshake was accepted for the same epoch, so this one will be refused.
-    #[serde(rename = "lost")]
     pub(super) superseded: bool,
 }
 
@@ -71,7 +64,6 @@ impl RetiredGroup {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct GroupMetadata {
-    #[serde(rename = "standing")]
     pub(super) membership: MembershipState,
     /// The first epoch whose messages this device can read.
     pub(super) since: u64,
@@ -80,25 +72,19 @@ pub(super) struct GroupMetadata {
     /// The latest epoch, if its group is invalid: this device must reset the group, not join it.
     pub(super) reset_in: Option<u64>,
     pub(super) retired: Vec<RetiredGroup>,
-    #[serde(rename = "step")]
     pub(super) pending_handshake: Option<PendingHandshake>,
     /// The members of a group conversation, as last reported by the cluster. Those of a direct
     /// conversation follow from its id.
     pub(super) members: BTreeSet<String>,
     /// The number of the latest known membership change.
-    #[serde(rename = "change")]
     pub(super) last_change: u64,
     /// The seq of the earliest handshake seen. Every later message must be encrypted.
-    #[serde(rename = "sealed_from")]
     pub(super) encrypted_from: Option<u64>,
     /// Encrypted messages up to this seq have been processed: their plaintext is in the store and
     /// their keys are deleted.
-    #[serde(rename = "heard")]
     pub(super) processed_seq: u64,
     /// The application requested encryption, so nothing more is sent in plaintext.
-    #[serde(rename = "wanted")]
     pub(super) encryption_requested: bool,
-    #[serde(rename = "peer")]
     pub(super) recipient: Option<StoredRecipient>,
     /// Devices that were added to the group and are not listed in a stored handshake yet.
     pub(super) unannounced: Vec<NewDevice>,

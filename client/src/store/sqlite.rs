@@ -25,8 +25,8 @@ use super::{
 
 /// The `application_id` that marks a file as a store of this client: "Synd".
 const APPLICATION_ID: u32 = 0x5379_6e64;
-/// Stored as `user_version`. Later releases migrate from it.
-const SCHEMA_VERSION: u32 = 4;
+/// Stored as `user_version`. It also covers the format of the stored MLS state.
+const SCHEMA_VERSION: u32 = 5;
 /// Messages written between checks of the size limit. Each check scans an index.
 const MESSAGES_PER_EVICTION_CHECK: u64 = 1000;
 
@@ -41,7 +41,7 @@ pub struct SqliteStore {
 }
 
 impl SqliteStore {
-    /// Opens the store at `path`, creating it or migrating its schema if needed.
+    /// Opens the store at `path`, creating it if needed.
     ///
     /// # Errors
     /// - [`StoreError::InUse`] if another process has it open.
@@ -66,7 +66,7 @@ impl SqliteStore {
         let version: u32 = connection
             .query_row("PRAGMA user_version", [], |row| row.get(0))
             .map_err(store_error)?;
-        if version > SCHEMA_VERSION {
+        if version != 0 && version != SCHEMA_VERSION {
             return Err(StoreError::UnsupportedVersion {
                 found: version,
                 supported: SCHEMA_VERSION,
@@ -87,7 +87,7 @@ impl SqliteStore {
             messages_max: STORED_MESSAGES_MAX,
             messages_since_eviction_check: MESSAGES_PER_EVICTION_CHECK,
         };
-        store.migrate(version, path)?;
+        store.initialize(version, path)?;
         Ok(store)
     }
 
@@ -136,9 +136,9 @@ impl SqliteStore {
         Ok(())
     }
 
-    /// Takes the exclusive lock, which is held until the store is dropped, and creates or migrates
-    /// the schema.
-    fn migrate(&mut self, version: u32, path: &Path) -> Result<(), StoreError> {
+    /// Takes the exclusive lock, which is held until the store is dropped, and creates the schema
+    /// of a new file, whose `version` is 0.
+    fn initialize(&mut self, version: u32, path: &Path) -> Result<(), StoreError> {
         self.set_commit_mode(CommitMode::Durable)?;
         let behavior = TransactionBehavior::Immediate;
         let transaction =
@@ -148,16 +148,6 @@ impl SqliteStore {
             transaction
                 .pragma_update(None, "application_id", APPLICATION_ID)
                 .map_err(store_error)?;
-        }
-        if version < 2 {
-            transaction.execute_batch(include_str!("sqlite/secrets.sql")).map_err(store_error)?;
-        }
-        if version < 3 {
-            transaction.execute_batch(include_str!("sqlite/nodes.sql")).map_err(store_error)?;
-        }
-        if version < 4 {
-            transaction.execute_batch(include_str!("sqlite/index.sql")).map_err(store_error)?;
-            write::build_index(&transaction)?;
         }
         transaction.pragma_update(None, "user_version", SCHEMA_VERSION).map_err(store_error)?;
         transaction.commit().map_err(store_error)?;

@@ -421,11 +421,11 @@ mod file {
         let dir = tempfile::tempdir().expect("temporary directory is created");
         let path = dir.path().join("later.db");
         let mut later = SqliteStore::open(&path).expect("a new store is created");
-        later.connection().pragma_update(None, "user_version", 5).expect("write succeeds");
+        later.connection().pragma_update(None, "user_version", 6).expect("write succeeds");
         drop(later);
         let refused = SqliteStore::open(&path).expect_err("the schema is too new");
         assert!(
-            matches!(refused, StoreError::UnsupportedVersion { found: 5, supported: 4 }),
+            matches!(refused, StoreError::UnsupportedVersion { found: 6, supported: 5 }),
             "{refused}"
         );
         let text = dir.path().join("letter.txt");
@@ -440,24 +440,14 @@ mod file {
     }
 
     #[test]
-    fn older_schema_is_migrated_without_data_loss() {
+    fn older_schema_is_refused() {
         let dir = tempfile::tempdir().expect("temporary directory is created");
         let path = dir.path().join("a.db");
         let mut store = SqliteStore::open(&path).expect("a new store is created");
-        store.load(&anna()).expect("a new store has no owner");
-        let body = Some(encryption_status::decrypted_body(1, frames::MessageBody::default()));
-        let decrypted = frames::Message { body, ..message(1, "one") };
-        commit_durably(&mut store, &[Record::Message(Box::new(decrypted))]);
-        let tables = store.connection();
-        let downgrade = "DROP TABLE secret; DROP TABLE node; DROP TRIGGER message_deleted;
-                         DROP TABLE message_index; ALTER TABLE lane DROP COLUMN status_unreadable;
-                         PRAGMA user_version = 1";
-        tables.execute_batch(downgrade).expect("write succeeds");
+        store.connection().pragma_update(None, "user_version", 4).expect("write succeeds");
         drop(store);
-        let mut store = SqliteStore::open(&path).expect("the old schema is migrated");
-        assert!(store.load(&anna()).expect("permitted").secrets.is_empty());
-        assert_eq!(history(&mut store).messages.len(), 1);
-        assert_eq!(store.marked(KeyBackupMark::Due, 10).expect("read succeeds").len(), 1);
+        let refused = SqliteStore::open(&path).expect_err("the schema is too old");
+        assert!(matches!(refused, StoreError::UnsupportedVersion { found: 4, .. }), "{refused}");
     }
 
     #[test]

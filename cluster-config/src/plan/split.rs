@@ -7,9 +7,7 @@
 use std::cmp::Reverse;
 
 use super::has_departing_voter;
-use crate::{
-    ClusterConfig, Command, FeatureLevel, GroupId, Halves, NodeId, NodeState, SHARDS_MAX, Shard,
-};
+use crate::{ClusterConfig, Command, GroupId, Halves, NodeId, NodeState, SHARDS_MAX, Shard};
 
 /// Each half of a split has at least the threshold divided by this.
 const HALF_MIN_DIVISOR: u64 = 4;
@@ -58,7 +56,7 @@ pub fn plan_split(
 ) -> Option<Command> {
     let threshold = config.split_threshold()?;
     let is_splitting = config.shards.values().any(|shard| shard.splitting.is_some());
-    if is_splitting || config.level() < FeatureLevel::SPLITS {
+    if is_splitting {
         return None;
     }
     let candidates = config.shards.iter().filter_map(|(group, shard)| {

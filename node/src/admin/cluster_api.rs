@@ -54,18 +54,6 @@ use crate::shard::peers::PeerClient;
 use crate::shard::rpc::RpcHandlers;
 use crate::shard::trace::MessageTracer;
 
-/// Request fields, as `endpoint.field`, that older builds silently ignore; such a node would carry
-/// out a dry run for real. Before sending one, a client checks that the node lists it in
-/// `GET /v1/cluster`.
-const SUPPORTED_FIELDS: [&str; 6] = [
-    "authority.dryRun",
-    "join-tokens.dryRun",
-    "operators.dryRun",
-    "plan.epoch",
-    "reserve.dryRun",
-    "shards.dryRun",
-];
-
 /// Most attempts of a command that is conditional on the config epoch. During a rebalance the epoch
 /// changes several times a second.
 const EPOCH_ATTEMPTS_MAX: usize = 16;

@@ -26,7 +26,6 @@ use super::extract::{ApiQuery, PathParam, invalid_field, read_body};
 use super::messages::parse_consistency;
 use super::problems::ApiError;
 use super::proposals::require_accepted;
-use crate::shard::config_watch::require_encryption_support;
 use crate::shard::history;
 use crate::shard::query::{HeldShard, Query, QueryError};
 
@@ -47,7 +46,6 @@ pub(super) async fn upload_key_package(
     Caller(caller): Caller,
     request: Request,
 ) -> Result<StatusCode, ApiError> {
-    require_encryption_support((state.feature_level)())?;
     let package = read_body(request.into_body(), KEY_PACKAGE_BYTES_MAX).await?;
     if package.is_empty() {
         return Err(invalid_field("body", "must contain a key package").into());

@@ -26,7 +26,7 @@ use chat::{
     NameClaim, OutboxOp, Outcome, Overlay, PrefetchedRows, SendDedupRecord, Seq, StorageUsage,
     Timestamp, User, UserCommand, UserId,
 };
-use cluster_config::{ClusterConfig, FeatureLevel, Settings};
+use cluster_config::{ClusterConfig, Settings};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use store::{BlobStore, MemoryDisk, SingleBlobDir};
@@ -252,7 +252,6 @@ pub(crate) fn session_context(
         lists: Arc::clone(&authenticator.lists),
         assets: assets.clone(),
         hook: HookClient::new(no_config, Arc::new(crate::NoPushHttpClient), Arc::clone(&clock)),
-        feature_level: Arc::new(|| FeatureLevel::MAX),
         entropy: Arc::clone(&entropy),
     };
     SessionContext {
@@ -267,7 +266,6 @@ pub(crate) fn session_context(
         changefeed: Changefeed::for_test(),
         recent_activity: fake.recent.clone(),
         trace: MessageTracer::default(),
-        feature_level: Arc::new(|| FeatureLevel::MAX),
         entropy,
         shards,
         router,
@@ -310,7 +308,6 @@ pub(crate) fn api_state(
         presence: context.presence,
         clock: context.clock,
         entropy: context.entropy,
-        feature_level: context.feature_level,
         lists: context.lists,
         passwords: PasswordService::cheap(),
         push_kinds: SupportedTargets::default(),
@@ -342,7 +339,6 @@ pub(crate) fn assets_with_object_store(
         placement: Arc::new(|_| vec![1]),
         is_leader: Arc::new(|_| true),
         is_any_node_leaving: Arc::new(|| false),
-        level: Arc::new(|| FeatureLevel::MAX),
         shards: Shards::for_test(fake.clone(), Router::new(fake.clone())),
         clock: Arc::clone(&fake.clock) as Arc<dyn crate::runtime::clock::Clock>,
         entropy: Arc::new(SeededEntropy::new(43)),

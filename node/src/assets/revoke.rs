@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chat::{AssetCommand, AssetId, ConversationId, Fence, Seq};
-use cluster_config::FeatureLevel;
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
@@ -71,14 +70,8 @@ impl AssetService {
         loop {
             // A round takes about as long as a sweep round, so it also completes on a node that
             // restarts daily.
-            let delay = match (self.deps.level)() >= FeatureLevel::FENCES {
-                true => {
-                    self.revoke_all().await;
-                    self.unsent_ttl()
-                }
-                false => Duration::from_secs(self.deps.settings.sweep_seconds),
-            };
-            sleep(delay).await;
+            self.revoke_all().await;
+            sleep(self.unsent_ttl()).await;
         }
     }
 

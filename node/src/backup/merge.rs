@@ -193,7 +193,7 @@ impl<'a> MergePlan<'a> {
             cluster: &staged.config.cluster.id,
             node: staged.node.0,
             has_peers: false,
-            started_markers: Vec::new(),
+            started_marker: None,
         })?;
         let restored = backup.reader().restore_shards(&scratch.tables, &backup.replay, config);
         let copied = restored.and_then(|()| self.copy_replicas(&copies, Some(&scratch), target));

@@ -210,7 +210,7 @@ pub fn verify(source: &RestoreSource, scratch: &Path) -> Result<VerifyResult, Er
         cluster: name,
         node: 1,
         has_peers: false,
-        started_markers: Vec::new(),
+        started_marker: None,
     };
     staging::ensure_empty(&dir)?;
     let report = (|| {
@@ -326,7 +326,7 @@ impl NewNode<'_> {
             cluster: &config.cluster.id,
             node: node.0,
             has_peers: false,
-            started_markers: Vec::new(),
+            started_marker: None,
         })?;
         let rebuilt =
             rebuild(&StagedNode { config, storage: &storage, bootstrap: &bootstrap, node });

@@ -30,7 +30,6 @@ use tokio_util::sync::CancellationToken;
 use crate::control::membership::MembershipController;
 use crate::runtime::blocking::blocking;
 use crate::runtime::tasks::TaskSet;
-use crate::shard::config_watch::feature_level_source;
 use crate::shard::local_shards::LocalShards;
 use crate::shard::router::{Router, SlotOwners};
 use crate::shard::rpc::RpcHandlers;
@@ -181,8 +180,7 @@ impl ShardSupervisor {
         plan: StartPlan,
     ) -> Result<GroupStart, FatalError> {
         let StartPlan { group: id, slots, mode, .. } = plan;
-        let level = feature_level_source(self.membership.meta.watch_config());
-        let outbox = Outbox::new(id, Arc::clone(&self.tables), self.router.clone(), level);
+        let outbox = Outbox::new(id, Arc::clone(&self.tables), self.router.clone());
         let state_machine = ShardStateMachine::open(
             id,
             slots,

@@ -41,7 +41,7 @@ use crate::node_handle::NodeHandle;
 use crate::search::{OtherReplicas, SearchCoordinator};
 use crate::send::{HookClient, Policies, SendPipeline};
 use crate::session::{NodeAddresses, SessionContext, Sessions};
-use crate::shard::config_watch::{ClusterConfigWatch, SettingsSource, feature_level_source};
+use crate::shard::config_watch::{ClusterConfigWatch, SettingsSource};
 use crate::shard::history::HistoryReader;
 use crate::shard::meta::MetaClient;
 use crate::shard::query::Shards;
@@ -303,7 +303,6 @@ impl RunningNode {
                 Arc::clone(&self.push_http),
                 Arc::clone(&clock),
             ),
-            feature_level: feature_level_source(config_rx.clone()),
             entropy: Arc::clone(&self.entropy),
         };
         SessionContext {
@@ -317,7 +316,6 @@ impl RunningNode {
             changefeed: self.node.changefeed.clone(),
             recent_activity: self.node.recent_changes.clone(),
             trace: self.node.trace.clone(),
-            feature_level: feature_level_source(config_rx.clone()),
             entropy: Arc::clone(&self.entropy),
             assets,
             router,
@@ -365,7 +363,6 @@ impl RunningNode {
             presence: context.presence.clone(),
             clock: Arc::clone(&context.clock),
             entropy: Arc::clone(&context.entropy),
-            feature_level: Arc::clone(&context.feature_level),
             passwords: match self.config.cheap_passwords {
                 true => PasswordService::cheap(),
                 false => PasswordService::default(),
@@ -415,7 +412,6 @@ impl RunningNode {
             placement: asset_placement(config_rx.clone()),
             is_leader: self.slot_leader_check(config_rx.clone()),
             is_any_node_leaving: decommission_check(config_rx.clone()),
-            level: feature_level_source(config_rx.clone()),
             shards: shards.clone(),
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),

@@ -73,9 +73,9 @@ pub(crate) struct DataDir<'a> {
     pub(crate) node: u64,
     /// Whether other nodes may hold the state, so that damaged tables can be rebuilt.
     pub(crate) has_peers: bool,
-    /// Files that each prove that this node has had a journal. The first is the marker written for
-    /// that purpose. Empty if the directory belongs to no node yet.
-    pub(crate) started_markers: Vec<PathBuf>,
+    /// The file that proves that this node has had a journal. `None` if the directory belongs to no
+    /// node yet.
+    pub(crate) started_marker: Option<PathBuf>,
 }
 
 /// Opens the data directory of `config`, creating it if necessary.
@@ -103,30 +103,27 @@ fn data_dir_of(config: &config::Config) -> DataDir<'_> {
     let (path, storage) = (&config.data, &config.storage);
     // A cluster created by `synod init` may have gained nodes since, so its log may be replicated.
     let has_peers = !config.is_static_cluster() || config.cluster.nodes.len() > 1;
-    // The markers live next to the key that identifies this node. Earlier builds wrote only the
-    // second file.
-    let started_markers = match config.is_static_cluster() {
-        true => vec![path.join(STARTED_MARKER), path.join("disk.key")],
-        false => {
-            [STARTED_MARKER, "held.json"].map(|name| path.join("identity").join(name)).to_vec()
-        }
-    };
+    // The marker lives next to the key that identifies this node.
+    let started_marker = Some(match config.is_static_cluster() {
+        true => path.join(STARTED_MARKER),
+        false => path.join("identity").join(STARTED_MARKER),
+    });
     let (cluster, node) = (config.cluster.id.as_str(), config.node);
-    DataDir { path, storage, cluster, node, has_peers, started_markers }
+    DataDir { path, storage, cluster, node, has_peers, started_marker }
 }
 
 impl DataDir<'_> {
     /// Records that a journal exists. Must be called before anything is written to it.
     fn mark_started(&self) -> Result<(), StoreError> {
-        self.started_markers
-            .first()
+        self.started_marker
+            .as_ref()
             .filter(|marker| !marker.exists())
             .map_or(Ok(()), |marker| create_marker(marker))
     }
 
     /// Returns the path of the rolled-back marker.
     fn rolled_back_marker(&self) -> Option<PathBuf> {
-        Some(self.started_markers.first()?.with_file_name(ROLLED_BACK_MARKER))
+        Some(self.started_marker.as_ref()?.with_file_name(ROLLED_BACK_MARKER))
     }
 
     /// Returns whether this node once had a journal and now has none. An unreadable directory is an
@@ -137,12 +134,7 @@ impl DataDir<'_> {
                 return Ok(false);
             }
         }
-        for marker in &self.started_markers {
-            if marker.try_exists()? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        self.started_marker.as_deref().map_or(Ok(false), Path::try_exists)
     }
 }
 
@@ -506,15 +498,11 @@ mod tests {
             for lost in [JOURNAL_DIR, TABLES_DIR] {
                 std::fs::remove_dir_all(config.data.join(lost)).expect("the directory exists");
             }
-            // Earlier builds wrote a different marker.
-            let [current, legacy] = &data_dir_of(&config).started_markers[..] else {
-                panic!("expected two markers")
-            };
-            for marker in [current, legacy] {
+            // The failed attempt must not leave a journal that the second one accepts.
+            for _ in 0..2 {
                 let result = open(&config).map(|_| ());
                 assert!(matches!(result, Err(StoreError::Corrupt { .. })), "{result:?}");
                 assert!(is_journal_corrupt(&config));
-                std::fs::rename(marker, legacy).expect("the marker exists");
             }
         }
     }

@@ -14,7 +14,6 @@ use crate::delivery::typing::TypingNotifier;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{Clock, Entropy};
 use crate::send::SendPipeline;
-use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::HistoryReader;
 use crate::shard::query::Shards;
@@ -57,8 +56,6 @@ pub(crate) struct SessionContext {
     pub(crate) recent_activity: RecentChanges,
     /// Records when messages passed each stage on this node.
     pub(crate) trace: MessageTracer,
-    /// The cluster's feature level, which limits the commands that may be proposed.
-    pub(crate) feature_level: FeatureLevelSource,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
 }

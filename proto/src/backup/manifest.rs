@@ -16,7 +16,7 @@ use crate::DecodeError;
 /// Identifies the manifest format.
 pub const SCHEMA: &str = "synod/backup/v1";
 /// The only format version that this build reads and writes.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 /// Maximum size of a manifest, which is read into memory at once. Enough for about 300,000 chunks,
 /// or 300 GB of rows.
 pub const MANIFEST_BYTES_MAX: u64 = 64 << 20;
@@ -81,7 +81,7 @@ pub struct AssetSection {
     /// The number of assets whose data no node had.
     pub missing: u64,
     /// The result of re-reading asset data that earlier backups wrote.
-    #[serde(rename = "looked", default, skip_serializing_if = "RereadStats::is_default")]
+    #[serde(default, skip_serializing_if = "RereadStats::is_default")]
     pub reread: RereadStats,
     /// The chunks that list the assets.
     pub chunks: Vec<ChunkRef>,
@@ -95,7 +95,6 @@ pub struct RereadStats {
     /// backup was written by a build that does not re-read.
     pub until_ms: u64,
     /// The number of chunks re-read.
-    #[serde(rename = "pieces")]
     pub chunks: u64,
     /// The number of assets that had a corrupt chunk and had to be copied again.
     pub damaged: u64,
@@ -138,7 +137,6 @@ pub struct Manifest {
     pub node: u64,
     /// The start time in milliseconds since the Unix epoch. The backup contains every write
     /// acknowledged before it.
-    #[serde(rename = "begun_at_ms")]
     pub started_at_ms: u64,
     /// The completion time in milliseconds since the Unix epoch.
     pub ended_at_ms: u64,

@@ -22,7 +22,6 @@ use tokio::{
 use crate::codec::{self, RpcRequest, RpcResponse, SnapshotHeader};
 use crate::network::catch_up::{self, CatchUpThrottle};
 use crate::network::inbound::DISK_FULL;
-use crate::snapshot::receiver::is_transient_refusal;
 use crate::storage::apply::SnapshotContent;
 use crate::storage::log_store::SharedLogState;
 use crate::type_config::{
@@ -30,7 +29,7 @@ use crate::type_config::{
     VoteRequest, VoteResponse,
 };
 use crate::{
-    Error, FatalError, GroupId, GroupStatus, Network, NetworkError, NodeHealth, NodeId, RowReader,
+    FatalError, GroupId, GroupStatus, Network, NetworkError, NodeHealth, NodeId, RowReader,
 };
 
 /// The initial delay before an unreachable node is retried.
@@ -56,9 +55,6 @@ pub(crate) struct GroupNetwork {
 pub(crate) struct PeerClient {
     group_network: GroupNetwork,
     to: NodeId,
-    /// The last snapshot was refused, so the next one is sent in a single transfer: older releases
-    /// do not support parts.
-    parts_refused: bool,
     /// The peer rejected the last entries because its disk is critically full.
     disk_full: bool,
     throttle: CatchUpThrottle,
@@ -69,13 +65,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
 
     async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> PeerClient {
         let (group_network, to) = (self.clone(), NodeId(target));
-        PeerClient {
-            group_network,
-            to,
-            parts_refused: false,
-            disk_full: false,
-            throttle: CatchUpThrottle::default(),
-        }
+        PeerClient { group_network, to, disk_full: false, throttle: CatchUpThrottle::default() }
     }
 }
 
@@ -236,16 +226,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let send = async {
             let permit = self.group_network.snapshot_permits.acquire().await;
             let _permit = permit.map_err(|_| ReplicationClosed::new("shutting down"))?;
-            let response = match self.parts_refused {
-                false => self.group_network.send_parts(self.to, header, rows).await,
-                true => self.group_network.send_unsplit(self.to, &header, rows).await,
-            };
+            let response = self.group_network.send_parts(self.to, header, rows).await;
             metrics::counter!("raft_snapshots_sent_total").increment(1);
-            let refused = matches!(
-                &response,
-                Err(Error::Network(NetworkError::Refused(reason))) if !is_transient_refusal(reason)
-            );
-            self.parts_refused = refused && !self.parts_refused;
             let vote = response.and_then(codec::decode_vote);
             if vote.is_err() {
                 self.group_network.log.holds.release(self.to);

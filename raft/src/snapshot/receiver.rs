@@ -20,22 +20,10 @@ use crate::{Error, NetworkError, NodeId};
 /// The maximum time between two chunks.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Refusal: the disk is nearly full. Senders match on these texts, so they are part of the
-/// protocol.
+/// Refusal: the disk is nearly full.
 const REFUSAL_LOW_DISK: &str = "too little of this node's disk is free for a snapshot";
 /// Refusal: the node is receiving its maximum number of snapshots.
 pub(crate) const REFUSAL_BUSY: &str = "other snapshots are being received: come back";
-
-/// Refusal: the node has not started the group yet. This is the end of the message of
-/// [`Error::NoSuchGroup`].
-const REFUSAL_NO_GROUP: &str = "is not on this node";
-
-/// Returns whether the reason for a refused snapshot is temporary.
-pub(crate) fn is_transient_refusal(refusal: &str) -> bool {
-    [REFUSAL_LOW_DISK, REFUSAL_BUSY, REFUSAL_NO_GROUP]
-        .iter()
-        .any(|reason| refusal.ends_with(reason))
-}
 
 /// Encoded snapshot chunks as they arrive on the bulk lane.
 pub(crate) type ChunkStream = BoxStream<'static, Result<Bytes, NetworkError>>;
@@ -162,17 +150,5 @@ impl StateMachineHandle {
                 }
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::GroupId;
-
-    #[test]
-    fn unknown_group_is_a_transient_refusal() {
-        assert!(is_transient_refusal(&Error::NoSuchGroup(GroupId(1)).to_string()));
-        assert!(!is_transient_refusal("a chunk of a kind that is not known"));
     }
 }

@@ -10,7 +10,7 @@ use futures::{StreamExt as _, stream};
 use tokio::task::yield_now;
 
 use crate::codec::{self, SnapshotHeader};
-use crate::network::outbound::{GroupNetwork, encode_chunks};
+use crate::network::outbound::GroupNetwork;
 use crate::{Error, FatalError, NetworkError, NodeId, RowReader};
 
 /// Chunks per part, which bounds a transfer's memory: 8 MiB with chunks of 256 KiB.
@@ -101,16 +101,5 @@ impl GroupNetwork {
             retries += 1;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-    }
-
-    /// Sends `rows` in a single transfer, for older nodes that do not support parts.
-    pub(crate) async fn send_unsplit(
-        &self,
-        to: NodeId,
-        header: &SnapshotHeader,
-        rows: Box<dyn RowReader>,
-    ) -> Result<Bytes, Error> {
-        let chunks = encode_chunks(rows, self.chunk_bytes).boxed();
-        Ok(self.network.send_snapshot(to, codec::encode_snapshot_header(header), chunks).await?)
     }
 }

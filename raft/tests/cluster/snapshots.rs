@@ -321,12 +321,6 @@ async fn node_with_low_disk_refuses_snapshots_until_it_has_space() {
 }
 
 #[tokio::test]
-async fn sender_falls_back_to_a_single_transfer_for_older_nodes() {
-    let (_, chunks) = catch_up_by_snapshot(TestNetwork::disable_snapshot_parts).await;
-    assert!(chunks > 95 + 2, "expected the refused part and then the whole snapshot: {chunks}");
-}
-
-#[tokio::test]
 async fn log_is_never_purged_beyond_the_flushed_state() {
     let mut cluster = Cluster::start(1, frequent_snapshots).await;
     for round in 0..4 {

@@ -104,7 +104,7 @@ async fn check_operations_port(
 /// Returns a claim that is not signed with the node's key.
 fn forged_claim() -> String {
     let claim = serde_json::json!({ "secret": "77".repeat(32), "expires_at_ms": u64::MAX });
-    serde_json::json!({ "claim": claim, "mark": "AAAA" }).to_string()
+    serde_json::json!({ "claim": claim, "signature": "AAAA" }).to_string()
 }
 
 /// The admin API on the client port must refuse every user's token.

@@ -252,17 +252,7 @@ async fn operator_can_discard_a_dead_letter_through_another_node() {
     let ada = cluster.create_operator("fgt-ada").await;
     let letter = fetch_dead_letter(&cluster, 3, &ada, &id).await;
     let path = format!("{DEAD_LETTERS_PATH}/{}", letter["id"].as_str().expect("an id"));
-    let discard = async {
-        loop {
-            let node = cluster.plain_address(3);
-            let (status, response) = http::json(node, "DELETE", &path, Some(&ada), None).await;
-            // Retry until the feature level has risen, which happens automatically soon after
-            // bootstrap.
-            if response["code"] != "cluster_refused" {
-                return (status, response);
-            }
-        }
-    };
+    let discard = http::json(cluster.plain_address(3), "DELETE", &path, Some(&ada), None);
     assert_eq!(with_timeout(discard).await, (204, Value::Null));
     let registration =
         wait_for_registration(&ben, |registration| registration["deadLetters"] == 0).await;

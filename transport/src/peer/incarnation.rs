@@ -45,8 +45,7 @@ impl Incarnation {
         metadata.insert(HEADER, value);
     }
 
-    /// Parses the incarnation from stream metadata. Returns `None` if it is malformed or absent, as
-    /// with earlier releases.
+    /// Parses the incarnation from stream metadata. Returns `None` if it is malformed or absent.
     pub(super) fn from_header(metadata: &MetadataMap) -> Option<Incarnation> {
         let text = metadata.get(HEADER)?.to_str().ok()?;
         let is_suspect = text.ends_with(SUSPECT_SUFFIX);
@@ -91,7 +90,8 @@ pub(super) struct IncarnationTracker {
 }
 
 impl IncarnationTracker {
-    /// Whether `id` is the current incarnation. Id 0, from earlier releases, always is.
+    /// Whether `id` is the current incarnation. Id 0 always is: it stands for a process without an
+    /// incarnation, such as a node that only asks to be replaced.
     pub(super) fn is_current(&self, id: u64) -> bool {
         id == 0 || self.current.load(Ordering::Acquire) == id
     }

@@ -47,21 +47,6 @@ pub(super) fn retain_decrypted(connection: &Connection) -> Result<bool, StoreErr
     Ok(has_decrypted)
 }
 
-/// Marks the decrypted messages of a store from before version 4, which had no relations, as due.
-/// Marks the unreadable ones as missing.
-pub(super) fn build_index(connection: &Connection) -> Result<(), StoreError> {
-    for progress in read::progress(connection)? {
-        let conversation = progress.conversation;
-        for message in read::history(connection, conversation, None, usize::MAX)? {
-            let id = CanonicalId { conversation, seq: Seq(message.seq) };
-            if let Some(mark) = index::initial_mark(&message).filter(|it| !it.outlives_message()) {
-                Tables(connection).set_row(id, Some((mark, None)))?;
-            }
-        }
-    }
-    Ok(())
-}
-
 /// If there are more than `messages_max` evictable messages, evicts the oldest until 90 % of the
 /// limit remain.
 pub(super) fn evict_oldest(connection: &Connection, messages_max: u64) -> Result<()> {

@@ -14,8 +14,7 @@ use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use cluster_config::{
-    CaKeyPair, ClusterConfig, Command, FeatureLevel, Fingerprint, NodeId, NodeState, OperatorClaim,
-    Refusal,
+    CaKeyPair, ClusterConfig, Command, Fingerprint, NodeId, NodeState, OperatorClaim, Refusal,
 };
 use proto::{Problem, ProblemCode};
 use transport::ca::{CertificateAuthority, PublicKey, Validity};
@@ -71,15 +70,10 @@ pub(super) async fn join(
             || config.admission.join_tokens.iter().any(|token| token.secret == presented)
     };
     admin.require_known_secret(is_known, &Refusal::NoSuchJoinToken).await?;
-    let supported_level = match admin.meta.config().level() {
-        // At the first level, some nodes may predate feature levels.
-        FeatureLevel::FIRST => FeatureLevel::FIRST,
-        _ => request.max_level.unwrap_or(FeatureLevel::FIRST),
-    };
     if !is_joining(&admin.meta.config(), identity) {
         let (secret, node) = (sha256_fingerprint(&secret), request.node);
         check_replaced_node_exists(&admin.meta.config(), secret)?;
-        let command = Command::Admit { secret, identity, node, max_level: supported_level };
+        let command = Command::Admit { secret, identity, node, max_level: request.max_level };
         admin.execute("join token", &command).await?;
     }
     let config = admin.meta.config();

@@ -10,13 +10,10 @@ use api_types::cluster::{
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use cluster_config::{
-    CaKeyPair, CaRotation, ClusterConfig, Command, FeatureLevel, NodeId, Refusal, TrustState,
-};
+use cluster_config::{CaKeyPair, CaRotation, ClusterConfig, Command, NodeId, Refusal, TrustState};
 use proto::{Problem, ProblemCode};
 use transport::ca::CertificateAuthority;
 
-use super::upgrade::require_level;
 use super::{AdminState, Operator, outcomes};
 use crate::api::extract::ApiJson;
 use crate::api::problems::{self, ApiError};
@@ -118,7 +115,6 @@ pub(super) async fn renew(
 ) -> Result<(StatusCode, Json<RequestedRenewals>), ApiError> {
     let node = request.node.map(NodeId);
     admin.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
-    require_level(&admin.meta.config(), FeatureLevel::CERTIFICATES, "renewing certificates")?;
     let all = || admin.meta.config().nodes.keys().copied().collect();
     let nodes: Vec<NodeId> = node.map_or_else(all, |node| vec![node]);
     for (done, node) in nodes.iter().enumerate() {
@@ -154,7 +150,6 @@ pub(super) async fn rotate(
     let generation = request.generation;
     admin.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
     let config = admin.meta.config();
-    require_level(&config, FeatureLevel::CERTIFICATES, "rotating the CA")?;
     if generation.is_some_and(|generation| is_superseded(&config.admission.trust, generation)) {
         return Ok(rotation_response(&admin, &config, dry_run));
     }

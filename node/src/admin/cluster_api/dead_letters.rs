@@ -11,11 +11,9 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use chat::{Outcome, PushCommand, Refusal, UserCommand};
-use cluster_config::FeatureLevel;
 use futures::future::join_all;
 use proto::{Problem, ProblemCode};
 
-use super::upgrade::require_level;
 use super::{AdminState, ApiState, Operator};
 use crate::api::caller::Backend;
 use crate::api::extract::PathParam;
@@ -115,11 +113,6 @@ pub(super) async fn discard(
     Operator(operator_name): Operator,
     PathParam(letter): PathParam,
 ) -> Result<StatusCode, ApiError> {
-    require_level(
-        &admin.meta.config(),
-        FeatureLevel::DISCARD_DEAD_LETTERS,
-        "discarding a dead letter",
-    )?;
     admin
         .api
         .audit(

@@ -12,14 +12,13 @@ use axum::Json;
 use axum::extract::State;
 use axum::response::Response;
 use cluster_config::{
-    ClusterConfig, Command, FeatureLevel, GroupId, Node, NodeId, Refusal, SHARD_SPLIT_BYTES_MIN,
-    Setting, Settings,
+    ClusterConfig, Command, GroupId, Node, NodeId, Refusal, SHARD_SPLIT_BYTES_MIN, Setting,
+    Settings,
 };
 use proto::Problem;
 
 use super::placement::{raw_ids, shard_placement};
-use super::upgrade::require_level;
-use super::{AdminState, Operator, SUPPORTED_FIELDS, outcomes};
+use super::{AdminState, Operator, outcomes};
 use crate::admin::operations::{node_status, readiness};
 use crate::api::extract::{ApiJson, PathParam, invalid_field};
 use crate::api::problems::ApiError;
@@ -54,7 +53,6 @@ pub(super) async fn cluster(
             .filter_map(|operator| Some((operator.name.clone(), operator.invited_by.clone()?)))
             .collect(),
         open_join_tokens: admission.join_tokens.len(),
-        supported_fields: SUPPORTED_FIELDS.map(str::to_owned).into(),
     }))
 }
 
@@ -243,9 +241,6 @@ pub(super) async fn change_settings(
             _ => "is out of bounds".to_owned(),
         });
         return Err(invalid_field(out_of_bounds.name(), reason).into());
-    }
-    if changes.iter().any(|setting| matches!(setting, Setting::UpgradeAutomatic(_))) {
-        require_level(&admin.meta.config(), FeatureLevel::SPLITS, "changing upgrade_automatic")?;
     }
     let steps = changes.into_iter().map(Command::ChangeSetting).collect();
     let config =

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use api_types::cluster::{ShardSplit, SplitShardRequest};
 use axum::Json;
 use axum::extract::State;
-use cluster_config::{ClusterConfig, Command, FeatureLevel, GroupId};
+use cluster_config::{ClusterConfig, Command, GroupId};
 use proto::Problem;
 
 use super::placement::{latest_config, parse_group, shard_placement};
-use super::upgrade::require_level;
 use super::{AdminState, Operator, outcomes};
 use crate::api::extract::{ApiJson, PathParam, invalid_field};
 use crate::api::problems::ApiError;
@@ -35,7 +34,6 @@ pub(super) async fn split_shard(
 ) -> Result<Json<ShardSplit>, ApiError> {
     let config = latest_config(&admin).await?;
     let group = parse_group(&config, &group)?;
-    require_level(&config, FeatureLevel::SPLITS, "splitting a shard")?;
     let slots = parse_slots(&config, group, &request)?;
     let dry_run = request.dry_run;
     let is_new = config.split_child(group, &slots).is_none();

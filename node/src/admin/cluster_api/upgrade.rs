@@ -8,7 +8,6 @@ use api_types::cluster::{NodeLevels, RaiseLevelRequest, RaisedLevel, UpgradeStat
 use axum::Json;
 use axum::extract::State;
 use cluster_config::{ClusterConfig, Command, FeatureLevel, NodeId};
-use proto::{Problem, ProblemCode};
 
 use super::placement::{latest_config, raw_ids};
 use super::{AdminState, Operator, outcomes};
@@ -73,24 +72,6 @@ pub(super) async fn raise_level(
     }
     let status = upgrade_status(&admin.meta.config(), &supported);
     Ok(Json(RaisedLevel { status, to: to.0, dry_run }))
-}
-
-/// Fails unless the cluster's feature level is at least `needed`. `action` names the operation in
-/// the error.
-pub(super) fn require_level(
-    config: &ClusterConfig,
-    needed: FeatureLevel,
-    action: &str,
-) -> Result<(), Problem> {
-    let level = config.level();
-    if level >= needed {
-        return Ok(());
-    }
-    let detail = format!(
-        "{action} requires feature level {needed}, but the cluster is at level {level}; see \
-         `synod upgrade status`"
-    );
-    Err(Problem::new(ProblemCode::ClusterRefused, detail))
 }
 
 async fn query_supported_levels(

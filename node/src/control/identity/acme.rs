@@ -12,9 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_config::{
-    AcmeAccount, Command, FeatureLevel, Fingerprint, Outcome, PublicCertificate, Refusal,
-};
+use cluster_config::{AcmeAccount, Command, Fingerprint, Outcome, PublicCertificate, Refusal};
 use instant_acme::{
     Account, AccountCredentials, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType,
     HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus, RetryPolicy,
@@ -112,10 +110,6 @@ impl AcmeRenewer {
 
     fn should_order(&self) -> bool {
         let config = self.meta.config();
-        if config.level() < FeatureLevel::ACME {
-            // Not every node could decode the commands yet.
-            return false;
-        }
         let certificate = config.acme.certificate.as_ref();
         certificate.is_none_or(|certificate| {
             needs_renewal(certificate, &self.settings, self.clock.now().0)

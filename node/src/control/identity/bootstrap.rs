@@ -34,7 +34,6 @@ pub(crate) struct BootstrapState {
     /// This node's addresses, zone and weight.
     pub(crate) node: NodeSpec,
     /// The initial CA, join token, operator claim and backup key.
-    #[serde(rename = "door")]
     pub(crate) admission: AdmissionState,
 }
 

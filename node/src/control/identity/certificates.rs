@@ -39,7 +39,7 @@ pub(crate) struct RenewalResult {
 /// The contents of `held.json`, which describes the current certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct CertificateRecord {
-    #[serde(rename = "held", flatten)]
+    #[serde(flatten)]
     status: CertificateStatus,
     /// The names in the client-facing certificate, besides the machine's local ones.
     #[serde(default)]

@@ -156,7 +156,7 @@ async fn send_join_request(
         public_key: STANDARD.encode(key.public_key().as_bytes()),
         names: addresses::certificate_names(config, &node.addresses.client, Some(address)),
         node,
-        max_level: Some(SupportedLevels::local().max),
+        max_level: SupportedLevels::local().max,
     };
     let body = Bytes::from(serde_json::to_vec(&request).expect("plain fields always serialize"));
     let response = http.request(Method::POST, address, "/v1/cluster/join", None, Some(body)).await;

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_config::{CertificateStatus, ClusterConfig, Command, FeatureLevel, NodeId};
+use cluster_config::{CertificateStatus, ClusterConfig, Command, NodeId};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use transport::{BrowserIdentity, ServerIdentity, peer};
@@ -157,11 +157,6 @@ impl CertificateRenewer {
             return RETRY_INTERVAL;
         }
         let Some(RenewalResult { status, .. }) = renewal else { return CHECK_INTERVAL };
-        if cluster.level() < FeatureLevel::CERTIFICATES {
-            // Not every node could decode the report. Raising the level changes the cluster config,
-            // which triggers another check.
-            return CHECK_INTERVAL;
-        }
         if self.needs_report(cluster, &status) {
             self.report_status(status).await
         } else {

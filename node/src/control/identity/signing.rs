@@ -32,7 +32,6 @@ const REQUEST_TTL: Duration = Duration::from_secs(10);
 pub struct NodeSignedClaim {
     claim: OperatorClaim,
     /// The HMAC of the claim, in base64url.
-    #[serde(rename = "mark")]
     signature: String,
 }
 

@@ -224,8 +224,7 @@ mod tests {
     use std::future::ready;
 
     use cluster_config::{
-        Addresses, AdmissionState, ClusterId, FeatureLevel, Halves, NodeSpec, RaisedLevel,
-        ShardSize, TokenKey, apply,
+        Addresses, AdmissionState, ClusterId, Halves, NodeSpec, ShardSize, TokenKey, apply,
     };
 
     use super::*;
@@ -278,7 +277,6 @@ mod tests {
     #[tokio::test]
     async fn split_by_size_waits_for_a_backup_on_any_node() {
         let mut config = cluster();
-        config.raised = Some(RaisedLevel { level: FeatureLevel::SPLITS, release: "test".into() });
         let halves = Some(Halves::from_slot_bytes(0, &[3 << 30; 2]));
         let shard = config.shards.get_mut(&GroupId(1)).expect("present");
         shard.size = ShardSize { bytes: 6 << 30, halves };

@@ -41,9 +41,7 @@ impl PeerClient {
     /// Asks `node` for its supported feature levels. Returns `None` if it does not respond in time.
     pub(crate) async fn query_supported_levels(&self, node: u64) -> Option<SupportedLevels> {
         let response = self.query_bootstrap_status(node).await?;
-        // A release that omits these fields supports only the first level.
-        let level = |reported: u32| FeatureLevel(reported.max(FeatureLevel::FIRST.0));
-        let (min, max) = (level(response.level_min), level(response.level_max));
+        let (min, max) = (FeatureLevel(response.level_min), FeatureLevel(response.level_max));
         let fits = response.release.len() <= RELEASE_BYTES_MAX;
         let release = if fits { response.release } else { String::new() };
         Some(SupportedLevels { min, max, release })

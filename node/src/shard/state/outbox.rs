@@ -35,7 +35,6 @@ use chat::{
     ChangeNumber, ChannelHead, ConversationHead, ConversationId, OutboxOp, Outcome, UserCommand,
     UserId,
 };
-use cluster_config::FeatureLevel;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -47,7 +46,6 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::applied::OutboxCounters;
-use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::router::Router;
 
 /// Maximum items on their first attempt at once. Enough that the 100,000 links of a channel take a
@@ -151,19 +149,13 @@ pub(crate) struct Outbox {
     group: GroupId,
     tables: Arc<dyn Tables>,
     router: Router,
-    pub(super) level: FeatureLevelSource,
     status: watch::Sender<OutboxStatus>,
 }
 
 impl Outbox {
-    /// Creates the outbox task of `group`. `level` returns the cluster's current feature level.
-    pub(crate) fn new(
-        group: GroupId,
-        tables: Arc<dyn Tables>,
-        router: Router,
-        level: FeatureLevelSource,
-    ) -> Self {
-        Self { group, tables, router, level, status: watch::Sender::new(OutboxStatus::default()) }
+    /// Creates the outbox task of `group`.
+    pub(crate) fn new(group: GroupId, tables: Arc<dyn Tables>, router: Router) -> Self {
+        Self { group, tables, router, status: watch::Sender::new(OutboxStatus::default()) }
     }
 
     /// Returns the handle through which the shard's state machine wakes this task.
@@ -334,8 +326,7 @@ impl Outbox {
     }
 
     /// Returns the number of the change that added the user, and of the last change as of which the
-    /// user was not a member. Each is 0 if there is no such change, or if the feature level still
-    /// allows nodes that would ignore it.
+    /// user was not a member. Each is 0 if there is no such change.
     ///
     /// For a channel they are membership epochs: one that is not before the user joined, and one
     /// that is before it.
@@ -345,9 +336,6 @@ impl Outbox {
         conversation: ConversationId,
     ) -> Result<(ChangeNumber, ChangeNumber), FatalError> {
         let unspecified = (ChangeNumber(0), ChangeNumber(0));
-        if (self.level)() < FeatureLevel::VERSIONED_LINKS {
-            return Ok(unspecified);
-        }
         // Read the head first, so that a user added between the two reads is seen as a member.
         let Some(head) = self.head(conversation)? else { return Ok(unspecified) };
         let last = head.invitation_epoch();

@@ -27,7 +27,6 @@ use chat::{
     HistoryVisibility, LinkTarget, MessageId, MessageOp, Order, Outcome, PushCommand, PushId,
     PushTarget, SendMessage, Seq, Timestamp, UserCommand, UserId,
 };
-use cluster_config::FeatureLevel;
 use parking_lot::Mutex;
 use proto::{Command, CommandResponse};
 use raft::{CommittedEntry, CommittedPayload, FatalError, GroupId, Position, StateMachine};
@@ -35,7 +34,6 @@ use store::tables::{Direction, KeyRange, MemoryTables, Row, Tables};
 
 use super::{Outbox, ShardEvent, ShardListener, ShardReader, ShardStateMachine};
 use crate::runtime::clock::{Entropy, SeededEntropy};
-use crate::shard::config_watch::FeatureLevelSource;
 use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend, SlotOwners};
 
 const GROUP: GroupId = GroupId(1);
@@ -85,11 +83,6 @@ impl RouterBackend for StoppedRoute {
     }
 }
 
-/// Returns the feature level of a cluster whose nodes all run this build.
-fn max_level() -> FeatureLevelSource {
-    Arc::new(|| FeatureLevel::MAX)
-}
-
 impl TestShard {
     fn new() -> Self {
         Self::open(Arc::new(MemoryTables::new()))
@@ -104,7 +97,7 @@ impl TestShard {
         route: Arc<dyn RouterBackend>,
     ) -> Result<Self, FatalError> {
         let listener = Arc::new(RecordingListener::default());
-        let outbox = Outbox::new(GROUP, Arc::clone(&tables), Router::new(route), max_level());
+        let outbox = Outbox::new(GROUP, Arc::clone(&tables), Router::new(route));
         let (shard_listener, handle) =
             (Arc::clone(&listener) as Arc<dyn ShardListener>, outbox.handle());
         let slots = 0..chat::SLOTS;

@@ -40,7 +40,7 @@ pub(super) fn samples() -> Vec<Sample> {
         sample("manifest", manifest.clone(), encode_manifest(&manifest), decode_manifest),
         chunk("entries", entries),
         sample("stretch", log_segment.clone(), encode_manifest(&log_segment), decode_manifest),
-        sample("looked", with_reread.clone(), encode_manifest(&with_reread), decode_manifest),
+        sample("reread", with_reread.clone(), encode_manifest(&with_reread), decode_manifest),
     ]
 }
 

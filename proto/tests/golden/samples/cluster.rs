@@ -98,12 +98,15 @@ pub(super) fn samples() -> Vec<Sample> {
         ("retire_token_key", Command::RetireTokenKey { id: 1 }),
         ("set_push_key", Command::SetPushKey(push_key.clone())),
         ("add_join_token", Command::AddJoinToken(token(Some(NodeId(2))))),
-        ("bootstrap_with_door", with_admission),
+        ("bootstrap_with_admission", with_admission),
         ("admit", admit),
-        ("introduce", Command::RegisterIdentity { node: NodeId(2), identity: fingerprint(5) }),
+        (
+            "register_identity",
+            Command::RegisterIdentity { node: NodeId(2), identity: fingerprint(5) },
+        ),
         ("add_claim", Command::AddClaim(claim)),
         (
-            "claim",
+            "redeem_claim",
             Command::RedeemClaim {
                 secret: fingerprint(2),
                 name: "bob".to_owned(),
@@ -127,7 +130,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let bytes = cluster::encode_cluster_config(&with_key);
     let with_key = sample("config_with_push_key", with_key, bytes, cluster::decode_cluster_config);
     let bytes = cluster::encode_cluster_config(&admitted);
-    let admitted = sample("config_with_door", admitted, bytes, cluster::decode_cluster_config);
+    let admitted = sample("config_with_admission", admitted, bytes, cluster::decode_cluster_config);
     let outcomes = [outcome("accepted", accepted), outcome("refused", refused)];
     commands.chain(outcomes).chain([config, with_key, admitted]).chain(move_samples()).collect()
 }
@@ -187,27 +190,27 @@ fn move_samples() -> Vec<Sample> {
         expires_at_ms: 1_707_776_000_000,
     };
     let ca_commands = [
-        ("hold_certificate", Command::ReportCertificate { node: NodeId(1), status: certificate }),
+        ("report_certificate", Command::ReportCertificate { node: NodeId(1), status: certificate }),
         ("recover", Command::Recover { survivor: NodeId(1) }),
         ("renew_certificate", Command::RenewCertificate { node: NodeId(1) }),
-        ("rotate_authority", Command::RotateCa { next }),
+        ("rotate_ca", Command::RotateCa { next }),
     ];
     let acme_commands = [
         (
-            "keep_acme_account",
+            "set_acme_account",
             Command::SetAcmeAccount(cluster_config::AcmeAccount {
                 directory: "https://acme.example/directory".into(),
                 credentials: "secret".into(),
             }),
         ),
         (
-            "prove_names",
+            "set_acme_challenges",
             Command::SetAcmeChallenges {
                 challenges: [("chat.example".to_owned(), cluster_config::Fingerprint([3; 32]))]
                     .into(),
             },
         ),
-        ("show_public_certificate", Command::SetPublicCertificate(public_certificate())),
+        ("set_public_certificate", Command::SetPublicCertificate(public_certificate())),
     ];
     let refused = Command::RemoveNode { node: NodeId(4) };
     let refused = apply(&mut config.clone(), 0, "operator", &refused).outcome;
@@ -238,7 +241,7 @@ fn public_certificate() -> cluster_config::PublicCertificate {
     }
 }
 
-/// Samples of a cluster above the first feature level, whose config is stored in an envelope.
+/// Samples of a cluster above the first feature level.
 fn feature_level_samples(bootstrap: cluster_config::Command) -> Vec<Sample> {
     use cluster_config::{Command, FeatureLevel, Fingerprint, NodeId, NodeSpec, Setting, apply};
     let mut config = None;

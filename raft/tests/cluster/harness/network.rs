@@ -47,8 +47,6 @@ struct NetworkState {
     lose_response_at: Option<u64>,
     /// Fails all transfers that are waiting for a response with a lost connection.
     disconnect: Arc<Notify>,
-    /// Receivers reject snapshots that are sent in parts.
-    parts_unsupported: bool,
     /// All peers appear healthy.
     health_hidden: bool,
     /// The number of requests rejected because of a full disk.
@@ -142,11 +140,6 @@ impl TestNetwork {
         self.with_state(|state| state.disconnect.notify_waiters());
     }
 
-    /// Makes all nodes reject end-of-part chunks, like an older release.
-    pub(crate) fn disable_snapshot_parts(&self) {
-        self.with_state(|state| state.parts_unsupported = true);
-    }
-
     /// Hides the nodes' health reports from their peers.
     pub(crate) fn hide_health(&self) {
         self.with_state(|state| state.health_hidden = true);
@@ -155,17 +148,14 @@ impl TestNetwork {
     /// Counts a chunk and applies the configured faults. Sets `broken` if the sender must not get a
     /// response.
     fn deliver_chunk(&self, chunk: Bytes, broken: &AtomicBool) -> Result<Bytes, NetworkError> {
-        const END_OF_PART: u8 = 3;
         self.with_state(|state| {
             state.chunks += 1;
             let breaks = state.breaks_at.take_if(|at| *at == state.chunks).is_some();
             let response_lost = state.lose_response_at.take_if(|at| *at == state.chunks).is_some();
             broken.fetch_or(breaks || response_lost, Ordering::Relaxed);
-            // A bad checksum makes the receiver refuse the chunk, just as an unknown kind would.
-            let unknown = state.parts_unsupported && chunk.first() == Some(&END_OF_PART);
             match breaks {
                 true => Err(NetworkError::ConnectionLost),
-                false => Ok(if unknown { Bytes::from_static(&[0; 16]) } else { chunk }),
+                false => Ok(chunk),
             }
         })
     }

@@ -308,28 +308,6 @@ async fn readd_bob_before_a_late_unlink(create: Command) {
 }
 
 #[tokio::test]
-async fn change_numbers_are_omitted_below_their_feature_level() {
-    let route = Arc::new(ScriptedRoute::default());
-    let mut shard = shard_with_route(&route);
-    shard.outbox.level = Arc::new(|| FeatureLevel(FeatureLevel::VERSIONED_LINKS.0 - 1));
-    shard.run(&[
-        create_group("team", "alice", &["bob"]),
-        remove_member("alice", "bob"),
-        add_member("alice", "bob"),
-    ]);
-    shard.machine.set_leader_term(Some(1));
-    drain(shard).await;
-    let submitted = route.submitted.lock();
-    assert_eq!(submitted.len(), 4);
-    let omits_number = |(_, command): &(UserId, UserCommand)| match command {
-        UserCommand::Link { joined, .. } => *joined == ChangeNumber(0),
-        UserCommand::Unlink { left, .. } => *left == ChangeNumber(0),
-        _ => false,
-    };
-    assert!(submitted.iter().all(omits_number), "{submitted:?}");
-}
-
-#[tokio::test]
 async fn follower_does_not_deliver() {
     let route = Arc::new(ScriptedRoute::default());
     let mut shard = shard_with_route(&route);

@@ -297,8 +297,7 @@ fn command_for_unowned_slot_returns_moved_and_writes_nothing() {
     assert_ne!(slot, user("alice").slot(), "the test needs names in different slots");
     let mut shard = TestShard::open(Arc::clone(&tables));
     let listener = Arc::new(RecordingListener::default());
-    let outbox =
-        Outbox::new(GROUP, Arc::clone(&tables), Router::new(Arc::new(StoppedRoute)), max_level());
+    let outbox = Outbox::new(GROUP, Arc::clone(&tables), Router::new(Arc::new(StoppedRoute)));
     let owners = SlotOwners::default();
     shard.machine =
         ShardStateMachine::open(GROUP, slot..slot + 1, tables, listener, outbox.handle(), owners)

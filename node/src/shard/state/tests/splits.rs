@@ -25,7 +25,7 @@ pub(super) fn open(
     owners: &SlotOwners,
 ) -> Result<ShardStateMachine, FatalError> {
     let router = Router::new(Arc::new(StoppedRoute));
-    let outbox = Outbox::new(group, Arc::clone(tables), router, max_level());
+    let outbox = Outbox::new(group, Arc::clone(tables), router);
     let listener = Arc::new(RecordingListener::default());
     ShardStateMachine::open(
         group,
@@ -203,7 +203,7 @@ fn outbox_items_follow_their_slots_in_order() {
 async fn outbox_emptied_by_a_split_is_acknowledged() {
     let route = Arc::new(StoppedRoute);
     let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
-    let outbox = Outbox::new(GROUP, Arc::clone(&tables), Router::new(route), max_level());
+    let outbox = Outbox::new(GROUP, Arc::clone(&tables), Router::new(route));
     let listener = Arc::new(RecordingListener::default());
     let owners = SlotOwners::default();
     let mut machine =
