@@ -168,7 +168,8 @@ impl Cluster {
              [tls]\nca_file = \"../ca.pem\"\nclient_certificate = \"client.pem\"\nclient_key = \"client.key\"\n\
              peer_certificate = \"peer.pem\"\npeer_key = \"peer.key\"\n\
              [storage]\nengine = \"{}\"\nsegment_bytes = 2097152\n\
-             [runtime]\nplane_threads = 1\nraft_threads = 2\n[faults]\nenabled = true\n{PUSH_CONFIG}\
+             [runtime]\nconnection_threads = 1\nraft_threads = 2\n\
+             [faults]\nenabled = true\n{PUSH_CONFIG}\
              [cluster]\nid = \"test\"\nopen_registration = true\nshards = {}\nreplication = {}\n",
             addresses.client,
             addresses.peer,

@@ -61,7 +61,7 @@ impl TestNode {
         let [client, peer, operations] = [free(), free(), free()];
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\n\
-             operations = \"{operations}\"\n[runtime]\nplane_threads = 1\nraft_threads = 1\n\
+             operations = \"{operations}\"\n[runtime]\nconnection_threads = 1\nraft_threads = 1\n\
              [storage]\nsegment_bytes = 2097152\n[cluster]\nopen_registration = true\nshards = 4\n{extra_config}"
         );
         let file = dir.join("node.toml");

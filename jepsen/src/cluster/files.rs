@@ -104,7 +104,7 @@ operations = "{}"
 segment_bytes = {}
 {}{}
 [runtime]
-plane_threads = 1
+connection_threads = 1
 raft_threads = 2
 
 [log]

@@ -187,7 +187,8 @@ impl LocalCluster {
         let shards = self.shards;
         let text = format!(
             "data = \"data\"\n[listen]\nclient = \"{client}\"\npeer = \"{peer}\"\noperations = \"{operations}\"\n\
-             [runtime]\nplane_threads = 1\nraft_threads = 1\n[cluster]\nshards = {shards}\nreplication = {replication}\n\
+             [runtime]\nconnection_threads = 1\nraft_threads = 1\n\
+             [cluster]\nshards = {shards}\nreplication = {replication}\n\
              open_registration = true\n\
              [faults]\nenabled = false\n"
         );

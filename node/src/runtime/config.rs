@@ -388,16 +388,17 @@ impl Default for SearchConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct RuntimeConfig {
     /// Number of threads that serve client and peer connections. 0 means half of the CPU cores.
-    pub plane_threads: usize,
+    #[serde(alias = "plane_threads")]
+    pub connection_threads: usize,
     /// Number of threads that run Raft groups; each group is pinned to one. 0 means half of the
-    /// CPU cores. If this and `plane_threads` are both 1, a single thread does both jobs.
+    /// CPU cores. If this and `connection_threads` are both 1, a single thread does both jobs.
     pub raft_threads: usize,
 }
 
 impl RuntimeConfig {
     /// Returns the number of threads that serve connections, at least 1.
     pub fn connection_thread_count(&self) -> usize {
-        or_half_of_the_cores(self.plane_threads)
+        or_half_of_the_cores(self.connection_threads)
     }
 
     /// Returns the number of threads that run Raft groups, at least 1.

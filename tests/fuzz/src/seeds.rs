@@ -113,7 +113,7 @@ fn token_seeds() -> Vec<Vec<u8>> {
 
 fn config_seeds() -> Vec<Vec<u8>> {
     text_seeds([
-        "node = 1\ndata = \"data\"\n[listen]\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\nplain = \"127.0.0.1:4\"\n[tls]\nca_file = \"a\"\nclient_certificate = \"b\"\nclient_key = \"c\"\npeer_certificate = \"d\"\npeer_key = \"e\"\n[storage]\nengine = \"fjall\"\nsegment_bytes = 2097152\n[runtime]\nplane_threads = 1\nraft_threads = 1\n[faults]\nenabled = true\n[cluster]\nid = \"test\"\nshards = 4\nreplication = 1\n[[cluster.nodes]]\nid = 1\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\n",
+        "node = 1\ndata = \"data\"\n[listen]\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\nplain = \"127.0.0.1:4\"\n[tls]\nca_file = \"a\"\nclient_certificate = \"b\"\nclient_key = \"c\"\npeer_certificate = \"d\"\npeer_key = \"e\"\n[storage]\nengine = \"fjall\"\nsegment_bytes = 2097152\n[runtime]\nconnection_threads = 1\nraft_threads = 1\n[faults]\nenabled = true\n[cluster]\nid = \"test\"\nshards = 4\nreplication = 1\n[[cluster.nodes]]\nid = 1\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\n",
         "nod = 1\n",
         "[storage]\nengine = \"sledd\"\n",
     ])

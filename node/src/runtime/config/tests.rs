@@ -41,6 +41,15 @@ fn relative_paths_resolve_against_the_config_directory() {
 }
 
 #[test]
+fn plane_threads_is_an_alias_of_connection_threads() {
+    for key in ["connection_threads", "plane_threads"] {
+        let text = format!("{VALID_CONFIG}[runtime]\n{key} = 3\n");
+        let config = Config::parse(&text, Path::new("/etc/synod")).expect("valid");
+        assert_eq!(config.runtime.connection_threads, 3, "{key}");
+    }
+}
+
+#[test]
 fn unknown_key_error_suggests_the_closest_key() {
     let error = error_after_edit("plain =", "plane =");
     assert!(error.contains("did you mean `plain`?"), "{error}");
