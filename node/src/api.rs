@@ -22,8 +22,6 @@ mod erasure;
 mod events;
 mod export;
 pub(crate) mod extract;
-#[cfg(test)]
-pub(crate) mod fake;
 mod groups;
 mod hooks;
 mod invitations;
@@ -41,6 +39,8 @@ mod search;
 mod sends;
 mod sessions;
 mod settings;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod throttle;
 mod uploads;
 pub(crate) mod user_search;
@@ -80,7 +80,7 @@ use crate::runtime::config::SupportedTargets;
 use crate::runtime::stats::EndpointMetrics;
 use crate::search::SearchCoordinator;
 use crate::send::SendPipeline;
-use crate::shard::config_watch::SettingsSource;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::HistoryReader;
 use crate::shard::history::batch::Batch;
@@ -130,8 +130,8 @@ pub(crate) struct ApiState {
     pub(crate) push_key: VapidKeySource,
     /// Full-text search; `None` if disabled in the node's config.
     pub(crate) search: Option<SearchCoordinator>,
-    /// The replicated cluster settings.
-    pub(crate) settings: SettingsSource,
+    /// The cluster's settings, placement and leaders.
+    pub(crate) cluster: ClusterView,
     /// What browsers need to connect over WebTransport.
     pub(crate) web_transport: WebTransportInfo,
 }

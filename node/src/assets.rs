@@ -31,6 +31,8 @@ mod replication;
 mod resumable;
 mod revoke;
 mod sweep;
+#[cfg(test)]
+pub(crate) mod testing;
 mod upload;
 mod uri;
 mod writer;
@@ -58,6 +60,7 @@ use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config;
 use crate::runtime::descriptors::DescriptorBudget;
 use crate::runtime::pool::{FairPool, PoolPermit};
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::history::batch::Batch;
 use crate::shard::peers::PeerClient;
 use crate::shard::query::{QueryServer, Shards};
@@ -85,17 +88,6 @@ const _: () = assert!(
     "a chunk must be a whole number of blob segments"
 );
 
-/// Returns the nodes that should hold a slot's assets: the replicas of its shard in the current
-/// cluster config.
-pub(crate) type Placement = Arc<dyn Fn(u16) -> Vec<u64> + Send + Sync>;
-
-/// Returns whether this node currently leads the shard that owns a slot.
-pub(crate) type IsLeader = Arc<dyn Fn(u16) -> bool + Send + Sync>;
-
-/// Returns whether any node is leaving the cluster, in which case its assets must be copied
-/// elsewhere soon.
-pub(crate) type IsAnyNodeLeaving = Arc<dyn Fn() -> bool + Send + Sync>;
-
 /// Answers the queries of this module for other nodes.
 pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<records::ReadRecord>();
@@ -112,9 +104,7 @@ pub(crate) struct AssetDeps {
     pub(crate) node: u64,
     pub(crate) local: LocalBlobs,
     pub(crate) peers: PeerClient,
-    pub(crate) placement: Placement,
-    pub(crate) is_leader: IsLeader,
-    pub(crate) is_any_node_leaving: IsAnyNodeLeaving,
+    pub(crate) cluster: ClusterView,
     pub(crate) shards: Shards,
     pub(crate) clock: Arc<dyn Clock>,
     /// Source of random asset ids.
@@ -247,11 +237,12 @@ impl AssetService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fake::{Outage, assets_with_object_store, fake_node};
+    use crate::assets::testing::assets_with_object_store;
+    use crate::shard::testing::{FakeCluster, Outage};
 
     #[tokio::test]
     async fn new_id_avoids_a_shard_without_a_leader() {
-        let fake = fake_node().0;
+        let fake = FakeCluster::new();
         // Both services draw the same ids.
         let first = assets_with_object_store(&fake, None).new_available_id().await;
         let mut assets = assets_with_object_store(&fake, None);

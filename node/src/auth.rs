@@ -8,4 +8,6 @@ pub(crate) mod issuers;
 pub(crate) mod passwords;
 pub(crate) mod problems;
 pub(crate) mod rate_limits;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod tokens;

@@ -52,7 +52,7 @@ pub use restore::{
 pub use time::{parse as parse_time, rfc3339};
 
 pub(crate) use replicas::{ReplicaDeps, ShardReplicas};
-pub(crate) use scrub::{HeldSlots, scrub_journal, scrub_rows};
+pub(crate) use scrub::{scrub_journal, scrub_rows};
 pub(crate) use service::{BackupDeps, BackupService};
 
 /// Returns the default path of the backup key for a backup directory: `backup.key` in its parent

@@ -20,13 +20,13 @@ use store::StoreError;
 use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use tokio_util::sync::CancellationToken;
 
 use crate::assets::AssetService;
 use crate::runtime::clock::Clock;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::query::Shards;
 use crate::shard::state::{ShardEvent, ShardListener};
-use crate::shard::work_queue::{DirtySet, DueQueue, LeaderSlots, LeaderSlotsSource};
+use crate::shard::work_queue::{DirtySet, DueQueue, LeaderSlots};
 
 pub(crate) use pass::register_queries;
 
@@ -63,19 +63,15 @@ impl ShardListener for CleanupHints {
 /// The per-node task that cleans up after the users of the shards that this node leads.
 pub(crate) struct CleanupWorker {
     pub(crate) hints: CleanupHints,
-    pub(crate) get_leader_slots: LeaderSlotsSource,
+    pub(crate) cluster: ClusterView,
     pub(crate) shards: Shards,
     pub(crate) assets: AssetService,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
 impl CleanupWorker {
-    /// Runs passes until `stop` is cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.run_passes()).await;
-    }
-
-    async fn run_passes(&self) {
+    /// Runs passes. Never returns.
+    pub(crate) async fn run(self) {
         let mut ticks = interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut queue = DueQueue::new("cleanup", USERS_MAX, Instant::now());
@@ -113,7 +109,7 @@ impl CleanupWorker {
                 biased;
                 _ = ticks.tick() => {
                     let now = Instant::now();
-                    leader_slots = (self.get_leader_slots)();
+                    leader_slots = self.cluster.leader_slots();
                     for user in queue.take_dirty(&self.hints.0, now) {
                         queue.insert(user, now);
                     }

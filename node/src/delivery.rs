@@ -9,4 +9,6 @@ pub(crate) mod presence;
 pub(crate) mod push;
 pub(crate) mod resume;
 pub(crate) mod retention;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod typing;

@@ -36,15 +36,16 @@ use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::delivery::changefeed::EventBuffer;
 use crate::delivery::fanout::{MailboxConfig, SessionRegistry};
-use crate::delivery::push::PushHttpClient;
 use crate::node_handle::NodeHandle;
 use crate::peer_server::PeerServer;
 use crate::run::{Error, RunningNode};
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::Config;
+use crate::runtime::outgoing::OutgoingHttp;
 use crate::runtime::tasks::TaskSet;
 use crate::session::Sessions;
+use crate::shard::history::MessageRange;
 use crate::shard::peer_network::PeerNetwork;
 use crate::shard::peers::PeerClient;
 use crate::shard::state::{self, ShardReader};
@@ -69,7 +70,7 @@ pub struct Environment {
     /// The transport to other nodes.
     pub transport: Arc<dyn PeerNetwork>,
     /// The client for requests to external servers, such as push services.
-    pub outgoing: Arc<dyn PushHttpClient>,
+    pub outgoing: Arc<dyn OutgoingHttp>,
     /// Settings of the sessions' mailboxes, or `None` for the production defaults. Small mailboxes
     /// make sessions catch up from history more often.
     pub mailboxes: Option<MailboxConfig>,
@@ -85,6 +86,7 @@ pub struct EmbeddedNode {
     running: RunningNode,
     raft: Raft,
     view: NodeView,
+    peer_server: Arc<PeerServer>,
 }
 
 struct RaftClockAdapter(Arc<dyn Clock>);
@@ -150,7 +152,7 @@ impl EmbeddedNode {
             stop,
             clock,
             entropy,
-            push_http: outgoing,
+            outgoing_http: outgoing,
             push_services: Arc::default(),
             drain_period: Arc::default(),
             fingerprint: identity::sha256_fingerprint(&config.node.to_be_bytes()),
@@ -158,22 +160,15 @@ impl EmbeddedNode {
             config,
             unsupported_level: Arc::default(),
         };
+        let peer_server = running.build_peer_server();
         running.attach_network(transport);
-        Ok(Self { running, raft, view })
+        Ok(Self { running, raft, view, peer_server })
     }
 
     /// Returns the handler for requests from other nodes.
     #[must_use]
     pub fn peer_handler(&self) -> Arc<dyn PeerHandler> {
-        Arc::new(PeerServer {
-            raft: self.raft.clone(),
-            wake_batcher: self.running.node.wake_batcher.clone(),
-            sessions: self.running.node.session_registry.clone(),
-            assets: self.running.assets.clone(),
-            uploads: Arc::clone(&self.running.uploads),
-            digests: self.view.digests.clone(),
-            handlers: self.running.node.handlers.clone(),
-        })
+        self.peer_server.clone()
     }
 
     /// Returns a handle for inspecting this node's state.
@@ -302,7 +297,7 @@ impl NodeView {
         after: Seq,
         limit: usize,
     ) -> Result<Vec<Message>, store::StoreError> {
-        self.reader.messages(id, after, None, limit, false)
+        self.reader.messages(id, MessageRange::after(after, limit))
     }
 
     /// Returns the seq of a conversation's last message; 0 if this node has none.
@@ -574,7 +569,7 @@ impl ClientGateway {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::membership::tests::TestCluster;
+    use crate::tests::membership::TestCluster;
 
     /// Runs a node with the extra tasks that `spawn` adds, and returns the reason for its fatal
     /// error.

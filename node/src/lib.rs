@@ -9,7 +9,7 @@
 //!
 //! | Part | Contents | Also uses |
 //! | --- | --- | --- |
-//! | `runtime` | configuration, clocks, tasks, the data directory | |
+//! | `runtime` | configuration, clocks, tasks, the data directory, outgoing HTTP | |
 //! | `shard` | state machines, routing to leaders, history reads, peer RPCs | |
 //! | `auth` | tokens, API keys, external issuers, passwords, rate limits | |
 //! | `control` | identity, bootstrap, membership, replica comparison, recovery | |
@@ -47,17 +47,19 @@ mod send;
 mod session;
 mod shard;
 mod systemd;
+#[cfg(test)]
+mod tests;
 
 pub use control::{identity, recover};
 pub use runtime::{config, node_key};
 
 pub use control::digest::DigestSchedule;
 pub use delivery::fanout::MailboxConfig;
-pub use delivery::push::{NoPushHttpClient, PushHttpClient};
 pub use embedded::{ClientGateway, EmbeddedNode, Environment, GroupSummary, NodeView};
 pub use run::{Error, run, run_reloadable};
 pub use runtime::clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock, SystemEntropy};
 pub use runtime::log_queue::LogQueue;
+pub use runtime::outgoing::{NoOutgoingHttp, OutgoingHttp};
 pub use runtime::reload::{ConfigReloader, ReloadError, ReloadReport, SetLogFilter};
 pub use shard::peer_network::PeerNetwork;
 

@@ -1,5 +1,5 @@
-//! [`NodeHandle`], the shared components of a running node. It implements the traits through which
-//! the operations port and presence tracking access the node.
+//! [`NodeHandle`], the shared components of a running node. It implements the trait through which
+//! the operations port accesses the node.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -7,10 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus};
-use chat::UserId;
 use cluster_config::{ClusterConfig, NodeState};
-use futures::future::{BoxFuture, join_all};
-use futures::stream::{FuturesUnordered, StreamExt as _};
 use raft::{Group, GroupId, NodeId, Raft};
 use tokio::sync::watch;
 
@@ -22,12 +19,11 @@ use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::control::membership;
 use crate::delivery::changefeed::{Changefeed, EventBuffer};
-use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
-use crate::delivery::presence::{RemotePresence, WatchRegistry};
+use crate::delivery::fanout::SessionRegistry;
+use crate::delivery::presence::WatchRegistry;
 use crate::delivery::push::PushHints;
 use crate::delivery::resume::RecentChanges;
 use crate::delivery::retention::RetentionHints;
-use crate::peer_server::{encode_partial, encode_typing};
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::config::Config;
 use crate::runtime::corruption::{CorruptionReports, describe_possible_log_loss};
@@ -357,58 +353,6 @@ impl NodeHandle {
     pub(crate) fn peer_ids(&self) -> Vec<u64> {
         self.cluster_config().map_or_else(Vec::new, |config| {
             config.nodes.keys().filter(|id| **id != self.id).map(|id| id.0).collect()
-        })
-    }
-}
-
-impl RemotePresence for NodeHandle {
-    fn broadcast_typing(
-        &self,
-        typing: &TypingEvent,
-        recipients: &[UserId],
-    ) -> BoxFuture<'static, ()> {
-        let (peers, others, typing) =
-            (self.peers.clone(), self.peer_ids(), encode_typing(typing, recipients));
-        Box::pin(async move {
-            join_all(others.into_iter().map(|node| peers.send_typing(node, typing.clone()))).await;
-        })
-    }
-
-    fn broadcast_partial(
-        &self,
-        partial: &PartialMessage,
-        recipients: &[UserId],
-    ) -> BoxFuture<'static, ()> {
-        let (peers, others, partial) =
-            (self.peers.clone(), self.peer_ids(), encode_partial(partial, recipients));
-        Box::pin(async move {
-            let alive = others.into_iter().filter(|node| peers.is_alive(*node));
-            let sends: Vec<_> =
-                alive.map(|node| peers.send_partial(node, partial.clone())).collect();
-            join_all(sends).await;
-        })
-    }
-
-    fn online_by_node(
-        &self,
-        users: Arc<[UserId]>,
-    ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>> {
-        let (peers, others) = (self.peers.clone(), self.peer_ids());
-        Box::pin(async move {
-            let queries = others
-                .into_iter()
-                .map(async |node| (node, peers.query_presence_batch(node, &users).await));
-            join_all(queries).await
-        })
-    }
-
-    fn any_online(&self, user: &UserId, foreground_only: bool) -> BoxFuture<'static, bool> {
-        let others = self.peer_ids();
-        let (peers, user) = (self.peers.clone(), user.clone());
-        Box::pin(async move {
-            let queries =
-                others.into_iter().map(|node| peers.is_user_online(node, &user, foreground_only));
-            queries.collect::<FuturesUnordered<_>>().any(std::future::ready).await
         })
     }
 }

@@ -41,7 +41,7 @@ use crate::control::membership::{AssetInventory, MembershipController};
 use crate::control::shard_sizes::SizeReporter;
 use crate::control::shard_supervisor::ShardSupervisor;
 use crate::delivery::feed::FeedListener;
-use crate::delivery::push::{ApnsClient, FcmClient, PushHttpClient, PushServices};
+use crate::delivery::push::{ApnsClient, FcmClient, PushServices};
 use crate::node_handle::NodeHandle;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::blocking::blocking;
@@ -49,6 +49,7 @@ use crate::runtime::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntr
 use crate::runtime::config::{Config, PushConfig, StorageConfig};
 use crate::runtime::descriptors::DescriptorBudget;
 use crate::runtime::disk;
+use crate::runtime::outgoing::OutgoingHttp;
 use crate::runtime::reload::ConfigReloader;
 use crate::runtime::tasks::TaskSet;
 use crate::runtime::upgrade;
@@ -102,7 +103,7 @@ async fn run_once(
     let descriptors = DescriptorBudget::claim();
     identity::rejoin::resume_rejoin(&config).await?;
     let known_peers = identity::load_into_config(&mut config)?;
-    let push_http = Arc::new(build_push_http_client(&config.push).await?);
+    let outgoing_http = Arc::new(build_outgoing_http(&config.push).await?);
     let push_services = Arc::new(load_push_services(&config.push).await?);
     let tables_were_suspect = disk::are_tables_suspect(&config.data);
     let (opened, known_peers) = identity::rejoin::open_or_rejoin(&mut config, known_peers).await?;
@@ -133,7 +134,7 @@ async fn run_once(
         stop: stopping,
         clock: Arc::new(clock.clone()),
         entropy: Arc::new(SystemEntropy),
-        push_http,
+        outgoing_http,
         push_services,
         drain_period: Arc::default(),
         fingerprint,
@@ -235,8 +236,8 @@ fn stored_cluster_config(tables: &dyn Tables) -> Result<Option<ClusterConfig>, E
     Ok(Some(cluster))
 }
 
-/// Builds the HTTP client for push notifications.
-async fn build_push_http_client(push: &PushConfig) -> Result<outgoing::Client, Error> {
+/// Builds the HTTP client for push notifications, webhooks and hooks.
+async fn build_outgoing_http(push: &PushConfig) -> Result<outgoing::Client, Error> {
     let ca_certificates = match &push.ca_file {
         Some(path) => Some(read_file(path).await?),
         None => None,
@@ -297,7 +298,7 @@ pub(crate) struct RunningNode {
     pub(crate) stop: CancellationToken,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    pub(crate) push_http: Arc<dyn PushHttpClient>,
+    pub(crate) outgoing_http: Arc<dyn OutgoingHttp>,
     pub(crate) push_services: Arc<PushServices>,
     /// The period over which client connections should move to other nodes, or `None` while they
     /// may stay.
@@ -317,10 +318,7 @@ impl RunningNode {
         self.tasks
             .spawn_critical("metrics", operations::run_upkeep(metrics.clone(), self.stop.clone()));
         let report = disk::report_quarantined(self.config.data.clone(), self.node.damages.clone());
-        let stop = self.stop.clone();
-        self.tasks.spawn_finite("quarantine report", async move {
-            stop.run_until_cancelled(report).await;
-        });
+        self.tasks.spawn_finite("quarantine report", self.tasks.until_stopped(report));
         let operations_state = self.start_operations_port(metrics).await?;
         self.start_peer_transport().await?;
         let monitor = Monitor {
@@ -329,10 +327,7 @@ impl RunningNode {
             round_trips: self.node.round_trips.clone(),
         };
         let monitor = monitor.run(self.config.clone());
-        let stop = self.stop.clone();
-        self.tasks.spawn_critical("monitor", async move {
-            stop.run_until_cancelled(monitor).await;
-        });
+        self.tasks.spawn_until_stopped("monitor", monitor);
         let (access, meta) = self.join().await?;
         self.start_backups_and_scrubbing(&access, meta.watch_config());
         self.start_compaction();
@@ -345,11 +340,11 @@ impl RunningNode {
 
     /// Starts the task that compares `clock` with the clocks of the other nodes.
     fn start_clock_task(&mut self, clock: AgreedClock) {
-        let (node, stop) = (self.node.clone(), self.stop.clone());
-        self.tasks.spawn_critical("clock", async move {
+        let node = self.node.clone();
+        self.tasks.spawn_until_stopped("clock", async move {
             let is_single_node = || node.cluster.get().is_some() && node.peer_ids().is_empty();
             let peer_clocks = || (!is_single_node()).then(|| node.peers.clocks());
-            stop.run_until_cancelled(clock.track_peers(peer_clocks)).await;
+            clock.track_peers(peer_clocks).await;
         });
     }
 
@@ -358,10 +353,7 @@ impl RunningNode {
         let (raft, tables) = (self.node.raft.clone(), Arc::clone(&self.tables));
         let (index, clock) = (self.search.clone().map(index_compaction), Arc::clone(&self.clock));
         let compactor = Compactor::new(&self.config, raft, tables, index, clock);
-        let stop = self.stop.clone();
-        self.tasks.spawn_critical("compaction", async move {
-            stop.run_until_cancelled(compactor.run()).await;
-        });
+        self.tasks.spawn_until_stopped("compaction", compactor.run());
     }
 
     /// Starts the backup service, log archiving, and scrubbing of the tables and the journal.
@@ -376,8 +368,6 @@ impl RunningNode {
             background: self.background.clone(),
         };
         let replicas = backup::ShardReplicas::start(deps, &access.queries, &self.node.handlers);
-        let shards = access.shards.clone();
-        let held: backup::HeldSlots = Arc::new(move |slot| shards.held(slot).is_some());
         let backups = BackupService::new(backup::BackupDeps {
             replicas: replicas.clone(),
             config: self.config.clone(),
@@ -390,12 +380,12 @@ impl RunningNode {
             stop: self.stop.clone(),
         });
         assert!(self.node.backups.set(backups.clone()).is_ok(), "a node joins only once");
-        let (stop, tables) = (self.stop.clone(), Arc::clone(&self.tables));
+        let (cluster, tables) = (access.cluster.clone(), Arc::clone(&self.tables));
         let clock = Arc::clone(&self.clock);
         let NodeHandle { raft, damages, .. } = self.node.clone();
         let background = self.background.clone();
-        self.tasks.spawn_critical("backups and scrubbing", async move {
-            let table_scrub = backup::scrub_rows(tables, held, clock, damages.clone());
+        self.tasks.spawn_until_stopped("backups and scrubbing", async move {
+            let table_scrub = backup::scrub_rows(tables, cluster, clock, damages.clone());
             let journal_scrub = backup::scrub_journal(raft, damages);
             let log_archiving = backups.clone().run_archiver();
             let all = futures::future::join5(
@@ -405,7 +395,7 @@ impl RunningNode {
                 table_scrub,
                 journal_scrub,
             );
-            stop.run_until_cancelled(background.run(Box::pin(all))).await;
+            background.run(Box::pin(all)).await;
         });
     }
 
@@ -430,7 +420,7 @@ impl RunningNode {
         boot::register_identity(&meta, id, self.fingerprint).await?;
         // From here on, readiness expects the groups that the cluster config assigns here.
         assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
-        let access = self.build_shard_access(&cluster);
+        let access = self.build_shard_access(&cluster, meta.watch_config());
         let delivery = self.start_delivery(&access, meta.watch_config());
         let owners = access.owners.clone();
         let membership = self.build_membership(&access, &meta);
@@ -454,9 +444,8 @@ impl RunningNode {
             .spawn_finite("announcement", announce_ready(meta.clone(), id, self.stop.clone()));
         if let Some(addresses) = identity::current(&self.config, Some(&*cluster), &self.known_peers)
         {
-            let task =
-                peer_setup::announce_addresses(meta.clone(), id, addresses, self.stop.clone());
-            self.tasks.spawn_finite("address announcement", task);
+            let task = peer_setup::announce_addresses(meta.clone(), id, addresses);
+            self.tasks.spawn_finite("address announcement", self.tasks.until_stopped(task));
         }
         self.start_replica_comparison();
         self.start_size_reports(&access, &meta);
@@ -490,10 +479,7 @@ impl RunningNode {
             local: access.remote.local().clone(),
             background: self.background.clone(),
         };
-        let stop = self.stop.clone();
-        self.tasks.spawn_critical("shard sizes", async move {
-            stop.run_until_cancelled(reporter.run()).await;
-        });
+        self.tasks.spawn_until_stopped("shard sizes", reporter.run());
     }
 
     /// Starts the task that detects and repairs diverged replicas.
@@ -501,10 +487,7 @@ impl RunningNode {
         let NodeHandle { id, raft, peers, digests, .. } = self.node.clone();
         let comparison =
             digest::run(id, raft, peers, digests, Arc::clone(&self.clock), self.background.clone());
-        let stop = self.stop.clone();
-        self.tasks.spawn_critical("digests", async move {
-            stop.run_until_cancelled(comparison).await;
-        });
+        self.tasks.spawn_until_stopped("digests", comparison);
     }
 
     async fn start_operations_port(

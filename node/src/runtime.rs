@@ -14,6 +14,7 @@ pub(crate) mod disk;
 pub(crate) mod log_queue;
 pub(crate) mod memory;
 pub mod node_key;
+pub(crate) mod outgoing;
 pub(crate) mod pool;
 pub(crate) mod reload;
 pub(crate) mod stats;

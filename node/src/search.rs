@@ -23,6 +23,8 @@ mod index;
 mod indexer;
 mod queries;
 mod source;
+#[cfg(test)]
+pub(crate) mod testing;
 mod tokenizer;
 mod worker;
 
@@ -47,7 +49,7 @@ use crate::runtime::clock::Clock;
 use crate::runtime::pool::{FairPool, PoolPermit};
 use crate::shard::query::{HeldShard, Shards};
 
-pub(crate) use coordinator::{OtherReplicas, SearchCoordinator, SearchRequest};
+pub(crate) use coordinator::{SearchCoordinator, SearchRequest};
 pub(crate) use index::{IndexError, SearchHit};
 pub(crate) use queries::{SearchMatch, register_queries};
 pub(crate) use tokenizer::{SearchQuery, name_matches, name_prefixes};

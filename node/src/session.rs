@@ -29,6 +29,8 @@ mod reads;
 mod sends;
 mod setup;
 mod status_resend;
+#[cfg(test)]
+pub(crate) mod testing;
 mod typing;
 
 pub(crate) use context::SessionContext;
@@ -50,20 +52,30 @@ use crate::runtime::wake_batcher::WakeBatcher;
 /// or becomes unreachable.
 pub(crate) type NodeAddresses = watch::Receiver<Vec<String>>;
 
-/// Returns the node addresses to send to one client.
-type AddressProvider = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
-
-/// Returns a provider that rotates the addresses by a random offset on each call.
+/// The addresses of the other nodes, rotated by a random offset for each client.
 ///
 /// Clients connect to the first address they know. With a fixed order, all clients of a stopping
 /// node would move to the same node, and after a rolling restart all clients would end up on one.
-fn rotating_addresses(node_addresses: NodeAddresses, entropy: Arc<dyn Entropy>) -> AddressProvider {
-    Arc::new(move || {
-        let mut addresses = node_addresses.borrow().clone();
-        let first = entropy.next_u64().checked_rem(addresses.len() as u64);
+#[derive(Clone)]
+struct RedirectAddresses {
+    nodes: NodeAddresses,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl RedirectAddresses {
+    #[cfg(any(test, feature = "fuzzing"))]
+    fn fixed(addresses: Vec<String>) -> Self {
+        let entropy = Arc::new(crate::runtime::clock::SeededEntropy::new(1));
+        Self { nodes: watch::channel(addresses).1, entropy }
+    }
+
+    /// Returns the addresses to send to one client.
+    fn rotated(&self) -> Vec<String> {
+        let mut addresses = self.nodes.borrow().clone();
+        let first = self.entropy.next_u64().checked_rem(addresses.len() as u64);
         addresses.rotate_left(first.map_or(0, |first| first as usize));
         addresses
-    })
+    }
 }
 
 /// Runs a session for each client connection.
@@ -71,8 +83,7 @@ fn rotating_addresses(node_addresses: NodeAddresses, entropy: Arc<dyn Entropy>) 
 pub(crate) struct Sessions {
     context: Arc<SessionContext>,
     wake_batcher: WakeBatcher,
-    node_addresses: NodeAddresses,
-    address_provider: AddressProvider,
+    redirects: RedirectAddresses,
     drain: DrainWindow,
     stop: CancellationToken,
 }
@@ -90,9 +101,9 @@ impl Sessions {
         drain: DrainWindow,
         stop: CancellationToken,
     ) -> Self {
-        let address_provider =
-            rotating_addresses(node_addresses.clone(), Arc::clone(&context.entropy));
-        Self { context, wake_batcher, node_addresses, address_provider, drain, stop }
+        let redirects =
+            RedirectAddresses { nodes: node_addresses, entropy: Arc::clone(&context.entropy) };
+        Self { context, wake_batcher, redirects, drain, stop }
     }
 
     /// Returns the handler that the client listener calls for each connection. Its future completes
@@ -107,8 +118,7 @@ impl Sessions {
         open.0.increment(1.0);
         let context = Arc::clone(&self.context);
         let signals = driver::NodeSignals {
-            node_addresses: self.node_addresses.clone(),
-            address_provider: Arc::clone(&self.address_provider),
+            redirects: self.redirects.clone(),
             drain: self.drain.clone(),
             stop: self.stop.clone(),
         };
@@ -133,8 +143,8 @@ pub(crate) fn fuzz_decode_frame(
     clock: Arc<dyn crate::runtime::clock::Clock>,
     frame: bytes::Bytes,
 ) {
-    let (mut requests, address_provider) = (Vec::new(), Arc::new(Vec::<String>::new));
-    let _ = codec::Codec::new(encoding, 1, clock, address_provider).decode(frame, &mut requests);
+    let (mut requests, redirects) = (Vec::new(), RedirectAddresses::fixed(Vec::new()));
+    let _ = codec::Codec::new(encoding, 1, clock, redirects).decode(frame, &mut requests);
 }
 
 #[cfg(test)]

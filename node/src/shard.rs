@@ -2,6 +2,7 @@
 //! of commands to their leaders, reads of history, and the RPCs between nodes.
 
 pub(crate) mod audit_log;
+pub(crate) mod cluster_view;
 pub(crate) mod config_watch;
 pub(crate) mod conversation_lists;
 pub(crate) mod history;
@@ -20,5 +21,7 @@ pub(crate) mod replica_status;
 pub(crate) mod router;
 pub(crate) mod rpc;
 pub(crate) mod state;
+#[cfg(test)]
+pub(crate) mod testing;
 pub(crate) mod trace;
 pub(crate) mod work_queue;

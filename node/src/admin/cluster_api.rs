@@ -10,6 +10,8 @@
 //! the operator in the audit log. Other acts, such as starting a backup, add a record of their own.
 
 mod admission;
+#[cfg(test)]
+mod api_docs_tests;
 mod api_keys;
 mod audit;
 mod backups;
@@ -41,6 +43,7 @@ use tokio::runtime::Handle;
 
 pub(crate) use openapi::openapi;
 
+pub(crate) use self::disks::serve_reserve_releases;
 use crate::admin::operations::OperationsState;
 use crate::api::problems::{self, ApiError};
 use crate::api::{ApiState, cors, throttle};

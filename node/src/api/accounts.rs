@@ -50,7 +50,7 @@ pub(super) async fn register(
 ) -> Result<(StatusCode, Json<RegisteredUser>), ApiError> {
     let user = parse_chosen_id("userId", &request.user_id)?;
     let password = parse_new_password("password", &request.password)?;
-    if !(state.settings)().open_registration {
+    if !state.cluster.settings().open_registration {
         let detail = "registration is closed; ask an operator to run `synod user create NAME`, or `synod settings set open_registration=true`";
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
@@ -306,7 +306,7 @@ impl ApiState {
         let query = ReadLastSeen { user: identity.user.clone(), device: identity.device };
         let Some(since) = self.shards.query_with(recency, query).await? else { return Ok(false) };
         let inactive_ms = self.clock.now().0.saturating_sub(since.0);
-        Ok(Duration::from_millis(inactive_ms) > (self.settings)().session_idle_timeout())
+        Ok(Duration::from_millis(inactive_ms) > self.cluster.settings().session_idle_timeout())
     }
 
     /// Issues an access token for `identity` with the lifetime from the cluster settings; see
@@ -318,7 +318,7 @@ impl ApiState {
         &self,
         identity: &Identity,
     ) -> Result<AccessToken, TokenError> {
-        let ttl = jittered_ttl((self.settings)().access_token_ttl, identity.device);
+        let ttl = jittered_ttl(self.cluster.settings().access_token_ttl, identity.device);
         self.tokens.issue(self.clock.now(), identity, ttl)
     }
 

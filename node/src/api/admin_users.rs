@@ -30,9 +30,9 @@ use super::problems::{self, ApiError};
 use super::proposals::require_accepted;
 use super::users::ReadAccounts;
 use crate::auth::tokens::{Identity, RefreshToken};
-use crate::shard::history::Replica;
 use crate::shard::history::batch::read_keys;
 use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::state::ShardReader;
 
 /// Users per page if the request does not say.
 const LIMIT_DEFAULT: u32 = 100;
@@ -189,7 +189,7 @@ impl Query for UserSearch {
         let end = self.slots.end.min(shard.slots().end);
         let mut search = self.clone();
         for slot in shard.occupied_slots(self.slots.start..end) {
-            search.visit(&**shard, slot)?;
+            search.visit(shard, slot)?;
         }
         Ok((search.found, end))
     }
@@ -237,7 +237,7 @@ impl UserSearch {
     }
 
     /// Reads the ids of a slot until one does not belong on the page.
-    fn visit(&mut self, replica: &dyn Replica, slot: u16) -> Result<(), StoreError> {
+    fn visit(&mut self, replica: &ShardReader, slot: u16) -> Result<(), StoreError> {
         let mut next = replica.first_user(slot, &self.from)?;
         while let Some(id) = next.filter(|id| id.as_str().starts_with(&self.prefix)) {
             self.found.insert(id.clone());
@@ -437,11 +437,9 @@ impl ApiState {
 #[cfg(test)]
 mod tests {
     use parking_lot::RwLock;
-    use raft::GroupId;
-    use store::tables::MemoryTables;
 
     use super::*;
-    use crate::api::fake::fake_node;
+    use crate::api::testing::fake_node;
     use crate::shard::query::TestPlacement;
 
     #[tokio::test]
@@ -449,10 +447,7 @@ mod tests {
         let (fake, state) = fake_node();
         let create = |number: u64| fake.create_user(&format!("user-{number:02}"), number + 1).user;
         let users: Vec<UserId> = (0..60).map(create).collect();
-        let shard = |group, slots| {
-            let (tables, replica) = (Arc::new(MemoryTables::new()), Arc::clone(&fake));
-            HeldShard::for_test_slots(GroupId(group), slots, tables, Some(replica))
-        };
+        let shard = |group, slots| fake.held_shard(group, slots);
         // The router knows of neither boundary, as after a recent split.
         let placement = Arc::new(RwLock::new(TestPlacement {
             held: vec![shard(1, 0..5000)],

@@ -6,7 +6,7 @@
 
 mod asyncapi;
 pub(super) mod handlers;
-mod openapi;
+pub(super) mod openapi;
 
 use api_types::query::SAFE_INTEGER_MAX;
 use proto::ProblemCode;

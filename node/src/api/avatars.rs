@@ -161,7 +161,7 @@ impl Query for ReadAvatar {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        Ok(shard.reader().avatar(&self.0)?)
+        Ok(shard.avatar(&self.0)?)
     }
 }
 

@@ -18,11 +18,12 @@ use super::ApiState;
 use super::caller::Caller;
 use super::extract::{self, PathParam, invalid_field};
 use super::problems::{self, ApiError};
+use crate::shard::history;
 use crate::shard::history::batch::{KeyRead, read_keys};
-use crate::shard::history::{self, Replica};
 use crate::shard::proposals::commit_info;
 use crate::shard::query::Recency;
 use crate::shard::router::RouteError;
+use crate::shard::state::ShardReader;
 
 /// Block a user.
 ///
@@ -151,7 +152,7 @@ impl KeyRead for ReadHasBlocked {
         ConversationId::direct(blocker, &self.0).slot()
     }
 
-    fn read(&self, replica: &dyn Replica, blocker: &UserId) -> Result<bool, StoreError> {
+    fn read(&self, replica: &ShardReader, blocker: &UserId) -> Result<bool, StoreError> {
         replica.has_blocked(blocker, &self.0)
     }
 }

@@ -58,9 +58,9 @@ mod tests {
     use serde_json::Value;
     use tower::ServiceExt as _;
 
-    use super::super::fake::fake_node;
     use super::super::{ROUTES, router};
     use super::*;
+    use crate::api::testing::fake_node;
 
     async fn send(method: &str, path: &str, headers: &[(&str, &str)]) -> Response {
         let (_, state) = fake_node();

@@ -144,7 +144,7 @@ impl Query for ReadEncryptionState {
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
         let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
-        history::visible_history(&**shard, &self.user, self.id)?.ok_or_else(not_found)?;
+        history::visible_history(shard, &self.user, self.id)?.ok_or_else(not_found)?;
         let group = shard.group_info(self.id)?;
         Ok(group.ok_or_else(|| Problem::from_code(ProblemCode::NotEncrypted))?)
     }

@@ -21,7 +21,8 @@ use super::ApiState;
 use super::caller::Backend;
 use super::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
 use super::problems::ApiError;
-use crate::delivery::feed::{FeedCursor, PageQuery, format_secret};
+use crate::delivery::feed::{FeedCursor, PageQuery};
+use crate::runtime::outgoing::format_secret;
 use crate::shard::proposals::propose;
 
 const LIMIT_DEFAULT: u32 = 100;

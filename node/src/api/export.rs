@@ -28,8 +28,9 @@ use super::extract::{PathParam, parse_user_id};
 use super::key_backup::read_backup;
 use super::problems::ApiError;
 use crate::shard::history::batch::{KeyRead, read_keys};
-use crate::shard::history::{self, DeliveryStatuses, Participation, Replica, SentMessages};
+use crate::shard::history::{self, DeliveryStatuses, Participation, SentMessages};
 use crate::shard::query::Recency;
+use crate::shard::state::ShardReader;
 
 /// Records of uploads that are read at once.
 const FILES_PER_PAGE: usize = 128;
@@ -164,7 +165,7 @@ impl KeyRead for ReadAssets {
         id.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, id: &AssetId) -> Result<Option<Asset>, StoreError> {
+    fn read(&self, replica: &ShardReader, id: &AssetId) -> Result<Option<Asset>, StoreError> {
         replica.asset(*id)
     }
 }

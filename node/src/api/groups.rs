@@ -30,9 +30,9 @@ use super::problems::ApiError;
 use super::proposals::Roster;
 use super::users::ReadAccounts;
 use crate::send::Permission;
-use crate::shard::history::Replica;
 use crate::shard::history::batch::{KeyRead, read_keys};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::state::ShardReader;
 
 /// Create a group or a channel.
 #[utoipa::path(
@@ -518,7 +518,7 @@ impl KeyRead for ReadDepartures {
         self.0.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<Departure, StoreError> {
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<Departure, StoreError> {
         replica.departure(self.0, user)
     }
 }

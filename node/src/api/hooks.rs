@@ -13,7 +13,7 @@ use super::ApiState;
 use super::caller::Backend;
 use super::extract::{ApiJson, invalid_field};
 use super::problems::{self, ApiError};
-use crate::delivery::feed::format_secret;
+use crate::runtime::outgoing::format_secret;
 
 const TIMEOUT_MS_DEFAULT: u64 = 1000;
 

@@ -121,7 +121,7 @@ pub(super) async fn update_entries(
     Caller(caller): Caller,
     ApiJson(request): ApiJson<UpdateKeyBackupRequest>,
 ) -> Result<StatusCode, ApiError> {
-    let command = parse_update(request, (state.settings)().storage_quota_bytes)?;
+    let command = parse_update(request, state.cluster.settings().storage_quota_bytes)?;
     propose_to_key_backup(&state.router, &caller.user, command).await?;
     Ok(StatusCode::NO_CONTENT)
 }
@@ -220,7 +220,7 @@ impl Query for ReadKeyBackup {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        Ok(shard.reader().key_backup(&self.user)?.current)
+        Ok(shard.key_backup(&self.user)?.current)
     }
 }
 
@@ -243,12 +243,12 @@ impl Query for ReadBackupEntries {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        let (reader, user) = (shard.reader(), &self.user);
-        let state = reader.key_backup(user)?;
+        let user = &self.user;
+        let state = shard.key_backup(user)?;
         let backup = state.current.ok_or_else(|| Problem::from(Refusal::NoKeyBackup))?;
         let prefix = self.prefix.as_ref().map_or("", BackupEntryId::as_str);
         let after = self.after.as_ref();
-        let page = reader.key_backup_entries(user, state.generation, prefix, after, self.limit)?;
+        let page = shard.key_backup_entries(user, state.generation, prefix, after, self.limit)?;
         Ok((backup.key_id, page))
     }
 }

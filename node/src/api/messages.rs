@@ -221,14 +221,14 @@ impl Query for ReadMessage {
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
         let CanonicalId { conversation: id, seq } = self.id;
         let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
-        let readable = history::visible_history(&**shard, &self.user, id)?.ok_or_else(not_found)?;
+        let readable = history::visible_history(shard, &self.user, id)?.ok_or_else(not_found)?;
         readable.check_not_expired(seq)?;
         if !readable.contains(seq) {
             return Err(not_found().into());
         }
         let message = shard.messages(id, MessageRange::single(seq))?.pop().ok_or_else(not_found)?;
         let conversation = shard.view_of_all_members(id)?.ok_or_else(not_found)?;
-        let overlay = readable.overlays(&**shard, std::slice::from_ref(&message))?.remove(&seq);
+        let overlay = readable.overlays(shard, std::slice::from_ref(&message))?.remove(&seq);
         let numbers = overlay.iter().flat_map(Overlay::change_numbers);
         let mut trail = Vec::new();
         for number in numbers {

@@ -104,7 +104,7 @@ impl Query for ReadRoster {
         let Some(head) = shard.head(self.id)? else { return Ok(None) };
         let mut members = BTreeMap::new();
         for user in &self.users {
-            if !may_see_membership(&**shard, self.id, &self.by, user)? {
+            if !may_see_membership(shard, self.id, &self.by, user)? {
                 return Ok(None);
             }
             members.extend(shard.member(self.id, user)?.map(|member| (user.clone(), member)));

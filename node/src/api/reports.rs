@@ -247,7 +247,7 @@ impl Query for ReadReportedMessage {
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
         let CanonicalId { conversation, seq } = self.id;
         let not_found = || Problem::from(Refusal::NoSuchMessage).with_field("canonicalId");
-        let visible = history::visible_history(&**shard, &self.reporter, conversation)?;
+        let visible = history::visible_history(shard, &self.reporter, conversation)?;
         let visible = visible.ok_or_else(not_found)?;
         visible.check_not_expired(seq)?;
         if !visible.contains(seq) {
@@ -258,7 +258,7 @@ impl Query for ReadReportedMessage {
         if message.erased.is_some() {
             return Err(Problem::from_code(ProblemCode::MessageDeleted).into());
         }
-        let mut overlays = visible.overlays(&**shard, std::slice::from_ref(&message))?;
+        let mut overlays = visible.overlays(shard, std::slice::from_ref(&message))?;
         Ok((message, overlays.remove(&seq).and_then(|overlay| overlay.text)))
     }
 }

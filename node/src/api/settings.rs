@@ -77,6 +77,6 @@ pub(super) async fn storage(
         file_bytes: usage.bytes,
         message_bytes: usage.message_bytes,
         key_backup_bytes: usage.key_backup_bytes,
-        quota_bytes: (state.settings)().storage_quota_bytes,
+        quota_bytes: state.cluster.settings().storage_quota_bytes,
     }))
 }

@@ -10,10 +10,10 @@ use futures::FutureExt as _;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-use super::fake::{FakeCluster, InjectedFault, fake_node, user};
 use super::*;
+use crate::api::testing::{api_state, fake_node};
 use crate::auth::tokens::Identity;
-use crate::shard::history::Replica as _;
+use crate::shard::testing::{FakeCluster, InjectedFault, start_time, user};
 
 mod channels;
 mod cluster_settings;
@@ -22,6 +22,7 @@ mod large_responses;
 mod names;
 mod overload;
 mod policies;
+mod profiles;
 mod removed_member;
 mod unavailable_shard;
 mod user_search;
@@ -328,7 +329,7 @@ async fn eleventh_session_evicts_the_least_recently_seen() {
     }
     // The first two sessions have connected, the first one later.
     for (session, after_ms) in sessions.iter().zip([2500, 2000]) {
-        let at = chat::Timestamp(super::fake::start_time().0 + after_ms);
+        let at = chat::Timestamp(start_time().0 + after_ms);
         let mark_seen = chat::UserCommand::MarkSeen { at, device: Some(session.device) };
         fake.apply_user(&user("alice"), &mark_seen);
     }
@@ -701,7 +702,7 @@ async fn presence_requires_an_existing_contact() {
     assert_problem(&get("/v1/presence/nobody").await, 404, "no_such_user");
     assert_problem(&get("/v1/presence/bob").await, 403, "not_allowed");
     assert_eq!(
-        fake.lists_read.load(Ordering::Relaxed),
+        fake.tables.lists_read.load(Ordering::Relaxed),
         1,
         "the conversation list is read only once"
     );
@@ -751,7 +752,7 @@ async fn last_seen_is_renewed_periodically_while_connected() {
     let renew_task = tokio::spawn(state.presence.clone().run_refresh(stop.clone()));
     let last_seen = || {
         let account = fake.user(&alice.user).expect("memory").expect("alice exists");
-        account.last_seen.0 - super::fake::start_time().0
+        account.last_seen.0 - start_time().0
     };
     let connection = state.session_registry.register(&alice);
     state.presence.record_connected(&alice).await;
@@ -771,8 +772,7 @@ async fn last_seen_is_renewed_periodically_while_connected() {
 #[tokio::test]
 async fn sign_ins_over_the_rate_limit_get_retry_after() {
     let (fake, _) = fake_node();
-    let mut state =
-        Arc::into_inner(super::fake::api_state(&fake, Default::default())).expect("unshared");
+    let mut state = Arc::into_inner(api_state(&fake, Default::default())).expect("unshared");
     let sign_in = crate::runtime::config::RateLimit { per_second: 1, burst: 1 };
     state.limits = Arc::new(RateLimits::new(&crate::runtime::config::LimitsConfig {
         sign_in,
@@ -824,8 +824,7 @@ async fn unverified_passwords_do_not_count_as_attempts() {
 #[tokio::test]
 async fn rate_limit_rejects_before_queueing_on_background_runtime() {
     let (fake, _, alice, _) = alice_and_bob();
-    let mut state =
-        Arc::into_inner(super::fake::api_state(&fake, Default::default())).expect("unshared");
+    let mut state = Arc::into_inner(api_state(&fake, Default::default())).expect("unshared");
     let once = crate::runtime::config::RateLimit { per_second: 1, burst: 1 };
     let read =
         crate::runtime::config::RequestRateLimits { address: once, user: once, device: once };

@@ -66,7 +66,7 @@ pub(super) async fn find(
         let detail = format!("limit must be from 1 to {LIMIT_MAX}");
         return Err(Problem::new(ProblemCode::LimitOutOfRange, detail).with_field("limit").into());
     }
-    let search_enabled = (state.settings)().user_search;
+    let search_enabled = state.cluster.settings().user_search;
     let mut candidates = Candidates::default();
     if search_enabled {
         candidates = scan_all_shards(&state.shards, &NamePattern::new(text)).await?;
@@ -253,7 +253,8 @@ impl Query for ScanAccounts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fake::{Outage, fake_node, user};
+    use crate::api::testing::fake_node;
+    use crate::shard::testing::{Outage, user};
 
     #[test]
     fn query_matches_the_start_of_the_id_or_of_words_of_the_name() {

@@ -22,7 +22,8 @@ use super::messages::parse_consistency;
 use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::shard::history::batch::KeyRead;
-use crate::shard::history::{self, Consistency, Replica, contacts};
+use crate::shard::history::{self, Consistency, contacts};
+use crate::shard::state::ShardReader;
 
 impl ApiState {
     /// Looks up the account of user `name`, with the requested consistency.
@@ -57,7 +58,7 @@ impl KeyRead for ReadAccounts {
         user.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<Option<Account>, StoreError> {
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<Option<Account>, StoreError> {
         replica.user(user)
     }
 }

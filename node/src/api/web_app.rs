@@ -122,9 +122,9 @@ mod tests {
     use axum::http::Request;
     use tower::ServiceExt as _;
 
-    use super::super::fake::fake_node;
     use super::super::router;
     use super::*;
+    use crate::api::testing::fake_node;
 
     async fn send(method: &str, path: &str, if_none_match: &str) -> Response {
         let (_, state) = fake_node();

@@ -10,9 +10,10 @@ use store::StoreError;
 
 use super::AssetService;
 use crate::shard::history::batch::{KeyRead, read_each};
-use crate::shard::history::{Consistency, Replica, visible_from};
+use crate::shard::history::{Consistency, visible_from};
 use crate::shard::proposals::{propose, require_accepted};
 use crate::shard::query::Recency;
+use crate::shard::state::ShardReader;
 
 /// Asks of each conversation whether a message that `user` may read in it references `asset`.
 #[derive(Clone, Serialize, Deserialize)]
@@ -32,7 +33,7 @@ impl KeyRead for IsVisible {
         id.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<bool, StoreError> {
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<bool, StoreError> {
         let Some(member) = replica.member(*id, &self.user)? else { return Ok(false) };
         let Some(head) = replica.head(*id)? else { return Ok(false) };
         replica.references_asset(*id, self.asset, visible_from(&head, &member))

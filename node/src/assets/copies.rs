@@ -35,8 +35,9 @@ impl PeerRequest for ConfirmCopies {
 pub(super) type ConfirmedCopies = BTreeSet<(u64, AssetId)>;
 
 impl AssetService {
-    /// Answers other nodes' questions about this node's copies from now on.
+    /// Handles other nodes' upload steps and questions about this node's copies from now on.
     pub(crate) fn register_requests(&self, handlers: &RpcHandlers) {
+        self.serve_forwarded_steps(handlers);
         let assets = self.downgrade();
         handlers.register(move |_from, ConfirmCopies(ids): ConfirmCopies| {
             let assets = assets.upgrade();
@@ -51,7 +52,7 @@ impl AssetService {
 
     /// Returns whether this node should store the assets of `slot`.
     pub(super) fn is_replica(&self, slot: u16) -> bool {
-        (self.deps.placement)(slot).contains(&self.deps.node)
+        self.deps.cluster.placement(slot).contains(&self.deps.node)
     }
 
     async fn confirm_local_copies(&self, ids: Vec<AssetId>) -> Vec<AssetId> {
@@ -78,7 +79,7 @@ impl AssetService {
     pub(super) async fn confirmed_copies(&self, ids: &[AssetId]) -> ConfirmedCopies {
         let mut by_node: BTreeMap<u64, Vec<AssetId>> = BTreeMap::new();
         for id in ids {
-            for node in (self.deps.placement)(id.slot()) {
+            for node in self.deps.cluster.placement(id.slot()) {
                 by_node.entry(node).or_default().push(*id);
             }
         }
@@ -105,7 +106,7 @@ impl AssetService {
     pub(super) async fn remove_surplus_copies(&self, ids: &[AssetId]) {
         let confirmed = self.confirmed_copies(ids).await;
         for id in ids {
-            let replicas = (self.deps.placement)(id.slot());
+            let replicas = self.deps.cluster.placement(id.slot());
             if is_surplus(self.deps.node, *id, &replicas, &confirmed) {
                 self.remove_local_copy(*id).await;
             }
@@ -127,9 +128,10 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::api::fake::{assets_with_object_store, fake_node};
     use crate::assets::UploadRequest;
+    use crate::assets::testing::assets_with_object_store;
     use crate::assets::writer::UploadWriter;
+    use crate::shard::testing::FakeCluster;
 
     #[test]
     fn copy_is_surplus_only_once_all_replicas_have_confirmed_theirs() {
@@ -143,7 +145,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn former_replica_confirms_nothing_and_keeps_an_unconfirmed_copy() {
-        let fake = fake_node().0;
+        let fake = FakeCluster::new();
         let request = UploadRequest {
             owner: fake.create_user("anna", 1).user,
             name: String::new(),
@@ -164,7 +166,7 @@ mod tests {
         assert!(former.confirm_local_copies(vec![id]).await.is_empty(), "its disk is empty");
         let deps = Arc::get_mut(&mut former.deps).expect("the dependencies are not shared");
         deps.local = local.clone();
-        deps.placement = Arc::new(|_| vec![2]);
+        deps.cluster = crate::shard::cluster_view::ClusterView::for_test_placed_on(NodeId(2));
         assert!(former.confirm_local_copies(vec![id]).await.is_empty());
         former.remove_surplus_copies(&[id]).await;
         assert!(local.open(id).await.expect("readable").is_some());

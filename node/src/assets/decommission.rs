@@ -2,13 +2,13 @@
 //! other nodes have copied them, because nothing is fetched from a removed node.
 
 use chat::{AssetId, Holder, SLOTS};
+use raft::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
-use transport::peer::PeerError;
 
 use super::AssetService;
 use super::copies::ConfirmedCopies;
-use super::local::NOT_FOUND;
+use super::local::{ChunkError, READ_CHUNK_TIMEOUT, ReadChunk};
 use super::sweep::SLOTS_PER_STEP;
 use crate::shard::query::{HeldShard, Query, QueryError};
 
@@ -62,7 +62,7 @@ impl AssetService {
             let Ok((ids, end)) = self.deps.shards.query(query).await else { return true };
             let confirmed = self.confirmed_copies(&ids).await;
             for id in ids {
-                let replicas = (self.deps.placement)(id.slot());
+                let replicas = self.deps.cluster.placement(id.slot());
                 if is_under_replicated_without(node, id, &replicas, &confirmed)
                     && self.node_may_hold(node, id).await
                 {
@@ -78,8 +78,9 @@ impl AssetService {
     /// removal must not wait for it. This happens, for example, after restoring a backup that
     /// lacked the data.
     async fn node_may_hold(&self, node: u64, id: AssetId) -> bool {
-        let response = self.deps.peers.read_asset_chunk(node, id, 0, 0).await;
-        !matches!(response, Err(PeerError::Refused(code)) if code == NOT_FOUND)
+        let request = ReadChunk { id, offset: 0, length: 0 };
+        let response = self.deps.peers.request(NodeId(node), &request, READ_CHUNK_TIMEOUT).await;
+        !matches!(response, Ok(Err(ChunkError::NotFound)))
     }
 }
 

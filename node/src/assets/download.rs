@@ -6,8 +6,10 @@ use std::ops::Range;
 use bytes::Bytes;
 use chat::{Asset, AssetId, Holder};
 use futures::stream::{BoxStream, StreamExt as _};
+use raft::NodeId;
 use store::blobs::Blob;
 
+use super::local::{Chunk, READ_CHUNK_TIMEOUT, ReadChunk};
 use super::{AssetService, CHUNK_BYTES};
 
 /// No holder of the asset returned its data.
@@ -68,7 +70,7 @@ impl AssetService {
     /// come before the slot's other replicas.
     fn source_peers(&self, id: AssetId, asset: &Asset) -> Vec<u64> {
         let mut sources: Vec<u64> = asset.holders.iter().map(|holder| holder.0).collect();
-        for node in (self.deps.placement)(id.slot()) {
+        for node in self.deps.cluster.placement(id.slot()) {
             if !sources.contains(&node) {
                 sources.push(node);
             }
@@ -110,10 +112,10 @@ impl AssetReader {
         // Each peer is dropped after one failure, so the loop terminates.
         while let Some(node) = self.sources.first().copied() {
             let peers = &self.assets.deps.peers;
-            let response = peers.read_asset_chunk(node, self.id, self.range.start, length).await;
-            match response.ok().filter(|chunk| chunk.len() == length) {
-                Some(chunk) => return Some(self.advance(chunk)),
-                None => {
+            let request = ReadChunk { id: self.id, offset: self.range.start, length };
+            match peers.request(NodeId(node), &request, READ_CHUNK_TIMEOUT).await {
+                Ok(Ok(Chunk(chunk))) if chunk.len() == length => return Some(self.advance(chunk)),
+                _ => {
                     self.sources.remove(0);
                 }
             }
@@ -132,12 +134,13 @@ mod tests {
     use futures::stream;
 
     use super::*;
-    use crate::api::fake::{assets_with_object_store, fake_node};
     use crate::assets::UploadRequest;
+    use crate::assets::testing::assets_with_object_store;
+    use crate::shard::testing::FakeCluster;
 
     #[tokio::test(start_paused = true)]
     async fn empty_asset_yields_no_chunks() {
-        let fake = fake_node().0;
+        let fake = FakeCluster::new();
         let owner = fake.create_user("anna", 1).user;
         let assets = assets_with_object_store(&fake, None);
         let incoming = UploadRequest {

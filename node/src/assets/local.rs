@@ -1,12 +1,15 @@
 //! Async access to this node's blob store. Calls that touch the disk run on the blocking thread
 //! pool.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use chat::{AssetId, Digest};
 use futures::stream::{BoxStream, StreamExt as _};
 use proto::peer::AssetHeader;
 use proto::row::{self, UploadMetadata};
 use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
 use store::blobs::Blob;
 use store::{BlobStore, ExecutionMode, StoreError};
 
@@ -14,6 +17,7 @@ use super::writer::UploadWriter;
 use super::{CHUNK_BYTES, CHUNK_BYTES_MAX};
 use crate::runtime::blocking::blocking;
 use crate::runtime::stats;
+use crate::shard::rpc::{PeerRequest, RpcHandlers, raw_bytes};
 
 /// This node's asset data. Cheap to clone.
 #[derive(Clone)]
@@ -26,9 +30,35 @@ const CONTENT_MISMATCH: &str = "not_the_same";
 /// Peer error code: this node's disk is full or failed.
 const WRITE_FAILED: &str = "no_room";
 /// Peer error code: this node has no readable copy of the asset.
-pub(super) const NOT_FOUND: &str = "not_here";
-/// Peer error code: an I/O error makes it unknown whether this node has the asset.
-const UNREADABLE: &str = "unreadable";
+const NOT_FOUND: &str = "not_here";
+/// Timeout for reading an asset chunk from a peer: a disk read and a 1 MB transfer.
+pub(super) const READ_CHUNK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Reads a range of an asset's plaintext from a node, at most [`CHUNK_BYTES_MAX`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadChunk {
+    pub(super) id: AssetId,
+    pub(super) offset: u64,
+    pub(super) length: usize,
+}
+
+impl PeerRequest for ReadChunk {
+    const NAME: &'static str = "read_asset_chunk";
+    type Response = Result<Chunk, ChunkError>;
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Chunk(#[serde(with = "raw_bytes")] pub(super) Bytes);
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum ChunkError {
+    /// The node has no readable copy of the asset.
+    NotFound,
+    /// An I/O error makes it unknown whether the node has the asset.
+    Unreadable,
+    /// The range is too long, or ends after the asset.
+    InvalidRange,
+}
 
 impl LocalBlobs {
     pub(crate) fn new(blobs: BlobStore) -> Self {
@@ -169,28 +199,24 @@ impl LocalBlobs {
         chunks.boxed()
     }
 
-    /// Handles a peer's request for a chunk of an asset.
-    pub(crate) async fn serve_chunk(
-        &self,
-        asset: &[u8],
-        offset: u64,
-        length: u64,
-    ) -> Result<Bytes, String> {
-        let refused = |code: &str| code.to_owned();
-        let malformed = || refused(transport::peer::code::MALFORMED);
-        let id = AssetId::from_bytes(asset).map_err(|_| malformed())?;
-        let length = usize::try_from(length).ok().filter(|length| *length <= CHUNK_BYTES_MAX);
-        let length = length.ok_or_else(malformed)?;
+    /// Serves chunks of this node's assets to other nodes from now on.
+    pub(crate) fn register_requests(&self, handlers: &RpcHandlers) {
+        let local = self.clone();
+        handlers.register(move |_from, request: ReadChunk| local.clone().serve_chunk(request));
+    }
+
+    async fn serve_chunk(self, request: ReadChunk) -> Result<Chunk, ChunkError> {
+        let ReadChunk { id, offset, length } = request;
         let blob = match self.open(id).await {
             Ok(Some(blob)) => blob,
-            Err(StoreError::Io { .. }) => return Err(refused(UNREADABLE)),
-            _ => return Err(refused(NOT_FOUND)),
+            Err(StoreError::Io { .. }) => return Err(ChunkError::Unreadable),
+            _ => return Err(ChunkError::NotFound),
         };
         let in_bounds = offset.checked_add(length as u64).is_some_and(|end| end <= blob.bytes());
-        if !in_bounds {
-            return Err(malformed());
+        if !in_bounds || length > CHUNK_BYTES_MAX {
+            return Err(ChunkError::InvalidRange);
         }
-        self.read(&blob, offset, length).await.ok_or_else(|| refused(NOT_FOUND))
+        self.read(&blob, offset, length).await.map(Chunk).ok_or(ChunkError::NotFound)
     }
 
     /// Receives an asset from a peer. Returns once the data matches the header's size and digest

@@ -91,7 +91,7 @@ impl AssetService {
     /// Removes old objects that have no asset record.
     pub(super) async fn sweep_object_store(&self) {
         let Some(objects) = &self.deps.objects else { return };
-        if !(self.deps.is_leader)(SWEEPER_SLOT) {
+        if !self.deps.cluster.is_leader(SWEEPER_SLOT) {
             return;
         }
         let (mut listing, mut batch) = (objects.list(), Vec::new());

@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use super::AssetService;
-use crate::shard::history::Replica;
 use crate::shard::history::batch::{KeyRead, read_each};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::state::ShardReader;
 
 /// Maximum number of ids in one answer to [`ListUploads`]: 1 MiB.
 const UPLOADS_PER_PAGE: usize = 1 << 16;
@@ -57,7 +57,7 @@ impl KeyRead for Locate {
         id.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, id: &AssetId) -> Result<Location, StoreError> {
+    fn read(&self, replica: &ShardReader, id: &AssetId) -> Result<Location, StoreError> {
         Ok(match replica.asset(*id)? {
             None => Location::NoRecord,
             Some(asset) if asset.holders.contains(&Holder::STORE) => Location::ObjectStore,

@@ -54,7 +54,7 @@ impl AssetService {
         info: BlobInfo,
         blob: Blob,
     ) -> Result<(BTreeSet<Holder>, PendingCopies), Problem> {
-        let replicas = (self.deps.placement)(id.slot());
+        let replicas = self.deps.cluster.placement(id.slot());
         let quorum = replicas.len() / 2 + 1;
         let own_id = self.deps.node;
         let mut holders: BTreeSet<Holder> =

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use chat::{Asset, AssetId, StorageCommand, Timestamp, UserId};
 use proto::row::{self, UploadMetadata};
 use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::sync::Mutex;
 
@@ -25,6 +26,7 @@ use super::upload::{UploadRequest, disk_problem};
 use super::writer::UploadWriter;
 use crate::runtime::descriptors::DescriptorBudget;
 use crate::shard::proposals::require_accepted;
+use crate::shard::rpc::raw_bytes;
 
 /// Maximum number of open upload sessions per node. Idle sessions are evicted, and reloaded from
 /// disk on their next step.
@@ -39,7 +41,7 @@ pub(super) fn open_sessions_max(descriptors: DescriptorBudget) -> usize {
 }
 
 /// One operation on a resumable upload.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum UploadStep {
     /// Returns the current progress.
     Status,
@@ -48,6 +50,7 @@ pub(crate) enum UploadStep {
         /// Must equal the number of bytes received so far.
         offset: u64,
         /// At most [`CHUNK_BYTES_MAX`](super::CHUNK_BYTES_MAX).
+        #[serde(with = "raw_bytes")]
         bytes: Bytes,
     },
     /// Discards the upload.
@@ -55,7 +58,7 @@ pub(crate) enum UploadStep {
 }
 
 /// The progress of a resumable upload.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct UploadProgress {
     /// Number of bytes stored durably.
     pub(crate) offset: u64,

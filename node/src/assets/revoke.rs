@@ -21,10 +21,10 @@ use tokio::time::sleep;
 
 use super::AssetService;
 use super::sweep::SLOTS_PER_STEP;
-use crate::shard::history::Replica;
 use crate::shard::history::batch::{KeyRead, read_each};
 use crate::shard::proposals::{propose, require_accepted};
 use crate::shard::query::Recency;
+use crate::shard::state::ShardReader;
 
 /// Grants collected before they are checked. Each takes about 100 bytes of memory.
 const GRANTS_PER_BATCH: usize = 1 << 18;
@@ -59,7 +59,7 @@ impl KeyRead for IsReferenced {
         grant.conversation.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, grant: &Grant) -> Result<bool, StoreError> {
+    fn read(&self, replica: &ShardReader, grant: &Grant) -> Result<bool, StoreError> {
         replica.references_asset(grant.conversation, grant.asset, Seq(1))
     }
 }
@@ -104,7 +104,7 @@ impl AssetService {
     /// Adds the grants of one slot to `grants` and returns their number. Skips recent assets, whose
     /// message may still be in flight.
     fn collect_grants(&self, slot: u16, grants: &mut GrantsByConversation) -> usize {
-        if !(self.deps.is_leader)(slot) {
+        if !self.deps.cluster.is_leader(slot) {
             return 0;
         }
         let assets = self.read_held_slot(slot, |shard| shard.assets_in_slot(slot));

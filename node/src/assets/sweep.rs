@@ -115,7 +115,7 @@ impl AssetService {
     pub(super) fn sweep_step_interval(&self) -> Duration {
         let steps = u32::from(chat::SLOTS / SLOTS_PER_STEP);
         let round = Duration::from_secs(self.deps.settings.sweep_seconds);
-        match (self.deps.is_any_node_leaving)() {
+        match self.deps.cluster.is_any_node_leaving() {
             true => round.min(DECOMMISSION_ROUND_MAX) / steps,
             false => round / steps,
         }
@@ -149,13 +149,13 @@ impl AssetService {
 
     async fn sweep_slot(&self, slot: u16, state: &SweepState) {
         let assets = self.read_held_slot(slot, |shard| shard.assets_in_slot(slot));
-        let is_leader = (self.deps.is_leader)(slot);
+        let is_leader = self.deps.cluster.is_leader(slot);
         for (id, asset) in assets {
             if is_leader && asset.grants.is_empty() && self.is_expired(asset.created_at) {
                 self.delete_ungranted(id, &asset).await;
             } else if self.age_of(asset.created_at) >= REPAIR_MIN_AGE {
                 // Scrubbing is slow, so skip it while a leaving node is waiting.
-                let scrub = state.is_due_for_scrub(id) && !(self.deps.is_any_node_leaving)();
+                let scrub = state.is_due_for_scrub(id) && !self.deps.cluster.is_any_node_leaving();
                 self.verify_and_repair(id, &asset, scrub).await;
             }
         }
@@ -374,13 +374,14 @@ mod tests {
     use store::{BlobStore, Disk as _, MemoryDisk, SingleBlobDir};
 
     use super::*;
-    use crate::api::fake::{FakeCluster, assets_with_object_store, fake_node};
+    use crate::assets::testing::assets_with_object_store;
     use crate::assets::{LocalBlobs, UploadRequest};
     use crate::runtime::clock::SeededEntropy;
+    use crate::shard::testing::FakeCluster;
 
     /// Creates an asset on a single-node cluster and removes its data.
     async fn lost_asset() -> (Arc<FakeCluster>, AssetId, Asset) {
-        let fake = fake_node().0;
+        let fake = FakeCluster::new();
         let owner = fake.create_user("anna", 1).user;
         let assets = assets_with_object_store(&fake, None);
         let media_type = "application/octet-stream".to_owned();
@@ -440,7 +441,7 @@ mod tests {
         let blobs = || BlobStore::new(Arc::new(SingleBlobDir(disk.clone())), None);
         std::mem::forget(blobs().create("ab7777").expect("a draft"));
         assert_eq!(disk.list().expect("readable").len(), 1);
-        let mut assets = assets_with_object_store(&fake_node().0, None);
+        let mut assets = assets_with_object_store(&FakeCluster::new(), None);
         Arc::get_mut(&mut assets.deps).expect("the dependencies are not shared").local =
             LocalBlobs::new(blobs());
         let sweep = Box::pin(assets.run_sweep());
@@ -463,7 +464,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn orphans_are_removed_in_less_than_a_day() {
-        let assets = assets_with_object_store(&fake_node().0, None);
+        let assets = assets_with_object_store(&FakeCluster::new(), None);
         let local = &assets.deps.local;
         let id = AssetId::new([7; 16]);
         let mut writer = UploadWriter::create(local, id).await.expect("the disk has space");

@@ -107,13 +107,15 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::api::fake::fake_node;
+    use crate::auth::testing::create_api_key;
+    use crate::shard::testing::FakeCluster;
 
     #[tokio::test(start_paused = true)]
     async fn partitioned_node_stops_accepting_a_key_within_five_seconds() {
-        let (fake, state) = fake_node();
-        let token = fake.create_api_key("backend", &[cluster_config::ApiScope::Users]);
-        let verify = || state.api_keys.verify(&token);
+        let fake = FakeCluster::new();
+        let token = create_api_key(&fake, "backend", &[cluster_config::ApiScope::Users]);
+        let api_keys = ApiKeys::new(fake.clone());
+        let verify = || api_keys.verify(&token);
         verify().await.expect("the key is valid");
         fake.partitioned.store(true, Ordering::Relaxed);
         verify().await.expect("the local config is recent");

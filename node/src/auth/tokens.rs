@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use chat::{DeviceId, Digest, Timestamp, UserId};
+use chat::{Digest, Timestamp, UserId};
 use cluster_config::TOKEN_KEYS_MAX;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use lru::LruCache;
@@ -31,6 +31,8 @@ pub(crate) use self::asset_link::LinkClaims;
 pub(crate) use self::invitation::{INVITATION_TTL_SECONDS_MAX, Invitation};
 pub(crate) use self::rotation::{key_expiries, retire_expired_keys};
 use crate::runtime::clock::Entropy;
+
+pub(crate) use crate::shard::profiles::Identity;
 
 /// Clock skew between nodes that is tolerated when checking a token's validity period.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
@@ -50,25 +52,6 @@ const RESUME_DOMAIN: &[u8] = b"synod/resume/1";
 const PKCS8_ED25519: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
-
-/// The signed-in user and the device that the session belongs to.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Identity {
-    pub(crate) user: UserId,
-    pub(crate) device: DeviceId,
-}
-
-impl Identity {
-    /// Returns the identity under which the application's backend acts as `user`.
-    pub(crate) fn backend(user: UserId) -> Self {
-        Self { device: DeviceId::backend(&user), user }
-    }
-
-    /// Returns whether this is the application's backend, acting as the user with an API key.
-    pub(crate) fn is_backend(&self) -> bool {
-        self.device == DeviceId::backend(&self.user)
-    }
-}
 
 /// One of the cluster's signing keys, as stored in the cluster config.
 #[derive(Clone)]

@@ -25,6 +25,7 @@ use super::check::{CheckReport, check_slot};
 use crate::runtime::blocking::blocking;
 use crate::runtime::clock::Clock;
 use crate::runtime::corruption::CorruptionReports;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::state::is_installing;
 
 pub(crate) use journal::scrub_journal;
@@ -48,13 +49,10 @@ const _: () = assert!(
         && ROUND_DURATION.as_secs() < DAY.as_secs()
 );
 
-/// Returns whether this node holds a slot now.
-pub(crate) type HeldSlots = Arc<dyn Fn(u16) -> bool + Send + Sync>;
-
 /// Scrubs forever, resuming from the saved progress.
 pub(crate) async fn scrub_rows(
     tables: Arc<dyn Tables>,
-    held: HeldSlots,
+    cluster: ClusterView,
     clock: Arc<dyn Clock>,
     damages: CorruptionReports,
 ) {
@@ -64,7 +62,7 @@ pub(crate) async fn scrub_rows(
         let slots = chat::SLOTS - progress.slot;
         metrics::gauge!("synod_scrub_remaining_slots").set(f64::from(slots));
         let next_slot_at = Instant::now() + slot_interval(remaining, slots);
-        scrub_slot(&tables, &held, progress.slot, RECHECK_DELAY, &damages).await;
+        scrub_slot(&tables, &cluster, progress.slot, RECHECK_DELAY, &damages).await;
         progress = advance(progress, clock.now());
         if progress.slot.is_multiple_of(CHECKPOINT_SLOTS) {
             save_progress(&tables, progress).await;
@@ -130,15 +128,15 @@ fn slot_interval(remaining: Duration, slots: u16) -> Duration {
 /// for any snapshot installation to finish.
 pub(super) async fn scrub_slot(
     tables: &Arc<dyn Tables>,
-    held: &HeldSlots,
+    cluster: &ClusterView,
     slot: u16,
     recheck_delay: Duration,
     damages: &CorruptionReports,
 ) {
     let location = format!("slot {slot}");
     let check = || {
-        let (tables, held) = (Arc::clone(tables), Arc::clone(held));
-        blocking(move || check_slot(&*tables, slot, &*held))
+        let (tables, cluster) = (Arc::clone(tables), cluster.clone());
+        blocking(move || check_slot(&*tables, slot, &|slot| cluster.is_held(slot)))
     };
     let mut result = check().await;
     if has_problems(&result) {

@@ -16,6 +16,7 @@ use store::tables::{Batch, Tables};
 
 use super::check::{CheckReport, check_and_reconcile};
 use crate::runtime::corruption::CorruptionReports;
+use crate::shard::cluster_view::ClusterView;
 
 fn user(name: &str) -> UserId {
     UserId::parse(name).expect("valid")
@@ -230,15 +231,11 @@ fn slots_that_are_not_held_are_neither_checked_nor_expected() {
     assert_eq!(problems(&|other| other != slot), 0, "the replica is being deleted");
 }
 
-fn all_held() -> super::HeldSlots {
-    Arc::new(|_| true)
-}
-
 #[tokio::test(start_paused = true)]
 async fn scrub_rechecks_before_reporting() {
     let tables: Arc<dyn Tables> = valid_tables();
     let (slot, recheck_delay) = (direct().slot(), std::time::Duration::from_secs(60));
-    let (held, damages) = (all_held(), CorruptionReports::default());
+    let (held, damages) = (ClusterView::for_test(), CorruptionReports::default());
     super::scrub::scrub_slot(&tables, &held, slot, recheck_delay, &damages).await;
     assert!(damages.descriptions().is_empty());
     remove(&*tables, keys::message(direct(), Seq(5)));
@@ -262,7 +259,7 @@ async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
     let row = tables.get(&head).expect("readable").expect("the head row exists");
     remove(&*tables, head.clone());
     put(&*tables, marker.clone(), Bytes::new());
-    let (held, recheck_delay) = (all_held(), std::time::Duration::from_secs(60));
+    let (held, recheck_delay) = (ClusterView::for_test(), std::time::Duration::from_secs(60));
     let installed = async {
         tokio::time::sleep(10 * recheck_delay).await;
         put(&*tables, head, row);

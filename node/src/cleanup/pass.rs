@@ -150,16 +150,16 @@ impl CleanupWorker {
 
     /// Deletes the entries of the former key backups of `user`, one page per command.
     async fn purge_key_backups(&self, user: &UserId, state: AccountState) -> Result<(), Problem> {
-        let backup = self.read_user_rows(user, |shard| shard.reader().key_backup(user))?;
+        let backup = self.read_user_rows(user, |shard| shard.key_backup(user))?;
         let mut former = 0..backup.kept_from(state);
-        while let Some(generation) = self.read_user_rows(user, |shard| {
-            shard.reader().first_key_backup_generation(user, former.clone())
-        })? {
+        while let Some(generation) = self
+            .read_user_rows(user, |shard| shard.first_key_backup_generation(user, former.clone()))?
+        {
             let mut after = None;
             loop {
                 let page = self.read_user_rows(user, |shard| {
                     let limit = BACKUP_BATCH_ENTRIES_MAX;
-                    shard.reader().key_backup_entries(user, generation, "", after.as_ref(), limit)
+                    shard.key_backup_entries(user, generation, "", after.as_ref(), limit)
                 })?;
                 let ids = page.entries.into_iter().map(|(id, _)| id).collect();
                 let purge = KeyBackupCommand::Purge { generation, ids };

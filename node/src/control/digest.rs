@@ -132,6 +132,3 @@ pub(crate) async fn run(
     let comparisons = ComparisonTask { digests, raft, peers, node, clock, comparison_id: 0 }.run();
     futures::future::join4(serve, comparisons, repair, notify).await;
 }
-
-#[cfg(test)]
-mod tests;

@@ -15,8 +15,6 @@ pub(crate) mod explain;
 mod feature_level;
 mod reconciler;
 mod split;
-#[cfg(test)]
-pub(crate) mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -161,28 +159,15 @@ impl MembershipController {
         stop: &CancellationToken,
     ) {
         if let Some(group) = self.raft.group(GroupId::META) {
-            let (this, stop) = (self.clone(), stop.clone());
-            tasks.spawn_critical("metadata group membership", async move {
-                stop.run_until_cancelled(this.reconcile_group(group)).await;
-            });
+            let this = self.clone();
+            tasks.spawn_until_stopped("metadata group membership", this.reconcile_group(group));
         }
-        let (this, cancel) = (self.clone(), stop.clone());
-        tasks.spawn_critical("planner", async move {
-            cancel.run_until_cancelled(this.run_controller()).await;
-        });
-        let (this, cancel) = (self.clone(), stop.clone());
+        tasks.spawn_until_stopped("planner", self.clone().run_controller());
         let grace =
             if bootstrapped { Duration::ZERO } else { feature_level::ROLLBACK_GRACE_PERIOD };
-        tasks.spawn_critical("feature level", async move {
-            cancel.run_until_cancelled(this.run_level_upgrades(grace)).await;
-        });
-        let (simulation, cancel) = (
-            upgrade::propose_simulated_commands(self.raft.clone(), self.meta.clone()),
-            stop.clone(),
-        );
-        tasks.spawn_finite("simulated-release", async move {
-            cancel.run_until_cancelled(simulation).await;
-        });
+        tasks.spawn_until_stopped("feature level", self.clone().run_level_upgrades(grace));
+        let simulation = upgrade::propose_simulated_commands(self.raft.clone(), self.meta.clone());
+        tasks.spawn_finite("simulated-release", tasks.until_stopped(simulation));
         let stop = stop.clone();
         tasks.spawn_finite("removal", async move {
             let removed = stop.run_until_cancelled(self.wait_until_removed()).await;

@@ -161,7 +161,7 @@ impl LedShard {
     fn start_scan_if_due(&mut self, threshold: Option<u64>) {
         let start = progress(&self.replica);
         if self.scan.is_none() && self.tracker.is_scan_due(start, threshold, Instant::now()) {
-            let scan = SizeScan::new(self.replica.reader().clone(), self.replica.slots());
+            let scan = SizeScan::new((*self.replica).clone(), self.replica.slots());
             self.scan = Some((scan, start));
         }
     }

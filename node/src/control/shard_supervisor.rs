@@ -196,9 +196,7 @@ impl ShardSupervisor {
             let group = raft.start(id, Box::new(state_machine), mode, leader).await?;
             let mut tasks = TaskSet::new(&raft, &stop);
             tasks.spawn_critical("outbox", outbox.run(group.clone(), stop.clone()));
-            tasks.spawn_critical("voters", async move {
-                stop.run_until_cancelled(membership.reconcile_group(group)).await;
-            });
+            tasks.spawn_until_stopped("voters", membership.reconcile_group(group));
             owners.notify();
             Ok::<_, raft::Error>(tasks)
         }))

@@ -21,6 +21,7 @@ use std::sync::LazyLock;
 use chat::{Change, ConversationId, DeviceId, MessageId, Seq, UserEvent, UserId};
 use metrics::{Counter, counter};
 use proto::ProblemCode;
+use serde::{Deserialize, Serialize};
 
 pub(crate) use cursor_update::CursorUpdate;
 pub(crate) use delivery::SharedMessage;
@@ -80,7 +81,7 @@ pub(crate) struct ReadMarker {
 }
 
 /// A user started or stopped typing in a conversation.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct TypingEvent {
     pub(crate) conversation: ConversationId,
     pub(crate) user: UserId,
@@ -88,7 +89,7 @@ pub(crate) struct TypingEvent {
 }
 
 /// The whole text so far of a message that a user is still writing.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PartialMessage {
     pub(crate) conversation: ConversationId,
     pub(crate) user: UserId,

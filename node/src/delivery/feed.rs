@@ -37,7 +37,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 pub(crate) use cursor::FeedCursor;
 pub(crate) use trimmer::FeedTrimmer;
-pub(crate) use webhooks::{WebhookSender, format_secret, signed_request};
+pub(crate) use webhooks::WebhookSender;
 
 use crate::shard::meta::MetaGroup;
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
@@ -231,7 +231,7 @@ impl Query for ReadFeedBounds {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<ShardFeed, QueryError> {
-        Ok(shard.reader().feed(shard.group(), self.slot)?)
+        Ok(shard.feed(shard.group(), self.slot)?)
     }
 }
 
@@ -247,7 +247,7 @@ impl Query for ReadWebhooks {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Webhooks, QueryError> {
-        Ok(shard.reader().webhooks()?)
+        Ok(shard.webhooks()?)
     }
 }
 
@@ -276,3 +276,6 @@ impl ShardListener for FeedListener {
         self.0.send_replace(());
     }
 }
+
+#[cfg(test)]
+mod tests;

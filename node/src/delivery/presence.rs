@@ -8,6 +8,7 @@
 //! this node opens, when its last one closes, and every few minutes in between. A node that crashes
 //! writes no final update, so the last periodic one is the best estimate.
 
+mod remote;
 mod watch;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,6 +28,7 @@ use crate::delivery::fanout::{PartialMessage, SessionRegistry, TypingEvent};
 use crate::runtime::clock::Clock;
 use crate::shard::query::Shards;
 
+pub(crate) use remote::{PeerPresence, register_requests};
 pub(crate) use watch::{
     PresencePoller, PresenceUpdate, WATCHED_MAX, WatchHandle, WatchRegistry, register_queries,
 };

@@ -27,7 +27,6 @@ mod channels;
 mod dead_letters;
 mod hints;
 mod host_limit;
-mod http_client;
 mod job;
 mod pending;
 mod pusher;
@@ -39,11 +38,8 @@ mod vapid;
 mod web_push;
 mod webhook;
 
-use std::sync::Arc;
-
 pub(crate) use dead_letters::{DeadLetterId, LISTED_MAX, find_recipient, list_dead_letters};
 pub(crate) use hints::PushHints;
-pub use http_client::{NoPushHttpClient, PushHttpClient};
 pub(crate) use pusher::{Pusher, PusherDeps};
 pub(crate) use services::{ApnsClient, FcmClient, PushServices};
 pub(crate) use vapid::{VapidKeySource, ensure_vapid_key};
@@ -51,10 +47,6 @@ pub(crate) use web_push::is_valid_public_key;
 pub(crate) use webhook::format_webhook_secret;
 
 use crate::shard::query::QueryServer;
-
-/// Returns whether this node currently leads the shard of a slot. A stale result only causes
-/// repeated work.
-pub(crate) type IsSlotLeader = Arc<dyn Fn(u16) -> bool + Send + Sync>;
 
 /// Answers the queries of other nodes' pushers, and those for dead letters.
 pub(crate) fn register_queries(server: &QueryServer) {

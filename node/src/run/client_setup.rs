@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, NodeState, Settings};
+use cluster_config::ClusterConfig;
+use futures::FutureExt as _;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -21,7 +22,7 @@ use crate::admin::{readiness, telemetry};
 use crate::api::web_transport::WebTransportInfo;
 use crate::api::{self, ApiState};
 use crate::assets::objects::ObjectStoreClient;
-use crate::assets::{self, AssetService, IsAnyNodeLeaving, IsLeader, Placement};
+use crate::assets::{self, AssetService};
 use crate::auth::api_keys::ApiKeys;
 use crate::auth::authenticator::Authenticator;
 use crate::auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
@@ -33,19 +34,18 @@ use crate::control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, T
 use crate::control::membership::{self, DRAIN_PERIOD};
 use crate::delivery::feed::{EventFeed, FeedTrimmer, WebhookSender};
 use crate::delivery::partial::PartialBroadcaster;
-use crate::delivery::presence::{Presence, PresencePoller, RemotePresence};
+use crate::delivery::presence::{PeerPresence, Presence, PresencePoller, RemotePresence};
 use crate::delivery::push::{self, Pusher, VapidKeySource};
 use crate::delivery::retention;
 use crate::delivery::typing::TypingNotifier;
 use crate::node_handle::NodeHandle;
-use crate::search::{OtherReplicas, SearchCoordinator};
+use crate::search::SearchCoordinator;
 use crate::send::{HookClient, Policies, SendPipeline};
 use crate::session::{NodeAddresses, SessionContext, Sessions};
-use crate::shard::config_watch::{ClusterConfigWatch, SettingsSource};
+use crate::shard::cluster_view::ClusterView;
+use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::history::HistoryReader;
 use crate::shard::meta::MetaClient;
-use crate::shard::query::Shards;
-use crate::shard::work_queue::{LeaderSlots, LeaderSlotsSource};
 use crate::systemd::SystemdNotifier;
 
 /// How often to re-evaluate whether connections should move away. Disk space and peer liveness
@@ -156,10 +156,7 @@ impl RunningNode {
     /// Starts the task that retires signing keys once all of their tokens have expired.
     fn start_token_key_retirement(&mut self, meta: MetaClient) {
         let retire = tokens::retire_expired_keys(meta, Arc::clone(&self.clock));
-        let stop = self.stop.clone();
-        self.tasks.spawn_critical("token keys", async move {
-            stop.run_until_cancelled(retire).await;
-        });
+        self.tasks.spawn_until_stopped("token keys", retire);
     }
 
     /// Starts exporting traces, if a collector is configured.
@@ -224,11 +221,10 @@ impl RunningNode {
         let browsers =
             BrowserIdentity::generate(self.clock.now().0).map_err(IdentityError::from)?;
         let keys = self.watch_token_keys(config_rx.clone());
-        let assets = self.start_assets(&config_rx, &access.shards, objects);
+        let assets = self.start_assets(access, objects);
         let tokens = TokenService::new(Arc::new(ClusterTokenKeys(keys)));
-        let shards = access.shards.clone();
-        let context = Arc::new(self.session_context(shards, assets, (tokens, issuers), &config_rx));
-        let api_state = Arc::new(self.api_state(&context, browsers, meta));
+        let context = Arc::new(self.session_context(access, assets, (tokens, issuers), &config_rx));
+        let api_state = Arc::new(self.api_state(&context, &access.cluster, browsers, meta));
         api_state.feed.register_waits(&access.queries);
         if let Some(reloader) = &self.node.reloader {
             let limits = Arc::downgrade(&context.limits);
@@ -247,12 +243,10 @@ impl RunningNode {
             let indexer = search.run(access.shards.clone(), self.stop.clone());
             self.spawn_background("search", indexer);
         }
-        let is_leader = self.slot_leader_check(config_rx.clone());
-        let get_leader_slots = self.leader_slots_source(config_rx.clone());
-        self.start_pusher(&api_state, Arc::clone(&is_leader), Arc::clone(&get_leader_slots));
-        self.start_cleanup(&api_state, Arc::clone(&get_leader_slots));
-        self.start_feed_tasks(&api_state.feed, &is_leader);
-        self.start_retention(&api_state, get_leader_slots);
+        self.start_pusher(&api_state);
+        self.start_cleanup(&api_state);
+        self.start_feed_tasks(&api_state);
+        self.start_retention(&api_state);
         self.start_presence(&context);
         let (drain_period, stop) = (Arc::clone(&self.drain_period), self.stop.clone());
         self.tasks.spawn_finite(
@@ -269,15 +263,19 @@ impl RunningNode {
     /// Creates the services that sessions use.
     fn session_context(
         &self,
-        shards: Shards,
+        access: &ShardAccess,
         assets: AssetService,
         (tokens, issuers): (TokenService, Issuers),
         config_rx: &ClusterConfigWatch,
     ) -> SessionContext {
+        let shards = access.shards.clone();
         let router = shards.router().clone();
         let (session_registry, clock) =
             (self.node.session_registry.clone(), Arc::clone(&self.clock));
-        let other_nodes: Arc<dyn RemotePresence> = Arc::new(self.node.clone());
+        let other_nodes: Arc<dyn RemotePresence> = Arc::new(PeerPresence {
+            peers: self.node.peers.clone(),
+            cluster: access.cluster.clone(),
+        });
         let profile_cache = session_registry.profile_cache().clone();
         let authenticator =
             Authenticator::new(tokens, issuers, shards.clone(), profile_cache, clock.clone());
@@ -289,18 +287,14 @@ impl RunningNode {
         );
         let profiles = authenticator.profiles.clone();
         let pipeline = SendPipeline {
-            policies: Policies::new(
-                settings_source(config_rx.clone()),
-                shards.clone(),
-                profiles.clone(),
-            ),
+            policies: Policies::new(access.cluster.clone(), shards.clone(), profiles.clone()),
             shards: shards.clone(),
             profiles,
             lists: Arc::clone(&authenticator.lists),
             assets: assets.clone(),
             hook: HookClient::new(
                 config_rx.clone(),
-                Arc::clone(&self.push_http),
+                Arc::clone(&self.outgoing_http),
                 Arc::clone(&clock),
             ),
             entropy: Arc::clone(&self.entropy),
@@ -335,6 +329,7 @@ impl RunningNode {
     fn api_state(
         &self,
         context: &SessionContext,
+        cluster: &ClusterView,
         browsers: BrowserIdentity,
         meta: &MetaClient,
     ) -> ApiState {
@@ -375,44 +370,29 @@ impl RunningNode {
             drain_period: self.drain_period.subscribe(),
             push_kinds: self.config.push.supported_targets(),
             push_key: VapidKeySource::new(config_rx.clone()),
-            search: self.search_coordinator(&context.shards, &config_rx),
-            settings: settings_source(config_rx.clone()),
+            search: self.search.clone().map(|local| SearchCoordinator {
+                local,
+                shards: context.shards.clone(),
+                peers: self.node.peers.clone(),
+                cluster: cluster.clone(),
+            }),
+            cluster: cluster.clone(),
             web_transport: WebTransportInfo::new(browsers, self.config.node, config_rx.clone()),
         }
-    }
-
-    /// Returns what runs this node's searches, unless search is disabled.
-    fn search_coordinator(
-        &self,
-        shards: &Shards,
-        config_rx: &ClusterConfigWatch,
-    ) -> Option<SearchCoordinator> {
-        let (node, config_rx) = (self.node.id, config_rx.clone());
-        let other_replicas: OtherReplicas = Arc::new(move |slot| {
-            let Some(config) = config_rx.borrow().clone() else { return Vec::new() };
-            let mut replicas = config.serving_replicas(config.shard_of(cluster_config::Slot(slot)));
-            replicas.retain(|replica| *replica != node);
-            replicas
-        });
-        let (shards, peers) = (shards.clone(), self.node.peers.clone());
-        Some(SearchCoordinator { local: self.search.clone()?, shards, peers, other_replicas })
     }
 
     /// Creates the asset service and starts its sweep and grant revocation tasks.
     fn start_assets(
         &mut self,
-        config_rx: &ClusterConfigWatch,
-        shards: &Shards,
+        access: &ShardAccess,
         objects: Option<ObjectStoreClient>,
     ) -> AssetService {
         let assets = AssetService::new(assets::AssetDeps {
             node: self.config.node,
             local: self.assets.clone(),
             peers: self.node.peers.clone(),
-            placement: asset_placement(config_rx.clone()),
-            is_leader: self.slot_leader_check(config_rx.clone()),
-            is_any_node_leaving: decommission_check(config_rx.clone()),
-            shards: shards.clone(),
+            cluster: access.cluster.clone(),
+            shards: access.shards.clone(),
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),
             objects,
@@ -422,80 +402,43 @@ impl RunningNode {
         });
         assets.register_requests(&self.node.handlers);
         assert!(self.uploads.set(assets.downgrade()).is_ok(), "a node starts serving only once");
-        let (sweep, stop) = (assets.clone().run_sweep(), self.stop.clone());
-        self.spawn_background("asset sweep", async move {
-            stop.run_until_cancelled(sweep).await;
-        });
-        let (revoke, stop) = (assets.clone().run_revocation(), self.stop.clone());
-        self.spawn_background("asset grant revocation", async move {
-            stop.run_until_cancelled(revoke).await;
-        });
+        self.spawn_background("asset sweep", self.tasks.until_stopped(assets.clone().run_sweep()));
+        let revocation = self.tasks.until_stopped(assets.clone().run_revocation());
+        self.spawn_background("asset grant revocation", revocation);
         assets
     }
 
-    /// Returns a function that tells whether this node leads the shard of a slot.
-    fn slot_leader_check(&self, config_rx: ClusterConfigWatch) -> IsLeader {
-        let raft = self.node.raft.clone();
-        Arc::new(move |slot| {
-            let config = config_rx.borrow().clone();
-            let group = config.map(|config| config.shard_of(cluster_config::Slot(slot)));
-            let group = group.and_then(|group| raft.group(group));
-            group.is_some_and(|group| group.status().is_leader)
-        })
-    }
-
-    /// Returns a function that lists the slots of the shards that this node leads.
-    fn leader_slots_source(&self, config_rx: ClusterConfigWatch) -> LeaderSlotsSource {
-        let raft = self.node.raft.clone();
-        Arc::new(move || {
-            let config = config_rx.borrow().clone();
-            let shards = config.iter().flat_map(|config| &config.shards);
-            let as_leader = shards
-                .filter(|(id, _)| raft.group(**id).is_some_and(|group| group.status().is_leader));
-            LeaderSlots(as_leader.map(|(_, shard)| shard.slots.clone()).collect())
-        })
-    }
-
     /// Starts sending push notifications for the shards that this node leads.
-    fn start_pusher(
-        &mut self,
-        api_state: &ApiState,
-        is_leader: push::IsSlotLeader,
-        get_leader_slots: LeaderSlotsSource,
-    ) {
-        let cluster_settings = Arc::clone(&api_state.settings);
+    fn start_pusher(&mut self, api_state: &ApiState) {
         let pusher = Pusher::new(push::PusherDeps {
             hints: self.node.push_hints.clone(),
-            is_leader,
-            get_leader_slots,
+            cluster: api_state.cluster.clone(),
             shards: api_state.shards.clone(),
             presence: api_state.presence.clone(),
-            http: Arc::clone(&self.push_http),
+            http: Arc::clone(&self.outgoing_http),
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),
             key: api_state.push_key.clone(),
             services: Arc::clone(&self.push_services),
             settings: self.config.push.clone(),
-            session_idle_timeout: Arc::new(move || cluster_settings().session_idle_timeout()),
         });
         self.spawn_background("pushes", pusher.run(self.stop.clone()));
     }
 
     /// Starts trimming the event feed and delivering it to webhooks, where this node leads.
-    fn start_feed_tasks(&mut self, feed: &EventFeed, is_leader: &push::IsSlotLeader) {
-        let (feed, is_leader, clock) =
-            (feed.clone(), Arc::clone(is_leader), Arc::clone(&self.clock));
+    fn start_feed_tasks(&mut self, api_state: &ApiState) {
+        let (feed, cluster, clock) =
+            (api_state.feed.clone(), api_state.cluster.clone(), Arc::clone(&self.clock));
         let sender = WebhookSender {
             feed: feed.clone(),
-            is_leader: Arc::clone(&is_leader),
-            http: Arc::clone(&self.push_http),
+            cluster: cluster.clone(),
+            http: Arc::clone(&self.outgoing_http),
             clock: Arc::clone(&clock),
             entropy: Arc::clone(&self.entropy),
         };
-        let (trimmer, stop) = (FeedTrimmer { feed, is_leader, clock }, self.stop.clone());
-        self.spawn_background("event feed", async move {
-            stop.run_until_cancelled(futures::future::join(trimmer.run(), sender.run())).await;
-        });
+        let trimmer = FeedTrimmer { feed, cluster, clock };
+        let both = futures::future::join(trimmer.run(), sender.run()).map(drop);
+        self.spawn_background("event feed", self.tasks.until_stopped(both));
     }
 
     /// Starts the tasks that refresh last-seen times and poll presence for watch lists.
@@ -509,28 +452,27 @@ impl RunningNode {
             shards: context.shards.clone(),
             clock: Arc::clone(&self.clock),
         };
-        self.spawn_background("watches", poller.run(self.stop.clone()));
+        self.spawn_background("watches", self.tasks.until_stopped(poller.run()));
     }
 
     /// Starts cleaning up after deleted users and ended devices in the shards that this node leads.
-    fn start_cleanup(&mut self, api_state: &ApiState, get_leader_slots: LeaderSlotsSource) {
+    fn start_cleanup(&mut self, api_state: &ApiState) {
         let worker = CleanupWorker {
             hints: self.node.cleanup_hints.clone(),
-            get_leader_slots,
+            cluster: api_state.cluster.clone(),
             shards: api_state.shards.clone(),
             assets: api_state.assets.clone(),
             clock: Arc::clone(&self.clock),
         };
-        self.spawn_background("cleanup", worker.run(self.stop.clone()));
+        self.spawn_background("cleanup", self.tasks.until_stopped(worker.run()));
     }
 
     /// Starts erasing expired messages in the shards that this node leads.
-    fn start_retention(&mut self, context: &ApiState, get_leader_slots: LeaderSlotsSource) {
+    fn start_retention(&mut self, context: &ApiState) {
         let worker = retention::RetentionWorker {
             hints: self.node.retention_hints.clone(),
             checker: retention::RetentionChecker::new(context.shards.clone()),
-            settings: Arc::clone(&context.settings),
-            get_leader_slots,
+            cluster: context.cluster.clone(),
             clock: Arc::clone(&self.clock),
         };
         self.spawn_background("retention", worker.run(self.stop.clone()));
@@ -599,36 +541,6 @@ impl TokenKeySource for ClusterTokenKeys {
     fn current(&self) -> Arc<KeySet> {
         self.0.borrow().clone()
     }
-}
-
-/// Returns a function that reads the current cluster settings.
-fn settings_source(config_rx: ClusterConfigWatch) -> SettingsSource {
-    Arc::new(move || {
-        let config = config_rx.borrow().clone();
-        config.map_or_else(Settings::default, |config| config.settings.clone())
-    })
-}
-
-/// Returns a function that lists the nodes that store a slot's assets: the voters of its shard.
-fn asset_placement(config_rx: ClusterConfigWatch) -> Placement {
-    Arc::new(move |slot| {
-        let config = config_rx.borrow().clone();
-        let Some(config) = config else { return Vec::new() };
-        let group = config.shard_of(cluster_config::Slot(slot));
-        // Include the target voters, so that they already receive new assets.
-        let current = config.replicas(group);
-        let incoming = config.target_voters(group).iter().filter(|node| !current.contains(node));
-        current.iter().chain(incoming).map(|node| node.0).collect()
-    })
-}
-
-/// Returns a function that tells whether any node is being decommissioned.
-fn decommission_check(config_rx: ClusterConfigWatch) -> IsAnyNodeLeaving {
-    Arc::new(move || {
-        let config = config_rx.borrow().clone();
-        let mut nodes = config.iter().flat_map(|config| config.nodes.values());
-        nodes.any(|node| node.state == NodeState::Leaving)
-    })
 }
 
 /// Sets `drain_period` while client connections should move to other nodes: when this node is

@@ -39,10 +39,8 @@ impl RunningNode {
             vec![Box::new(self.node.watches.clone()), Box::new(Fanout::new(sessions.clone()))];
         let sink: Arc<dyn ShardListener> = Arc::new(listeners);
         let (remote, local) = (access.remote.clone(), access.remote.local().clone());
-        let (statuses, stop) = (poll_remote_shards(self.node.clone()), self.stop.clone());
-        self.tasks.spawn_critical("remote shard status", async move {
-            stop.run_until_cancelled(statuses).await;
-        });
+        self.tasks
+            .spawn_until_stopped("remote shard status", poll_remote_shards(self.node.clone()));
         let reports = self.node.remote_reports.clone();
         let topology: Arc<dyn Topology> =
             Arc::new(ClusterTopology { node, raft, peers, remote, config, reports });
@@ -56,10 +54,7 @@ impl RunningNode {
             sessions,
             entropy: Arc::clone(&self.entropy),
         };
-        let (poller, stop) = (poller.run(local.subscribe()), self.stop.clone());
-        self.tasks.spawn_critical("changefeed", async move {
-            stop.run_until_cancelled(poller).await;
-        });
+        self.tasks.spawn_until_stopped("changefeed", poller.run(local.subscribe()));
         let served = Box::new(move || local.served_slots());
         let listeners: Vec<Box<dyn ShardListener>> =
             vec![Box::new(ServedEvents { feed: changefeed, sink, served }), Box::new(buffer)];

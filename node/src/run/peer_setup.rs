@@ -13,7 +13,10 @@ use tokio_util::sync::CancellationToken;
 use transport::peer::{self, Incarnation, PeerTransport};
 
 use super::{ANNOUNCE_RETRY_DELAY, Error, RunningNode, stored_cluster_config};
+use crate::admin::cluster_api;
 use crate::control::identity;
+use crate::delivery::presence;
+use crate::node_handle::NodeHandle;
 use crate::peer_server::PeerServer;
 use crate::shard::meta::MetaClient;
 use crate::shard::peer_network::{PeerNetwork, report_health};
@@ -37,16 +40,8 @@ impl RunningNode {
             heartbeat_interval: peer::Config::HEARTBEAT_INTERVAL,
             failure_timeout: peer::Config::FAILURE_TIMEOUT,
         };
-        let server = PeerServer {
-            raft: self.node.raft.clone(),
-            wake_batcher: self.node.wake_batcher.clone(),
-            sessions: self.node.session_registry.clone(),
-            assets: self.assets.clone(),
-            uploads: Arc::clone(&self.uploads),
-            digests: self.node.digests.clone(),
-            handlers: self.node.handlers.clone(),
-        };
-        let network = PeerTransport::serve(config, Arc::new(server), self.stop.clone()).await?;
+        let server = self.build_peer_server();
+        let network = PeerTransport::serve(config, server, self.stop.clone()).await?;
         if let Some(addresses) =
             identity::current(&self.config, cluster.as_ref(), &self.known_peers)
         {
@@ -61,6 +56,17 @@ impl RunningNode {
             std::future::pending::<()>().await;
         }
         Ok(())
+    }
+
+    /// Creates the handler of other nodes' requests, and registers those that a node answers even
+    /// before it has joined. Must be called only once.
+    pub(crate) fn build_peer_server(&self) -> Arc<PeerServer> {
+        let NodeHandle { raft, wake_batcher, handlers, .. } = self.node.clone();
+        presence::register_requests(&handlers, &self.node.session_registry);
+        self.assets.register_requests(&handlers);
+        self.node.digests.register_requests(&handlers);
+        cluster_api::serve_reserve_releases(&handlers, raft.clone());
+        Arc::new(PeerServer { raft, wake_batcher, assets: self.assets.clone(), handlers })
     }
 
     /// Returns the candidate addresses of each node, the most likely first.
@@ -99,37 +105,28 @@ impl RunningNode {
 
 /// Keeps this node's addresses in the cluster config equal to `addresses`. It runs for the node's
 /// lifetime, because a proposal from before the last restart may still commit late.
-pub(super) async fn announce_addresses(
-    meta: MetaClient,
-    node: NodeId,
-    addresses: Addresses,
-    stop: CancellationToken,
-) {
+pub(super) async fn announce_addresses(meta: MetaClient, node: NodeId, addresses: Addresses) {
     let is_outdated = |cluster: &Option<Arc<ClusterConfig>>| {
         let known = cluster.as_ref().and_then(|cluster| cluster.nodes.get(&node));
         known.is_some_and(|known| known.addresses != addresses)
     };
     let command = Command::SetAddresses { node, addresses: addresses.clone() };
     let mut config_rx = meta.watch_config();
-    let task = async {
-        while config_rx.wait_for(is_outdated).await.is_ok() {
-            match meta.propose("system", &command).await {
-                Ok(Outcome::Refused(refusal)) => {
-                    return tracing::error!(%refusal, ?addresses, "the cluster refused this node's addresses; correct `advertise` in \
+    while config_rx.wait_for(is_outdated).await.is_ok() {
+        match meta.propose("system", &command).await {
+            Ok(Outcome::Refused(refusal)) => {
+                return tracing::error!(%refusal, ?addresses, "the cluster refused this node's addresses; correct `advertise` in \
                          the config file");
-                }
-                Ok(_) => tracing::info!(
-                    ?addresses,
-                    "updated this node's addresses in the cluster config"
-                ),
-                Err(error) => {
-                    tracing::debug!(%error, "cannot update this node's addresses in the cluster config; retrying");
-                    tokio::time::sleep(ANNOUNCE_RETRY_DELAY).await;
-                }
+            }
+            Ok(_) => {
+                tracing::info!(?addresses, "updated this node's addresses in the cluster config")
+            }
+            Err(error) => {
+                tracing::debug!(%error, "cannot update this node's addresses in the cluster config; retrying");
+                tokio::time::sleep(ANNOUNCE_RETRY_DELAY).await;
             }
         }
-    };
-    stop.run_until_cancelled(task).await;
+    }
 }
 
 /// Forwards peer liveness changes from the transport to Raft.

@@ -7,6 +7,8 @@ use cluster_config::ClusterConfig;
 
 use super::RunningNode;
 use crate::node_handle::NodeHandle;
+use crate::shard::cluster_view::ClusterView;
+use crate::shard::config_watch::ClusterConfigWatch;
 use crate::shard::local_shards::LocalShards;
 use crate::shard::query::{self, QueryServer, Shards};
 use crate::shard::remote_shards::RemoteShards;
@@ -17,6 +19,7 @@ use crate::shard::router::{RaftRouter, Router, SlotOwners};
 #[derive(Clone)]
 pub(crate) struct ShardAccess {
     pub(crate) shards: Shards,
+    pub(crate) cluster: ClusterView,
     pub(crate) owners: SlotOwners,
     pub(crate) remote: RemoteShards,
     pub(crate) queries: QueryServer,
@@ -24,7 +27,11 @@ pub(crate) struct ShardAccess {
 
 impl RunningNode {
     /// Must be called before the shards' groups start.
-    pub(super) fn build_shard_access(&mut self, cluster: &ClusterConfig) -> ShardAccess {
+    pub(super) fn build_shard_access(
+        &mut self,
+        cluster: &ClusterConfig,
+        config_rx: ClusterConfigWatch,
+    ) -> ShardAccess {
         let NodeHandle { id, raft, peers, handlers, .. } = self.node.clone();
         let owners = SlotOwners::default();
         let local = LocalShards::new(id, Arc::clone(&self.tables), owners.clone());
@@ -32,7 +39,7 @@ impl RunningNode {
         local.apply_config(cluster);
         let remote = RemoteShards::new(id, peers.clone(), owners.clone(), local.clone());
         replica_status::serve(&handlers, id, raft.clone(), peers.clone());
-        let router = RaftRouter::new(id, raft, peers, owners.clone(), remote.clone());
+        let router = RaftRouter::new(id, raft.clone(), peers, owners.clone(), remote.clone());
         let shards = Shards::new(Router::new(Arc::new(router)), remote.clone());
         let (clear_handlers, stop) = (handlers.clear_on_drop(), self.stop.clone());
         self.tasks.spawn_critical("typed requests", async move {
@@ -41,7 +48,8 @@ impl RunningNode {
         });
         let queries = QueryServer::start(shards.clone(), local, handlers, self.background.clone());
         register_queries(&queries);
-        ShardAccess { shards, owners, remote, queries }
+        let cluster = ClusterView::new(id, config_rx, raft, shards.clone());
+        ShardAccess { shards, cluster, owners, remote, queries }
     }
 }
 

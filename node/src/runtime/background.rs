@@ -11,8 +11,9 @@ use axum::body::{Body, HttpBody as _};
 use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
-use futures::StreamExt as _;
+use futures::future::BoxFuture;
 use futures::stream::unfold;
+use futures::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -20,7 +21,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::spawn_blocking;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::runtime::blocking::join_or_unwind;
+use crate::runtime::blocking::{AnyOutput, downcast, join_or_unwind};
 use crate::runtime::cost;
 
 /// How much higher the nice value of background threads is. On a contended core they still get
@@ -80,8 +81,7 @@ impl BackgroundRuntime {
         work: impl Future<Output = T> + Send + 'static,
     ) -> T {
         let Some(state) = &self.0 else { return work.await };
-        let work = cost::metered(cost::current_budget(), work);
-        join_or_unwind(AbortOnDropHandle::new(state.handle.spawn(work))).await
+        downcast(run_on(&state.handle, boxed(work)).await)
     }
 
     /// Wraps a streaming body, such as a file, so that each chunk is produced on the background
@@ -136,8 +136,19 @@ pub(crate) async fn run_in_foreground(
     request: Request,
     next: Next,
 ) -> Response {
-    let work = cost::metered(cost::current_budget(), next.run(request));
-    join_or_unwind(AbortOnDropHandle::new(foreground.spawn(work))).await
+    downcast(run_on(&foreground, boxed(next.run(request))).await)
+}
+
+fn boxed<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> BoxFuture<'static, AnyOutput> {
+    Box::pin(work.map(|output| Box::new(output) as AnyOutput))
+}
+
+/// Runs `work` as a task of `runtime`, at the cost of the current task's payer.
+async fn run_on(runtime: &Handle, work: BoxFuture<'static, AnyOutput>) -> AnyOutput {
+    let work = cost::metered(cost::current_budget(), work);
+    join_or_unwind(AbortOnDropHandle::new(runtime.spawn(work))).await
 }
 
 /// Runs long CPU-bound `work` on half of the cores that this thread may use.
@@ -176,7 +187,6 @@ mod tests {
     use axum::http::Request;
     use axum::middleware::from_fn_with_state;
     use axum::routing::get;
-    use futures::FutureExt as _;
     use futures::stream::once;
     use tokio::sync::oneshot;
     use tower::ServiceExt as _;

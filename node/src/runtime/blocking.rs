@@ -1,14 +1,27 @@
 //! Runs blocking work, such as disk I/O, on tokio's blocking thread pool and propagates its panics
 //! to the caller.
 
+use std::any::Any;
 use std::panic::resume_unwind;
 
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::cost::{self, CpuStopwatch};
 
+/// The output of a spawned task. Tokio's task harness is compiled once for each type of task and of
+/// output, so erasing both types shortens the build.
+pub(super) type AnyOutput = Box<dyn Any + Send>;
+
+pub(super) fn downcast<T: 'static>(output: AnyOutput) -> T {
+    *output.downcast().expect("the caller boxed an output of this type")
+}
+
 /// Runs `work` on the blocking thread pool, at the cost of the current task's payer.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    downcast(blocking_boxed(Box::new(move || Box::new(work()) as AnyOutput)).await)
+}
+
+async fn blocking_boxed(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> AnyOutput {
     let budget = cost::current_budget();
     // The thread itself charges, because it finishes the work even if the caller has gone.
     let charged = move || {

@@ -155,7 +155,10 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::api::fake::user;
+
+    fn user(name: &str) -> chat::UserId {
+        chat::UserId::parse(name).expect("valid")
+    }
 
     fn take_all(pool: &FairPool, account: &str) -> Vec<PoolPermit> {
         std::iter::from_fn(|| pool.try_acquire(&user(account)).ok()).collect()

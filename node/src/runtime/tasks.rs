@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use raft::{FatalError, Raft};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -36,14 +37,16 @@ impl TaskSet {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (raft, stop) = (self.raft.clone(), self.stop.clone());
-        self.running.spawn(self.raft.catch_panic(name, task).map(move |output| {
-            if output.is_some() && !stop.is_cancelled() {
-                raft.report_fatal(FatalError::new(format!(
-                    "task `{name}` exited before the node stopped"
-                )));
-            }
-        }));
+        self.spawn(name, Box::pin(task), true);
+    }
+
+    /// Spawns a task that never returns, and drops it when the node stops.
+    pub(crate) fn spawn_until_stopped(
+        &mut self,
+        name: &'static str,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        self.spawn_critical(name, self.until_stopped(task));
     }
 
     /// Spawns a task that may exit before the node stops. A panic is still fatal.
@@ -52,7 +55,27 @@ impl TaskSet {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        self.running.spawn(self.raft.catch_panic(name, task).map(drop));
+        self.spawn(name, Box::pin(task), false);
+    }
+
+    /// Takes a boxed task, so that tokio's task harness is compiled only once for all of them.
+    fn spawn(&mut self, name: &'static str, task: BoxFuture<'static, ()>, is_critical: bool) {
+        let (raft, stop) = (self.raft.clone(), self.stop.clone());
+        self.running.spawn(self.raft.catch_panic(name, task).map(move |output| {
+            if is_critical && output.is_some() && !stop.is_cancelled() {
+                raft.report_fatal(FatalError::new(format!(
+                    "task `{name}` exited before the node stopped"
+                )));
+            }
+        }));
+    }
+
+    /// Makes `task` end when the node stops.
+    pub(crate) fn until_stopped(
+        &self,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> BoxFuture<'static, ()> {
+        self.stop.clone().run_until_cancelled_owned(task.boxed()).map(drop).boxed()
     }
 
     /// Frees the memory of tasks that have exited.

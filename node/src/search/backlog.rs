@@ -228,7 +228,7 @@ impl ShardListener for Search {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fake::user;
+    use crate::shard::testing::user;
 
     fn id(number: usize) -> ConversationId {
         ConversationId::direct(&user("alice"), &user(&format!("u{number}")))

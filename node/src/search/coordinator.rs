@@ -8,7 +8,6 @@
 //! answers, the page names that shard's conversations as unavailable.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{ConversationId, Timestamp, UserId};
@@ -20,6 +19,7 @@ use super::queries::{ReadScope, SearchMatch, VerifyHits};
 use super::source::{FindHits, FoundHits, Freshness, HITS_PER_QUERY};
 use super::{INDEX_LAG_MAX, Search, SearchHit, SearchQuery, SearchScope};
 use crate::runtime::cost;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::history::Consistency;
 use crate::shard::history::batch::{read_available, read_keys};
 use crate::shard::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
@@ -31,16 +31,13 @@ const REMOTE_TIMEOUT: Duration = INDEX_LAG_MAX.saturating_add(Duration::from_sec
 /// Most hits whose messages are read at once, before their size is known.
 const HITS_PER_VERIFICATION: usize = 32;
 
-/// Returns the other nodes that serve the shard of a slot.
-pub(crate) type OtherReplicas = Arc<dyn Fn(u16) -> Vec<NodeId> + Send + Sync>;
-
 /// Searches any conversations of the cluster.
 pub(crate) struct SearchCoordinator {
     /// This node's index.
     pub(crate) local: Search,
     pub(crate) shards: Shards,
     pub(crate) peers: PeerClient,
-    pub(crate) other_replicas: OtherReplicas,
+    pub(crate) cluster: ClusterView,
 }
 
 /// What to search for.
@@ -219,7 +216,7 @@ impl SearchCoordinator {
             if is_held && is_new(None) {
                 return Some(Attempt { node: None, allow_incomplete });
             }
-            let node = (self.other_replicas)(slot).into_iter().find(|node| {
+            let node = self.cluster.other_replicas(slot).into_iter().find(|node| {
                 is_new(Some(*node)) && !failed_nodes.contains(node) && self.peers.is_alive(node.0)
             });
             if node.is_some() {
@@ -265,7 +262,7 @@ mod tests {
     use chat::Seq;
 
     use super::*;
-    use crate::api::fake::user;
+    use crate::shard::testing::user;
 
     #[test]
     fn merge_skips_no_hit_of_a_node_that_has_more() {

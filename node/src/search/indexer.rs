@@ -200,7 +200,7 @@ impl Step<'_> {
                 }
             } else if let Some(&slot) = round.slots.front() {
                 if let Some(shard) = shard_of(slot) {
-                    round.dirty.extend(shard.conversations(slot)?);
+                    round.dirty.extend(shard.conversations_in_slot(slot)?);
                 }
                 round.slots.pop_front();
             } else {

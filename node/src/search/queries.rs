@@ -9,8 +9,9 @@ use store::StoreError;
 use super::indexer::searchable_text;
 use super::{SearchHit, SearchQuery};
 use crate::shard::history::batch::{Batch, KeyRead};
-use crate::shard::history::{self, DeliveryStatuses, MessageRange, Replica, visible_from};
+use crate::shard::history::{self, DeliveryStatuses, MessageRange, visible_from};
 use crate::shard::query::QueryServer;
+use crate::shard::state::ShardReader;
 
 /// Answers these queries for other nodes. They need no index.
 pub(crate) fn register_queries(server: &QueryServer) {
@@ -43,7 +44,7 @@ impl KeyRead for ReadScope {
         id.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<Self::Value, StoreError> {
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Self::Value, StoreError> {
         let Some(head) = replica.head(*id)? else { return Ok(None) };
         Ok(replica.member(*id, &self.user)?.map(|member| ConversationScope {
             visible_from: visible_from(&head, &member),
@@ -80,7 +81,7 @@ impl KeyRead for VerifyHits {
         hit.conversation.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, hit: &SearchHit) -> Result<Self::Value, StoreError> {
+    fn read(&self, replica: &ShardReader, hit: &SearchHit) -> Result<Self::Value, StoreError> {
         let id = hit.conversation;
         let Some(head) = replica.head(id)? else { return Ok(None) };
         let Some(member) = replica.member(id, &self.user)? else { return Ok(None) };

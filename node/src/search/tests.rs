@@ -1,4 +1,4 @@
-//! Tests of the search index over a fake replica: results must match the stored messages.
+//! Tests of the search index over an in-memory shard: results must match the stored messages.
 
 use chat::{
     ChangeMessage, Command, ConversationId, MessageId, MessageOp, Outcome, Retention, SLOTS, Seq,
@@ -8,11 +8,10 @@ use store::{ExecutionMode, MemoryDisk, SingleBlobDir};
 use super::backlog::NewMessage;
 use super::indexer::{DOCUMENTS_MAX, Indexer, SLOTS_MAX};
 use super::*;
-use crate::api::fake::{FakeCluster, fake_node, user};
-use crate::auth::tokens::Identity;
-use crate::shard::history::{Consistency, MessageRange, Replica as _};
-use crate::shard::peers::PeerClient;
+use crate::shard::history::{Consistency, MessageRange};
+use crate::shard::profiles::Identity;
 use crate::shard::query::{Recency, TestPlacement};
+use crate::shard::testing::{FakeCluster, user};
 
 fn blobs() -> BlobStore {
     BlobStore::new(Arc::new(SingleBlobDir(Arc::new(MemoryDisk::new(ExecutionMode::Inline)))), None)
@@ -29,13 +28,13 @@ struct Fixture {
 
 /// Returns a fixture in which Alice has sent `texts` to Bob and they are indexed.
 fn with_messages(texts: &[&str]) -> Fixture {
-    let (fake, state) = fake_node();
+    let fake = FakeCluster::new();
     let alice = fake.create_user("alice", 1);
     fake.create_user("bob", 2);
     let id = ConversationId::direct(&user("alice"), &user("bob"));
     let blobs = blobs();
     let search = Search::open(blobs.clone(), Arc::clone(&fake.clock) as _).expect("memory");
-    let fixture = Fixture { fake, shards: state.shards.clone(), alice, id, blobs, search };
+    let fixture = Fixture { shards: fake.shards(), fake, alice, id, blobs, search };
     texts.iter().for_each(|text| fixture.send(text));
     fixture.index_pending();
     fixture
@@ -64,7 +63,7 @@ impl Fixture {
     fn other_shards(&self) -> Shards {
         let slot = (self.id.slot() + 1) % SLOTS;
         let tables = Arc::new(store::tables::MemoryTables::new());
-        let shard = HeldShard::for_test_slots(raft::GroupId(2), slot..slot + 1, tables, None);
+        let shard = HeldShard::for_test(raft::GroupId(2), slot..slot + 1, tables);
         let placement = TestPlacement { held: vec![shard], remote: self.shards.all_held() };
         Shards::with_test_placement(Arc::new(RwLock::new(placement)), self.shards.router().clone())
     }
@@ -527,32 +526,4 @@ async fn search_reports_an_incomplete_index_and_names_conversations_without_any(
     let elsewhere = SearchCoordinator::for_test(fixture.search.clone(), fixture.other_shards());
     let page = elsewhere.page(alice, &scope, request()).await.expect("searched");
     assert_eq!(Vec::from_iter(page.unavailable), [fixture.id]);
-}
-
-impl SearchCoordinator {
-    /// Creates the coordinator of a node without peers.
-    pub(crate) fn for_test(local: Search, shards: Shards) -> Self {
-        Self {
-            local,
-            shards,
-            peers: PeerClient::default(),
-            other_replicas: Arc::new(|_| Vec::new()),
-        }
-    }
-}
-
-impl Search {
-    /// Processes the whole backlog synchronously and commits, as the worker would for a query.
-    pub(crate) fn index_pending(&self, shards: &Shards) {
-        self.served_shards(shards);
-        self.backlog().request_commit();
-        self.run_indexer(shards);
-    }
-
-    fn run_indexer(&self, shards: &Shards) {
-        let mut indexer = Indexer::default();
-        while indexer.is_busy() || self.backlog().has_work() {
-            indexer.step(self, shards).expect("memory");
-        }
-    }
 }

@@ -22,10 +22,9 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{Permission, Proposal};
 use crate::auth::tokens::Identity;
-use crate::delivery::feed::signed_request;
-use crate::delivery::push::PushHttpClient;
 use crate::runtime::blocking::join_or_unwind;
 use crate::runtime::clock::Clock;
+use crate::runtime::outgoing::{OutgoingHttp, signed_request};
 use crate::runtime::pool::FairPool;
 use crate::shard::config_watch::ClusterConfigWatch;
 
@@ -39,7 +38,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Calls the hook of the current cluster config.
 pub(crate) struct HookClient {
     config: ClusterConfigWatch,
-    http: Arc<dyn PushHttpClient>,
+    http: Arc<dyn OutgoingHttp>,
     clock: Arc<dyn Clock>,
     calls: FairPool,
 }
@@ -47,7 +46,7 @@ pub(crate) struct HookClient {
 impl HookClient {
     pub(crate) fn new(
         config: ClusterConfigWatch,
-        http: Arc<dyn PushHttpClient>,
+        http: Arc<dyn OutgoingHttp>,
         clock: Arc<dyn Clock>,
     ) -> Self {
         Self {

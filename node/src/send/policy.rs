@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Proposal;
 use super::queries::{AreBothMembers, HasReacted, ReadOwners};
 use crate::auth::tokens::Identity;
-use crate::shard::config_watch::SettingsSource;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::history::batch::read_each;
 use crate::shard::problems::from_route;
 use crate::shard::profiles::Profiles;
@@ -41,20 +41,20 @@ struct UsageCache {
 
 /// Decides what the cluster settings allow a user to do.
 pub(crate) struct Policies {
-    settings: SettingsSource,
+    cluster: ClusterView,
     shards: Shards,
     profiles: Profiles,
     usage: Mutex<UsageCache>,
 }
 
 impl Policies {
-    pub(crate) fn new(settings: SettingsSource, shards: Shards, profiles: Profiles) -> Self {
-        Self { settings, shards, profiles, usage: Mutex::default() }
+    pub(crate) fn new(cluster: ClusterView, shards: Shards, profiles: Profiles) -> Self {
+        Self { cluster, shards, profiles, usage: Mutex::default() }
     }
 
     /// Returns the storage quota that applies to `caller`, in bytes.
     pub(crate) fn quota_bytes(&self, caller: &Identity) -> u64 {
-        if caller.is_backend() { u64::MAX } else { (self.settings)().storage_quota_bytes }
+        if caller.is_backend() { u64::MAX } else { self.cluster.settings().storage_quota_bytes }
     }
 
     /// Checks that `caller` may create a group, with an id of their own if `chooses_id`.
@@ -69,7 +69,7 @@ impl Policies {
         if caller.is_backend() {
             return Ok(());
         }
-        let settings = (self.settings)();
+        let settings = self.cluster.settings();
         if settings.create_group != Policy::Anyone {
             return Err(denied("only the application's backend may create a group; ask it to"));
         }
@@ -144,7 +144,7 @@ impl Policies {
         if owners.len() > SUCCESSORS_MAX {
             return Ok(false);
         }
-        let limit = (self.settings)().storage_quota_bytes;
+        let limit = self.cluster.settings().storage_quota_bytes;
         for owner in &owners {
             if self.shards.storage(owner).await?.total() >= limit {
                 return Ok(false);
@@ -158,7 +158,7 @@ impl Policies {
     /// # Errors
     /// `policy_denied`.
     pub(crate) fn check_set_retention(&self, caller: &Identity) -> Result<(), Problem> {
-        match (self.settings)().set_retention == Policy::Anyone || caller.is_backend() {
+        match self.cluster.settings().set_retention == Policy::Anyone || caller.is_backend() {
             true => Ok(()),
             false => Err(denied("only the application's backend may set retention; ask it to")),
         }
@@ -184,7 +184,7 @@ impl Policies {
             },
             _ => return Ok(()),
         };
-        let settings = (self.settings)();
+        let settings = self.cluster.settings();
         if settings.start_encryption != Policy::Anyone
             && matches!(&proposal.command, Command::Send(message) if message.body.starts_encryption())
         {

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use crate::shard::history::batch::{Batch, KeyRead};
-use crate::shard::history::{DeliveryStatuses, MessageRange, Replica, is_contact_group};
+use crate::shard::history::{DeliveryStatuses, MessageRange, is_contact_group};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
+use crate::shard::state::ShardReader;
 
 /// Answers these queries for other nodes.
 pub(crate) fn register_queries(server: &QueryServer) {
@@ -44,8 +45,8 @@ impl Query for IsStored {
         if self.is_change {
             return Ok(shard.has_change(self.conversation, &self.id, self.device)?);
         }
-        let sends = shard.locate_message(self.conversation, &self.id)?;
-        Ok(sends.iter().any(|send| send.device == self.device))
+        let sends = shard.dedup_records(self.conversation, &self.id)?;
+        Ok(sends.iter().any(|(device, _)| *device == self.device))
     }
 }
 
@@ -158,7 +159,7 @@ impl Query for ReadStatus {
 
     fn run(&self, shard: &HeldShard) -> Result<Option<DeliveryStatus>, QueryError> {
         let messages = shard.messages(self.id, MessageRange::single(self.seq))?;
-        let statuses = DeliveryStatuses::read(&**shard, &messages)?;
+        let statuses = DeliveryStatuses::read(shard, &messages)?;
         Ok(messages.first().map(|message| statuses.status_of(message)))
     }
 }
@@ -178,7 +179,7 @@ impl KeyRead for AreBothMembers {
         id.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<bool, StoreError> {
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<bool, StoreError> {
         Ok(is_contact_group(replica, *id, &self.0)? && replica.member(*id, &self.1)?.is_some())
     }
 }

@@ -100,9 +100,9 @@ impl SendAdmission {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fake::user;
     use crate::auth::rate_limits::RateLimits;
     use crate::runtime::cost::Payer;
+    use crate::shard::testing::user;
 
     struct TestConnection {
         limits: RateLimits,

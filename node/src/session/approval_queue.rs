@@ -72,7 +72,7 @@ mod tests {
     use chat::{DeviceId, MessageId, Seq};
 
     use super::*;
-    use crate::api::fake::user;
+    use crate::shard::testing::user;
 
     fn with(peer: &str) -> ConversationId {
         ConversationId::direct(&user("alice"), &user(peer))

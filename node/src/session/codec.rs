@@ -22,7 +22,7 @@ use transport::Encoding;
 use transport::connection::{FRAME_BYTES_MAX, WRITE_BATCH_BYTES};
 
 pub(super) use self::json::{AckStatuses, READS_PER_ITERATION};
-use super::AddressProvider;
+use super::RedirectAddresses;
 use super::protocol::{ClientRequest, SessionOutput};
 use crate::delivery::presence::WATCHED_MAX;
 use crate::runtime::clock::Clock;
@@ -86,18 +86,16 @@ pub(super) enum Codec {
 }
 
 impl Codec {
-    /// Creates the codec for `encoding`. `address_provider` lists the other nodes for clients that
+    /// Creates the codec for `encoding`. `redirects` lists the other nodes for clients that
     /// ask for them.
     pub(super) fn new(
         encoding: Encoding,
         node: u64,
         clock: Arc<dyn Clock>,
-        address_provider: AddressProvider,
+        redirects: RedirectAddresses,
     ) -> Self {
         match encoding {
-            Encoding::Binary => {
-                Self::Binary(binary::BinaryCodec::new(node, clock, address_provider))
-            }
+            Encoding::Binary => Self::Binary(binary::BinaryCodec::new(node, clock, redirects)),
             Encoding::Text => Self::Json(Box::default()),
         }
     }

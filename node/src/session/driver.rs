@@ -48,7 +48,7 @@ use super::drain_timer::{DrainStep, DrainTimer, DrainWindow};
 use super::protocol::{Action, ClientRequest, Ticket};
 use super::setup::{self, LoadedPositions, SessionSetup};
 use super::status_resend::NewestConfirmed;
-use super::{AddressProvider, NodeAddresses};
+use super::{NodeAddresses, RedirectAddresses};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
 use crate::delivery::presence::{PresenceUpdate, WatchHandle};
@@ -69,8 +69,7 @@ const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
 
 /// The stop and drain signals of this node, and the addresses that its clients can move to.
 pub(super) struct NodeSignals {
-    pub(super) node_addresses: NodeAddresses,
-    pub(super) address_provider: AddressProvider,
+    pub(super) redirects: RedirectAddresses,
     pub(super) drain: DrainWindow,
     pub(super) stop: CancellationToken,
 }
@@ -283,12 +282,12 @@ impl Driver {
         // A connection that opens during a drain is asked to move too.
         drain.mark_changed();
         let binary = encoding == Encoding::Binary;
-        let mut node_addresses = signals.node_addresses.clone();
+        let mut node_addresses = signals.redirects.nodes.clone();
         // The current addresses are sent in the welcome.
         node_addresses.mark_unchanged();
         Self {
             session: Session::new(Instant::now(), credentials),
-            codec: Codec::new(encoding, context.node, clock, Arc::clone(&signals.address_provider)),
+            codec: Codec::new(encoding, context.node, clock, signals.redirects.clone()),
             binary,
             positions_loaded: false,
             loads_in_flight: 0,
@@ -370,7 +369,7 @@ impl Driver {
                 DriverEvent::Frame(Err(error)) => self.handle_read_error(error),
                 DriverEvent::Completed(Completion::Stop) => {
                     let resume = self.resume_token();
-                    self.session.handle_stop((signals.address_provider)(), resume);
+                    self.session.handle_stop(signals.redirects.rotated(), resume);
                     None
                 }
                 DriverEvent::Completed(completion @ Completion::Authenticated(_)) => {
@@ -630,7 +629,7 @@ impl Driver {
     /// the grace period.
     fn poll_drain(&mut self, signals: &NodeSignals) {
         let Some(step) = self.drain_timer.take_due(Instant::now()) else { return };
-        let (addresses, resume) = ((signals.address_provider)(), self.resume_token());
+        let (addresses, resume) = (signals.redirects.rotated(), self.resume_token());
         match step {
             // There is no other node to move to, so keep serving.
             _ if addresses.is_empty() => {}

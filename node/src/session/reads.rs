@@ -70,9 +70,9 @@ impl Query for ReadMessages {
         let range =
             MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
         let MessageScan { messages, overlays, .. } =
-            MessageScan::read_page(&**shard, self.id, range, head.last_change, PAGE_BYTES_MAX)?;
+            MessageScan::read_page(shard, self.id, range, head.last_change, PAGE_BYTES_MAX)?;
         let statuses = match self.with_status {
-            true => Box::new(DeliveryStatuses::read(&**shard, &messages)?),
+            true => Box::new(DeliveryStatuses::read(shard, &messages)?),
             false => Box::default(),
         };
         Ok(Some(StoredPage { messages, overlays, statuses, visible_from }))
@@ -100,7 +100,7 @@ impl Query for ReadChanges {
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
         let last_hidden = history::changes_visible_from(&head.kind, &member).0.saturating_sub(1);
         let after = self.after.max(ChangeNumber(last_hidden));
-        let mut changes = read_change_page(&**shard, self.id, after, PAGE_SIZE)?;
+        let mut changes = read_change_page(shard, self.id, after, PAGE_SIZE)?;
         changes.retain(|change| change.number <= head.last_change);
         Ok(Some(changes))
     }
@@ -161,7 +161,7 @@ impl Query for ReadOwnMessages {
         let (before, direction) = (Some(self.up_to.next()), Direction::NewestFirst);
         let range = MessageRange { after: self.after, before, limit: self.limit, direction };
         let MessageScan { mut messages, is_partial, .. } =
-            MessageScan::read(&**shard, self.id, range, PAGE_BYTES_MAX)?;
+            MessageScan::read(shard, self.id, range, PAGE_BYTES_MAX)?;
         let read_count = messages.len();
         let stopped_at = messages.last().filter(|_| is_partial).map(|it| it.seq);
         messages.retain(|message| message.sender == self.user);
@@ -197,7 +197,7 @@ impl Query for ReadDeviceIds {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<BTreeSet<DeviceId>, QueryError> {
-        Ok(history::device_ids(&**shard, &self.0)?)
+        Ok(history::device_ids(shard, &self.0)?)
     }
 }
 
@@ -217,8 +217,7 @@ impl Query for ReadSenderView {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Option<ConversationView>, QueryError> {
-        let found =
-            SendCounters::read_with_view(&**shard, self.id, &self.user, Some(&self.devices))?;
+        let found = SendCounters::read_with_view(shard, self.id, &self.user, Some(&self.devices))?;
         Ok(found.filter(|(_, counters)| counters.total() > 0).map(|(view, _)| view))
     }
 }

@@ -19,8 +19,9 @@ use super::setup::RECENT_CONVERSATIONS_MAX;
 use crate::auth::tokens::Identity;
 use crate::delivery::resume::{AppliedIndexes, RecentChanges};
 use crate::shard::history::scan::find_message;
-use crate::shard::history::{Direction, MessageRange, Replica, SeqRanges};
+use crate::shard::history::{Direction, MessageRange, SeqRanges};
 use crate::shard::query::{HeldShard, Recency};
+use crate::shard::state::ShardReader;
 
 /// Limits on the newest messages: per conversation, and in total.
 const NEWEST_PER_CONVERSATION_MAX: u64 = 64;
@@ -86,12 +87,12 @@ impl ConversationRead for ReadNewestConfirmed {
         let Some(floors) = shard.view(id, &[])?.map(|view| view.floors()) else {
             return Ok(Vec::new());
         };
-        let Some(delivered) = newest_own(&**shard, user, id, floors.delivered(user))? else {
+        let Some(delivered) = newest_own(shard, user, id, floors.delivered(user))? else {
             return Ok(Vec::new());
         };
         let read = match floors.read(user) {
             floor if floor >= delivered => None,
-            floor => newest_own(&**shard, user, id, floor)?,
+            floor => newest_own(shard, user, id, floor)?,
         };
         Ok(read.into_iter().chain([delivered]).collect())
     }
@@ -116,7 +117,7 @@ pub(super) async fn find_newest_confirmed(
 
 /// Returns the seq of the newest message of `user` among the [`LOOKBACK_MAX`] that end at `up_to`.
 fn newest_own(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     user: &UserId,
     id: ConversationId,
     up_to: Seq,

@@ -18,12 +18,13 @@ use transport::{Encoding, FrameReader, FrameWriter, TransportError, memory_conne
 
 use super::drain_timer::DrainWindow;
 use super::*;
-use crate::api::fake::{FakeCluster, InjectedFault, fake_session_node, session_context, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::HINTS_MAX;
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::wake_batcher::WakeBatcher;
+use crate::session::testing::{fake_session_node, session_context};
 use crate::shard::router::{OutcomeFuture, RouteError, RouterBackend};
+use crate::shard::testing::{FakeCluster, InjectedFault, user};
 
 mod assets;
 mod channels;
@@ -825,7 +826,7 @@ async fn last_connection_to_close_records_last_seen() {
     drop((one.reader, one.writer));
     one.session.await.expect("the driver ended");
     let account = context.shards.user(&alice.user).await.expect("memory").expect("the user exists");
-    assert_eq!(account.last_seen.0, crate::api::fake::start_time().0 + 2000);
+    assert_eq!(account.last_seen.0, crate::shard::testing::start_time().0 + 2000);
 }
 
 #[tokio::test(start_paused = true)]

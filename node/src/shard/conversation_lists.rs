@@ -31,12 +31,13 @@ use tokio::time::Instant;
 
 pub(crate) use listing::{ConversationSummary, LastMessage, ListEntry, SortKey};
 
+use super::history;
 use super::history::batch::{Batch, KeyRead, read_available, read_keys};
-use super::history::{self, Replica};
 use super::query::{QueryServer, Recency, Shards};
 use crate::runtime::clock::Clock;
 use crate::runtime::cost::paced_timeout;
 use crate::runtime::pool::AccountLocks;
+use crate::shard::state::ShardReader;
 use listing::ReadUserList;
 
 /// Entries reserved for the list's own user, and for conversations created on other nodes that this
@@ -407,7 +408,7 @@ impl KeyRead for ReadIsMember {
         self.id.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<bool, StoreError> {
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<bool, StoreError> {
         Ok(replica.member(self.id, user)?.is_some()
             && history::may_see_membership(replica, self.id, &self.viewer, user)?)
     }
@@ -431,7 +432,7 @@ impl KeyRead for CountList {
         user.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<(usize, usize), StoreError> {
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<(usize, usize), StoreError> {
         let links = replica.links(user)?;
         let groups = links.iter().filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
         Ok((links.len(), groups.filter(|(_, link)| link.at > self.since).count()))
@@ -458,7 +459,7 @@ impl KeyRead for ReadInitialCursor {
         id.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, id: &ConversationId) -> Result<Seq, StoreError> {
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Seq, StoreError> {
         match self.is_only_device {
             true => history::delivered_up_to(replica, *id, &self.user, &self.devices),
             false => Ok(replica.head(*id)?.map_or(Seq(0), |head| head.last_seq)),

@@ -5,16 +5,15 @@
 //! `at_least` waits until a given message is applied, and `local` does not wait. Access is checked
 //! at the time of the read: a removed member can read nothing, not even older history.
 //!
-//! The functions over [`Replica`] read one shard, and are meant to be called by a [`Query`].
+//! The functions over [`ShardReader`] read one shard, and are meant to be called by a [`Query`].
 
 pub(crate) mod batch;
 pub(crate) mod contacts;
 mod delivery_status;
 mod device_start;
 mod lookup;
-mod moderation;
 mod page;
-mod replica;
+mod range;
 pub(crate) mod scan;
 mod send_counters;
 mod seq_ranges;
@@ -34,11 +33,7 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::Instant;
 
-#[cfg(test)]
-pub(crate) use replica::MessageLocation;
-pub(crate) use replica::{
-    MessageRange, Order as Direction, Replica, changes_visible_from, visible_from,
-};
+pub(crate) use range::{MessageRange, Order as Direction, changes_visible_from, visible_from};
 
 pub(crate) use delivery_status::DeliveryStatuses;
 pub(crate) use device_start::DeviceStart;
@@ -46,7 +41,6 @@ pub(crate) use lookup::{
     QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, SESSION_STALENESS_MAX, catch_up, find_account,
     resolve_name,
 };
-pub(crate) use moderation::ModerationReplica;
 pub(crate) use send_counters::{SendCounters, device_ids};
 pub(crate) use seq_ranges::SeqRanges;
 pub(crate) use unread::{delivered_up_to, unread_count, unread_count_with_devices};
@@ -54,6 +48,7 @@ pub(crate) use user_content::{Participation, SentMessages, conversations_ever_jo
 
 use crate::shard::problems;
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::shard::state::ShardReader;
 use page::{ReadChanges, ReadPage};
 
 /// Smallest page size.
@@ -187,7 +182,7 @@ impl VisibleHistory {
     /// Loads the overlays of `messages`, which belong to this conversation.
     pub(crate) fn overlays(
         &self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         messages: &[Message],
     ) -> Result<BTreeMap<Seq, Overlay>, Problem> {
         let found = load_overlays(replica, self.id, self.last_change, messages);
@@ -201,7 +196,7 @@ impl VisibleHistory {
 /// # Errors
 /// `not_a_member` for a group, `no_such_conversation` for a deleted one, or a storage error.
 pub(crate) fn visible_history(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     user: &UserId,
     id: ConversationId,
 ) -> Result<Option<VisibleHistory>, Problem> {
@@ -215,7 +210,7 @@ pub(crate) fn visible_history(
         };
     };
     let visible_from = self::visible_from(&head, &member);
-    let expired = (replica::permitted_from(&head.kind, &member), head.expired);
+    let expired = (range::permitted_from(&head.kind, &member), head.expired);
     let changes_from = changes_visible_from(&head.kind, &member);
     let (last_seq, last_change) = (head.last_seq, head.last_change);
     let kind = Arc::new(head.kind);
@@ -234,7 +229,7 @@ pub(crate) fn visible_history(
 /// user may know that of themselves. Otherwise only members may, and in a channel only its owners
 /// and admins.
 pub(crate) fn may_see_membership(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     viewer: &UserId,
     user: &UserId,
@@ -249,7 +244,7 @@ pub(crate) fn may_see_membership(
 /// Returns whether `id` is a group that `user` is in and that makes its members contacts, which a
 /// channel does not.
 pub(crate) fn is_contact_group(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     user: &UserId,
 ) -> Result<bool, StoreError> {
@@ -260,7 +255,7 @@ pub(crate) fn is_contact_group(
 /// Returns the view of `conversation` for `user`. It is read again for a channel, whose ordinary
 /// members and read markers are not part of a [`Conversation`].
 fn view_of_loaded(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     conversation: &Conversation,
     user: &UserId,
@@ -272,7 +267,7 @@ fn view_of_loaded(
 /// Loads the overlays of `messages`, which belong to one conversation. Skips the lookup if the
 /// conversation has no changes.
 pub(crate) fn overlays(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     head: &ConversationHead,
     messages: &[Message],
@@ -281,7 +276,7 @@ pub(crate) fn overlays(
 }
 
 fn load_overlays(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     last_change: ChangeNumber,
     messages: &[Message],
@@ -321,7 +316,7 @@ impl Query for ReadVisibleHistory {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Option<VisibleHistory>, QueryError> {
-        Ok(visible_history(&**shard, &self.user, self.id)?)
+        Ok(visible_history(shard, &self.user, self.id)?)
     }
 }
 

@@ -30,7 +30,6 @@ use store::tables::Tables;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::history::Replica;
 use super::router::SlotOwners;
 use super::state::{ShardListener, ShardReader};
 use held_tables::HeldTables;
@@ -46,7 +45,6 @@ struct HeldState {
     group: GroupId,
     slots: Range<u16>,
     reader: ShardReader,
-    replica: Arc<dyn Replica>,
     released: Arc<AtomicBool>,
     applied_index: AtomicU64,
     growth_bytes: AtomicI64,
@@ -57,47 +55,15 @@ impl HeldShard {
         let released = Arc::new(AtomicBool::new(false));
         let guarded = HeldTables::new(tables, slots.clone(), Arc::clone(&released));
         let reader = ShardReader::new(Arc::new(guarded));
-        let (replica, applied_index) = (Arc::new(reader.clone()), AtomicU64::new(index));
+        let applied_index = AtomicU64::new(index);
         let growth_bytes = AtomicI64::new(0);
-        Self(Arc::new(HeldState {
-            group,
-            slots,
-            reader,
-            replica,
-            released,
-            applied_index,
-            growth_bytes,
-        }))
+        Self(Arc::new(HeldState { group, slots, reader, released, applied_index, growth_bytes }))
     }
 
-    /// Creates a shard that has all slots and is never released. `tables` has what `reader` reads.
+    /// Creates a shard that is never released.
     #[cfg(test)]
-    pub(crate) fn for_test(replica: Arc<dyn Replica>, tables: Arc<dyn Tables>) -> Self {
-        Self(Arc::new(HeldState {
-            group: GroupId(1),
-            slots: 0..chat::SLOTS,
-            reader: ShardReader::new(tables),
-            replica,
-            released: Arc::default(),
-            applied_index: AtomicU64::new(1),
-            growth_bytes: AtomicI64::new(0),
-        }))
-    }
-
-    /// Creates a shard that has only `slots` and is never released. If there is a `replica`, it
-    /// replaces the reads of `tables` that [`Replica`] has.
-    #[cfg(test)]
-    pub(crate) fn for_test_slots(
-        group: GroupId,
-        slots: Range<u16>,
-        tables: Arc<dyn Tables>,
-        replica: Option<Arc<dyn Replica>>,
-    ) -> Self {
-        let mut shard = Self::new(group, slots, tables, 1);
-        if let Some(replica) = replica {
-            Arc::get_mut(&mut shard.0).expect("not shared yet").replica = replica;
-        }
-        shard
+    pub(crate) fn for_test(group: GroupId, slots: Range<u16>, tables: Arc<dyn Tables>) -> Self {
+        Self::new(group, slots, tables, 1)
     }
 
     pub(crate) fn group(&self) -> GroupId {
@@ -106,11 +72,6 @@ impl HeldShard {
 
     pub(crate) fn slots(&self) -> Range<u16> {
         self.0.slots.clone()
-    }
-
-    /// Returns the reads that [`Replica`] lacks, such as those of the event feed.
-    pub(crate) fn reader(&self) -> &ShardReader {
-        &self.0.reader
     }
 
     /// Returns the log index up to which the replica has published its events. Its rows may be one
@@ -135,10 +96,10 @@ impl HeldShard {
 }
 
 impl Deref for HeldShard {
-    type Target = dyn Replica;
+    type Target = ShardReader;
 
     fn deref(&self) -> &Self::Target {
-        &*self.0.replica
+        &self.0.reader
     }
 }
 
@@ -216,7 +177,7 @@ impl LocalShards {
             let was_placed = state.placed.insert(group, is_placed) == Some(true);
             if let Some(shard) = state.replicas.get(&group).filter(|_| was_placed && !is_placed) {
                 // The rows, which queries have read, may be one batch ahead of the published index.
-                let stored = shard.reader().applied_index(group).unwrap_or(0);
+                let stored = shard.stored_index(group).unwrap_or(0);
                 let seen = stored.max(shard.applied_index());
                 state.raise_min_index(group, seen);
             }
@@ -364,7 +325,7 @@ mod tests {
     use store::tables::{Batch, MemoryTables};
 
     use super::*;
-    use crate::api::fake::bootstrapped;
+    use crate::shard::testing::bootstrapped;
 
     #[test]
     fn shard_that_moves_away_keeps_the_index_of_its_rows_as_the_minimum() {

@@ -290,7 +290,7 @@ mod tests {
     /// Opens a state machine on `tables`, which get a bootstrapped config if they have none.
     fn open(tables: &Arc<MemoryTables>) -> (MetaStateMachine, ClusterConfigWatch) {
         if tables.get(&keys::cluster_config()).expect("readable").is_none() {
-            let config = crate::api::fake::bootstrapped().expect("a config");
+            let config = crate::shard::testing::bootstrapped().expect("a config");
             let mut batch = Batch::new();
             batch.put(keys::cluster_config(), proto::cluster::encode_cluster_config(&config));
             tables.write(batch).expect("writable");

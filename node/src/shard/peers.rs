@@ -16,8 +16,7 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use proto::peer::{
-    self, AssetHeader, AssetRead, ForwardRequest, ForwardResponse, PresenceBatchRequest,
-    PresenceRequest, Propose, UploadRequest, UploadState, forward_request, forward_response,
+    self, AssetHeader, ForwardRequest, ForwardResponse, Propose, forward_request, forward_response,
 };
 use raft::{GroupId, Network, NetworkError, NodeId, ProposeError};
 use tokio::sync::SetOnce;
@@ -39,19 +38,8 @@ const _: () = assert!(
     KEEPALIVE_TIMEOUT.as_millis() + FORWARD_TIMEOUT.as_millis() <= ATTEMPT_LIFETIME_MAX.as_millis(),
     "a command sent on a lost connection must be decided within the attempt lifetime"
 );
-/// Timeout for reading an asset chunk from a peer: a disk read and a 1 MB transfer.
-const ASSET_CHUNK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout for a forwarded upload step. The last step replicates the whole asset.
-const UPLOAD_STEP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for requests that a peer answers from memory.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long the users of an unresponsive peer may still count as online. Its clients need five
-/// seconds to detect a failure, so a shorter delay says nothing about their connections.
-pub(crate) const PRESENCE_GRACE: Duration = Duration::from_secs(4);
-/// Timeout for the query of a watch round. It is short because a round waits for every peer, and
-/// the previous response stays valid for [`PRESENCE_GRACE`].
-const PRESENCE_BATCH_TIMEOUT: Duration = Duration::from_secs(1);
-const PRESENCE_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The error code returned to peers while this node is not serving yet.
 pub(crate) const NOT_READY: &str = "not_ready";
@@ -110,6 +98,11 @@ impl PeerClient {
     /// Returns whether `node` is considered reachable.
     pub(crate) fn is_alive(&self, node: u64) -> bool {
         self.network.get().is_some_and(|network| network.is_alive(node))
+    }
+
+    /// Returns how long `node` has been silent. See [`PeerNetwork::idle_time`].
+    pub(crate) fn idle_time(&self, node: u64) -> Option<Duration> {
+        self.network.get()?.idle_time(node)
     }
 
     /// Returns the system clocks that the reachable peers last reported, in Unix milliseconds.
@@ -202,108 +195,6 @@ impl PeerClient {
         }
     }
 
-    /// Sends a typing indicator to `node`, best effort.
-    pub(crate) async fn send_typing(&self, node: u64, typing: peer::Typing) {
-        let typing = forward_request::Request::Typing(typing);
-        let _ = self.send_request(node, typing, QUERY_TIMEOUT).await;
-    }
-
-    /// Sends the text of an unfinished message to `node`, best effort.
-    pub(crate) async fn send_partial(&self, node: u64, partial: peer::Partial) {
-        let partial = forward_request::Request::Partial(partial);
-        let _ = self.send_request(node, partial, QUERY_TIMEOUT).await;
-    }
-
-    /// Asks `node` whether `user` is connected to it, with `foreground_only` in the foreground.
-    ///
-    /// A slow or briefly disconnected peer still serves its clients, so the query is retried. The
-    /// result is `false` once the peer has been silent for [`PRESENCE_GRACE`], or has not answered
-    /// within that time.
-    pub(crate) async fn is_user_online(
-        &self,
-        node: u64,
-        user: &chat::UserId,
-        foreground_only: bool,
-    ) -> bool {
-        let query = async {
-            loop {
-                let request = PresenceRequest { user: user.as_str().to_owned(), foreground_only };
-                let request = forward_request::Request::Presence(request);
-                match self.send_request(node, request, PRESENCE_GRACE).await {
-                    Ok(Some(forward_response::Response::Presence(response))) => {
-                        return response.online;
-                    }
-                    Err(PeerError::Refused(code)) if code == transport::peer::code::OVERLOADED => {}
-                    // A retry would get the same response.
-                    Ok(_) | Err(PeerError::Refused(_)) => return false,
-                    Err(_) => {}
-                }
-                let idle_time = self.network.get().and_then(|network| network.idle_time(node));
-                if idle_time.is_none_or(|idle_time| idle_time >= PRESENCE_GRACE) {
-                    return false;
-                }
-                tokio::time::sleep(PRESENCE_RETRY_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(PRESENCE_GRACE, query).await.unwrap_or(false)
-    }
-
-    /// Asks `node` which of `users` are connected to it. Returns `None` if it does not respond in
-    /// time.
-    pub(crate) async fn query_presence_batch(
-        &self,
-        node: u64,
-        users: &[chat::UserId],
-    ) -> Option<Vec<bool>> {
-        let users: Vec<String> = users.iter().map(|user| user.as_str().to_owned()).collect();
-        let user_count = users.len();
-        let queries = forward_request::Request::Presences(PresenceBatchRequest { users });
-        match self.send_request(node, queries, PRESENCE_BATCH_TIMEOUT).await {
-            Ok(Some(forward_response::Response::Presences(answers))) => {
-                Some(answers.online).filter(|online| online.len() == user_count)
-            }
-            _ => None,
-        }
-    }
-}
-
-/// Asset transfers.
-impl PeerClient {
-    /// Reads a chunk of an asset from `node`. Fails if the node does not have the asset or does not
-    /// respond in time.
-    pub(crate) async fn read_asset_chunk(
-        &self,
-        node: u64,
-        id: chat::AssetId,
-        offset: u64,
-        length: usize,
-    ) -> Result<Bytes, PeerError> {
-        let asset = Bytes::copy_from_slice(id.as_bytes());
-        let read = AssetRead { asset, offset, length: length as u64 };
-        match self
-            .send_request(node, forward_request::Request::AssetRead(read), ASSET_CHUNK_TIMEOUT)
-            .await?
-        {
-            Some(forward_response::Response::AssetData(chunk)) => Ok(chunk),
-            _ => Err(PeerError::Lost),
-        }
-    }
-
-    /// Forwards an upload step to the node that holds the upload.
-    pub(crate) async fn forward_upload_step(
-        &self,
-        node: u64,
-        call: UploadRequest,
-    ) -> Result<UploadState, PeerError> {
-        match self
-            .send_request(node, forward_request::Request::Upload(call), UPLOAD_STEP_TIMEOUT)
-            .await?
-        {
-            Some(forward_response::Response::Upload(state)) => Ok(state),
-            _ => Err(PeerError::Lost),
-        }
-    }
-
     /// Streams an asset to `node`. Resolves once the node has stored it durably.
     pub(crate) fn send_asset(
         &self,
@@ -334,15 +225,7 @@ fn decode_forward_result(response: Result<Bytes, PeerError>) -> Result<Bytes, Pr
     match ForwardResponse::decode(bytes).ok().and_then(|response| response.response) {
         Some(forward_response::Response::Outcome(outcome)) => Ok(outcome),
         Some(forward_response::Response::Failure(failure)) => Err(decode_failure(&failure)),
-        Some(
-            forward_response::Response::Presence(_)
-            | forward_response::Response::Presences(_)
-            | forward_response::Response::AssetData(_)
-            | forward_response::Response::Upload(_)
-            | forward_response::Response::NodeInfo(_)
-            | forward_response::Response::Typed(_)
-            | forward_response::Response::Digest(_),
-        )
+        Some(forward_response::Response::NodeInfo(_) | forward_response::Response::Typed(_))
         | None => Err(ProposeError::Unknown),
     }
 }

@@ -34,6 +34,25 @@ pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<ReadProfile>();
 }
 
+/// The signed-in user and the device that the session belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Identity {
+    pub(crate) user: UserId,
+    pub(crate) device: DeviceId,
+}
+
+impl Identity {
+    /// Returns the identity under which the application's backend acts as `user`.
+    pub(crate) fn backend(user: UserId) -> Self {
+        Self { device: DeviceId::backend(&user), user }
+    }
+
+    /// Returns whether this is the application's backend, acting as the user with an API key.
+    pub(crate) fn is_backend(&self) -> bool {
+        self.device == DeviceId::backend(&self.user)
+    }
+}
+
 /// What a node needs to know about a user to admit their requests.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Profile {
@@ -197,6 +216,12 @@ impl Profiles {
         }
     }
 
+    /// Returns a handle with the same cache that treats every shard as another node's.
+    #[cfg(test)]
+    pub(crate) fn holding_nothing(&self) -> Self {
+        Self { holds_nothing: true, ..self.clone() }
+    }
+
     fn held(&self, slot: u16) -> Option<HeldShard> {
         #[cfg(test)]
         if self.holds_nothing {
@@ -334,19 +359,16 @@ impl Profiles {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::Ordering;
-
     use chat::UserCommand;
 
     use super::*;
-    use crate::api::fake::{FakeCluster, fake_node};
-    use crate::auth::tokens::Identity;
+    use crate::shard::testing::FakeCluster;
 
-    /// Returns a node that receives the cluster's events and has just checked Alice's session.
+    /// Returns a node that receives no events and has just checked Alice's session.
     async fn gateway() -> (Arc<FakeCluster>, Profiles, Identity) {
-        let (fake, state) = fake_node();
+        let fake = FakeCluster::new();
         let alice = fake.create_user("alice", 1);
-        let profiles = Profiles { holds_nothing: true, ..state.authenticator.profiles.clone() };
+        let profiles = Profiles::new(fake.shards(), ProfileCache::default()).holding_nothing();
         profiles.check_session(&alice.user, alice.device).await.expect("alice is signed in");
         (fake, profiles, alice)
     }
@@ -358,7 +380,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn cached_session_expires_and_is_never_used_to_open_a_connection() {
         let (fake, profiles, alice) = gateway().await;
-        fake.drop_events.store(true, Ordering::Relaxed);
         fake.apply_user(&alice.user, &UserCommand::EndSession { device: alice.device });
         assert!(is_admitted(&profiles, &alice));
         sleep(SESSION_STALENESS_MAX + Duration::from_millis(1)).await;
@@ -372,33 +393,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn change_through_this_node_ends_a_cached_session_at_once() {
-        let (fake, state) = fake_node();
-        let alice = fake.create_user("alice", 1);
-        let profiles = Profiles { holds_nothing: true, ..state.authenticator.profiles.clone() };
-        profiles.check_session(&alice.user, alice.device).await.expect("alice is signed in");
-        assert!(is_admitted(&profiles, &alice));
-        let end = UserCommand::EndSession { device: alice.device };
-        state.propose_to_user(&alice.user, &end).await.expect("committed");
-        assert!(!is_admitted(&profiles, &alice));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn hiding_reads_takes_effect_despite_a_cached_profile() {
-        let (fake, state) = fake_node();
-        let alice = fake.create_user("alice", 1);
-        let _connection = state.session_registry.register(&alice);
-        let profiles = Profiles { holds_nothing: true, ..state.authenticator.profiles.clone() };
-        profiles.check_session(&alice.user, alice.device).await.expect("alice is signed in");
-        assert_eq!(profiles.hides_read(&alice.user, true).await, Ok(false));
-        fake.apply_user(&alice.user, &UserCommand::Configure { hide_read: true });
-        assert_eq!(profiles.hides_read(&alice.user, true).await, Ok(true));
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn receipt_without_a_connection_does_not_use_the_cache() {
         let (fake, profiles, alice) = gateway().await;
-        fake.drop_events.store(true, Ordering::Relaxed);
         fake.apply_user(&alice.user, &UserCommand::Configure { hide_read: true });
         assert_eq!(profiles.hides_read(&alice.user, true).await, Ok(false), "it is cached");
         assert_eq!(profiles.hides_read(&alice.user, false).await, Ok(true));

@@ -147,16 +147,10 @@ impl Shards {
         Self::with_replicas(router, Replicas::Cluster(remote))
     }
 
-    /// Creates a cluster with one local shard, which `replica` reads.
+    /// Creates a cluster with one local shard, whose rows are in `tables`.
     #[cfg(test)]
-    pub(crate) fn for_test(replica: Arc<dyn super::history::Replica>, router: Router) -> Self {
-        let tables = Arc::new(store::tables::MemoryTables::new());
-        Self::with_test_shard(HeldShard::for_test(replica, tables), router)
-    }
-
-    /// Creates a cluster that consists of `shard`.
-    #[cfg(test)]
-    pub(crate) fn with_test_shard(shard: HeldShard, router: Router) -> Self {
+    pub(crate) fn for_test(tables: Arc<dyn store::Tables>, router: Router) -> Self {
+        let shard = HeldShard::for_test(raft::GroupId(1), 0..chat::SLOTS, tables);
         Self::with_replicas(router, Replicas::Fixed(shard))
     }
 

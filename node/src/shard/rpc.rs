@@ -101,7 +101,8 @@ pub(super) fn refuse(code: &str) -> ResponseFuture {
     ready(Err(code.to_owned())).boxed()
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Bytes {
+/// Encodes a request or a response.
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     postcard::to_stdvec(value).expect("every sequence in a request has a known length").into()
 }
 
@@ -112,6 +113,22 @@ pub(crate) fn encoded_len(value: &impl Serialize) -> usize {
 }
 
 /// Returns `None` if `bytes` is not an encoded `T`.
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()
+}
+
+/// For `#[serde(with)]`: encodes [`Bytes`] with one copy, where a `Vec<u8>` takes a call per byte.
+pub(crate) mod raw_bytes {
+    use bytes::Bytes;
+    use serde::{Deserialize as _, Deserializer, Serializer};
+
+    /// Writes the length and the bytes.
+    pub(crate) fn serialize<S: Serializer>(bytes: &Bytes, output: S) -> Result<S::Ok, S::Error> {
+        output.serialize_bytes(bytes)
+    }
+
+    /// Reads what [`serialize`] wrote.
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Bytes, D::Error> {
+        <&[u8]>::deserialize(input).map(Bytes::copy_from_slice)
+    }
 }

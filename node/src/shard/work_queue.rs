@@ -28,9 +28,6 @@ const SLOTS_PER_CHECK: usize = 128;
 #[derive(Default)]
 pub(crate) struct LeaderSlots(pub(crate) Vec<Range<u16>>);
 
-/// Returns the slots that this node leads now.
-pub(crate) type LeaderSlotsSource = Arc<dyn Fn() -> LeaderSlots + Send + Sync>;
-
 impl LeaderSlots {
     /// Returns all slots.
     #[cfg(test)]
@@ -253,8 +250,20 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
 
 #[cfg(test)]
 mod tests {
+    use store::tables::{Batch, Tables as _};
+
     use super::*;
-    use crate::api::fake::{fake_node, user};
+    use crate::shard::testing::{FakeCluster, user};
+
+    /// Returns shards with a row in every slot, so that a scan skips none.
+    fn occupied_shards() -> Shards {
+        let (fake, mut batch) = (FakeCluster::new(), Batch::new());
+        for slot in 0..SLOTS {
+            batch.put(proto::keys::slot_range(slot, slot + 1).start, bytes::Bytes::new());
+        }
+        fake.tables.write(batch).expect("in memory");
+        fake.shards()
+    }
 
     /// Runs a scan at `now` and returns its slots.
     fn run_scan(
@@ -262,7 +271,7 @@ mod tests {
         now: u64,
         leader_slots: &LeaderSlots,
     ) -> Vec<u16> {
-        let (shards, mut slots) = (fake_node().1.shards.clone(), Vec::new());
+        let (shards, mut slots) = (occupied_shards(), Vec::new());
         queue.start_scan(now, leader_slots);
         while queue.is_scanning() {
             slots.extend(queue.scan_next_slot(&shards, now, |_, slot| Ok(vec![slot])));
@@ -303,7 +312,7 @@ mod tests {
 
     #[tokio::test]
     async fn slot_that_is_not_held_is_scanned_again() {
-        let (mut queue, shards) = (scanned_queue(2), fake_node().1.shards.clone());
+        let (mut queue, shards) = (scanned_queue(2), occupied_shards());
         queue.request_scan([7], 1);
         queue.start_scan(1, &LeaderSlots::all());
         let found: Vec<u16> =

@@ -186,7 +186,7 @@ impl Server {
                 nodes: self.settings.nodes,
                 network: self.network.clone(),
             }),
-            outgoing: Arc::new(node::NoPushHttpClient),
+            outgoing: Arc::new(node::NoOutgoingHttp),
             mailboxes: self.settings.mailboxes,
             changefeed_retention: self.settings.changefeed_retention,
             digest_schedule: DIGEST_SCHEDULE,

@@ -181,10 +181,6 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
         ("read_index", raft_request::Request::ReadIndex(wire::ReadIndexRequest {})),
         ("fetch", raft_request::Request::Fetch(wire::FetchState { at_least: u64::MAX })),
     ];
-    let asset = Bytes::from_static(&[7; 16]);
-    let asset_read = wire::AssetRead { asset: asset.clone(), offset: 0, length: 1 };
-    let step = Some(wire::upload_request::Step::Status(wire::Empty {}));
-    let upload = wire::UploadRequest { upload: asset, user: "az-owner".to_owned(), step };
     let forward = [
         (
             "propose",
@@ -193,32 +189,9 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
                 ..wire::Propose::default()
             }),
         ),
-        (
-            "presence",
-            forward_request::Request::Presence(wire::PresenceRequest {
-                user: "az-owner".to_owned(),
-                foreground_only: false,
-            }),
-        ),
-        ("presences", forward_request::Request::Presences(wire::PresenceBatchRequest::default())),
-        (
-            "typing",
-            forward_request::Request::Typing(wire::Typing {
-                conversation: Bytes::new(),
-                user: "az-owner".to_owned(),
-                on: true,
-                recipients: Vec::new(),
-            }),
-        ),
-        ("partial", forward_request::Request::Partial(wire::Partial::default())),
-        ("asset_read", forward_request::Request::AssetRead(asset_read)),
-        ("upload", forward_request::Request::Upload(upload)),
         ("node_info", forward_request::Request::NodeInfo(wire::NodeInfoRequest {})),
-        ("digest", forward_request::Request::Digest(wire::DigestRequest::default())),
-        ("digest_report", forward_request::Request::DigestReport(wire::DigestReport::default())),
-        ("release_reserve", forward_request::Request::ReleaseReserve(wire::Empty {})),
-        ("typed", forward_request::Request::Typed(typed_request())),
-        ("fault", forward_request::Request::Fault(wire::FaultSwitch { cut: vec![2] })),
+        // A shard request for slot 0 of group 1, at any index and without a read barrier.
+        ("typed", typed_request("read_barrier", &[&[0, 1, 0, 0]])),
     ];
     let names = |names: &[&str]| -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
@@ -235,16 +208,37 @@ fn harmless_requests() -> Vec<(Lane, String, Bytes)> {
         let request = wire::RaftRequest { group: 1, request: Some(request) };
         (Lane::Raft, name.to_owned(), Bytes::from(request.encode_to_vec()))
     });
-    let forward = forward.into_iter().map(|(name, request)| {
+    let forward = forward.into_iter().chain(subsystem_requests()).map(|(name, request)| {
         let request = wire::ForwardRequest { request: Some(request) };
         (Lane::Forward, name.to_owned(), Bytes::from(request.encode_to_vec()))
     });
     raft.chain(forward).collect()
 }
 
-/// Returns a shard request for slot 0 of group 1, at any index and without a read barrier.
-fn typed_request() -> wire::TypedRequest {
-    wire::TypedRequest { name: "read_barrier".to_owned(), body: Bytes::from_static(&[0, 1, 0, 0]) }
+/// Returns harmless typed requests to the sessions, assets, digests and disk of a node.
+fn subsystem_requests() -> [(&'static str, forward_request::Request); 9] {
+    const ID: &[u8] = &[7; 16];
+    const USER: &[u8] = b"\x08az-owner";
+    [
+        ("presence", typed_request("presence", &[&[1], USER, &[0]])),
+        // Signals without recipients.
+        ("typing", typed_request("post_signal", &[&[0], ID, USER, &[1, 0]])),
+        ("partial", typed_request("post_signal", &[&[1], ID, USER, b"\x02m1", &[0, 0]])),
+        // The first byte of an unknown asset, and the status of an unknown upload.
+        ("asset_read", typed_request("read_asset_chunk", &[ID, &[0, 1]])),
+        ("upload", typed_request("upload_step", &[ID, USER, &[0]])),
+        // An unknown digest version, and a resolved divergence of group 0.
+        ("digest", typed_request("digest", &[&[0; 5]])),
+        ("digest_report", typed_request("digest_report", &[&[1, 0]])),
+        ("release_reserve", typed_request("release_reserve", &[])),
+        ("unknown", typed_request("unknown", &[])),
+    ]
+}
+
+/// Builds a typed request from the postcard encodings of its fields.
+fn typed_request(name: &str, fields: &[&[u8]]) -> forward_request::Request {
+    let body = fields.concat().into();
+    forward_request::Request::Typed(wire::TypedRequest { name: name.to_owned(), body })
 }
 
 /// Checks what a node's certificate permits, and what it does not.
@@ -262,11 +256,15 @@ async fn check_node_requests(peer_transport: &PeerTransport, matrix: &AuthzMatri
     };
     with_timeout(connected).await;
     for (lane, name, request) in harmless_requests() {
-        let actual = verdict_from(peer_transport.call(1, lane, request, CALL_TIMEOUT).await);
+        let response = peer_transport.call(1, lane, request, CALL_TIMEOUT).await;
+        if name == "asset_read" {
+            // The encoding of `Err(ChunkError::NotFound)`.
+            let is_not_found = response.as_ref().is_ok_and(|bytes| bytes.ends_with(&[1, 0]));
+            matrix.check_invariant(is_not_found, || format!("an unknown asset: {response:?}"));
+        }
+        let actual = verdict_from(response);
         let expected = match name.as_str() {
-            // Faults can be injected only through the operations port.
-            "fault" => Verdict::refused("not_allowed"),
-            "asset_read" => Verdict::refused("not_here"),
+            "unknown" => Verdict::refused("not_ready"),
             _ => Verdict::Allowed,
         };
         matrix.check_cell(

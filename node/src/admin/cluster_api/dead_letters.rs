@@ -160,7 +160,8 @@ mod tests {
     use chat::{ConversationId, PushId, PushTarget, Seq};
 
     use super::*;
-    use crate::api::fake::{FakeCluster, InjectedFault, fake_node, user};
+    use crate::api::testing::fake_node;
+    use crate::shard::testing::{FakeCluster, InjectedFault, user};
 
     /// Group id and slots of two shards.
     const SHARDS: [(u32, Range<u16>); 2] = [(1, 0..8192), (2, 8192..chat::SLOTS)];

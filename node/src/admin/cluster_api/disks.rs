@@ -1,17 +1,41 @@
 //! Admin endpoint that releases a node's disk reserve.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api_types::cluster::{DryRunRequest, ReserveRelease};
 use axum::Json;
 use axum::extract::State;
 use cluster_config::{NodeId, Refusal};
 use proto::{Problem, ProblemCode};
+use raft::Raft;
+use serde::{Deserialize, Serialize};
 
 use super::{AdminState, Operator, outcomes};
 use crate::api::caller::Backend;
 use crate::api::extract::{ApiJson, PathParam, invalid_field};
 use crate::api::problems::ApiError;
+use crate::shard::rpc::{PeerRequest, RpcHandlers};
+
+/// Timeout for a request to release the disk reserve.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Makes a node accept messages although its disk is almost full.
+#[derive(Serialize, Deserialize)]
+struct ReleaseReserve;
+
+impl PeerRequest for ReleaseReserve {
+    const NAME: &'static str = "release_reserve";
+    type Response = ();
+}
+
+/// Releases this node's reserve at the request of other nodes from now on.
+pub(crate) fn serve_reserve_releases(handlers: &RpcHandlers, raft: Raft) {
+    handlers.register(move |_from, _request: ReleaseReserve| {
+        raft.release_reserve();
+        std::future::ready(())
+    });
+}
 
 /// Release a node's disk reserve
 ///
@@ -64,7 +88,7 @@ async fn release(admin: &AdminState, node: NodeId) -> Result<(), Problem> {
         admin.raft.release_reserve();
         return Ok(());
     }
-    admin.peers.release_reserve(node.0).await.map_err(|error| {
+    admin.peers.request(node, &ReleaseReserve, RELEASE_TIMEOUT).await.map_err(|error| {
         let detail = format!("node {node} did not confirm releasing its reserve: {error}");
         Problem::new(ProblemCode::Unavailable, detail)
     })

@@ -340,12 +340,12 @@ mod tests {
         ),
         (
             "event_retention",
-            "node/src/shard/state/tests/feed.rs",
+            "node/src/delivery/feed/tests.rs",
             "old_events_are_trimmed_and_only_cursors_before_them_expire",
         ),
         (
             "repair_after",
-            "node/src/control/membership/tests.rs",
+            "node/src/tests/membership.rs",
             "lost_node_is_replaced_as_voter_and_can_return",
         ),
         (
@@ -353,11 +353,7 @@ mod tests {
             "node/src/api/tests/cluster_settings.rs",
             "closed_registration_admits_only_users_of_external_issuers",
         ),
-        (
-            "rebalance",
-            "node/src/control/membership/tests.rs",
-            "nothing_moves_while_rebalancing_is_paused",
-        ),
+        ("rebalance", "node/src/tests/membership.rs", "nothing_moves_while_rebalancing_is_paused"),
         (
             "upgrade_automatic",
             "node/src/control/membership/feature_level.rs",

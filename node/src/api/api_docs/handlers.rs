@@ -75,6 +75,6 @@ pub(in crate::api) async fn docs_page() -> Response {
 }
 
 /// Pretty-prints a document as it is served and as it is checked in under `docs/`.
-pub(super) fn pretty_json(document: &serde_json::Value) -> String {
+pub(crate) fn pretty_json(document: &serde_json::Value) -> String {
     format!("{document:#}\n")
 }

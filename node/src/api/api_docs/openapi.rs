@@ -90,7 +90,7 @@ decide whether to retry.
 struct ClientApi;
 
 /// Builds the OpenAPI document. The paths, components and tags of `extra` are added unchanged.
-pub(super) fn document(extra: OpenApi) -> Value {
+pub(crate) fn document(extra: OpenApi) -> Value {
     let mut api = ClientApi::openapi();
     api.info.description = Some(introduction());
     for route in ROUTES.iter() {

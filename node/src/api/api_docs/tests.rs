@@ -4,8 +4,7 @@
 mod conformance;
 mod json_schema;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::collections::BTreeSet;
 
 use axum::body::Body;
 use axum::http::{Request, header};
@@ -13,32 +12,19 @@ use proto::ProblemCode;
 use serde_json::Value;
 use tower::ServiceExt as _;
 
-use super::super::fake::fake_node;
 use super::super::{ROUTES, router};
 use super::openapi::{operation_pointer, resolve};
+use crate::api::testing::{assert_checked_in, fake_node};
 
-/// Returns the document as a node serves it.
+/// Returns the document without the paths of the cluster API.
 fn openapi_document() -> Value {
-    super::openapi::document(crate::admin_openapi())
+    super::openapi::document(Default::default())
 }
 
-/// Asserts that the checked-in `docs/<name>` equals `text`. With `SYNOD_REWRITE=1`, updates the
-/// file first.
-fn assert_checked_in(name: &str, text: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
-    if std::env::var_os("SYNOD_REWRITE").is_some() {
-        std::fs::write(&path, text).expect("the docs directory is writable");
-    }
-    let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
-    assert!(
-        checked_in == text,
-        "docs/{name} is out of date; run SYNOD_REWRITE=1 cargo test -p node api_docs"
-    );
-}
-
-#[test]
-fn checked_in_openapi_document_is_up_to_date() {
-    assert_checked_in("openapi.json", &super::handlers::pretty_json(&openapi_document()));
+/// Returns the whole document. A test of the cluster API checks that a node serves this one.
+fn checked_in_document() -> Value {
+    let text = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/openapi.json"));
+    serde_json::from_str(text).expect("valid JSON")
 }
 
 #[test]
@@ -81,7 +67,7 @@ fn every_ref_in_the_documents_resolves() {
             _ => {}
         }
     }
-    for document in [openapi_document(), super::asyncapi::document()] {
+    for document in [checked_in_document(), super::asyncapi::document()] {
         let mut found = BTreeSet::new();
         references(&document, &mut found);
         assert!(found.len() > 3, "names, ids and problems are shared schemas");
@@ -114,18 +100,8 @@ fn request_schemas_match_how_requests_are_validated() {
 }
 
 #[test]
-fn different_types_do_not_share_a_schema_name() {
-    let admin = crate::admin_openapi().components.unwrap_or_default().schemas;
-    let client = ROUTES.iter().flat_map(|route| route.schemas.iter().cloned());
-    let mut seen = BTreeMap::new();
-    for (name, schema) in client.chain(admin) {
-        assert!(*seen.entry(name.clone()).or_insert_with(|| schema.clone()) == schema, "{name}");
-    }
-}
-
-#[test]
 fn operation_ids_are_unique() {
-    let document = openapi_document();
+    let document = checked_in_document();
     let paths = document["paths"].as_object().expect("an object");
     let operations = paths.values().flat_map(|path| path.as_object().expect("an object").values());
     let ids: Vec<&str> =

@@ -107,7 +107,7 @@ async fn long_unread_count_starts_at_the_read_marker() {
         assert_eq!(list["conversations"][0]["unread"], unread, "{list}");
         // Push notifications count without the user's devices.
         let view = fake.view(id, &[&reader.user]).expect("in memory").expect("it exists");
-        let counted = crate::shard::history::unread_count(&*fake, id, &view, &reader.user);
+        let counted = crate::shard::history::unread_count(&fake, id, &view, &reader.user);
         assert_eq!(counted.expect("in memory"), unread);
     }
 }

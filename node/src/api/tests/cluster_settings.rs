@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use chat::Timestamp;
 use cluster_config::Setting;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::*;
 use crate::auth::authenticator::VerifiedToken;
@@ -66,7 +68,8 @@ async fn closed_registration_admits_only_users_of_external_issuers() {
 
 /// Returns the remaining lifetime of a session's access token, in seconds.
 fn token_lifetime(fake: &FakeCluster, session: &Value) -> u64 {
-    let expires_at = crate::backup::parse_time(text(session, "expiresAt")).expect("a time");
+    let expires_at = OffsetDateTime::parse(text(session, "expiresAt"), &Rfc3339).expect("a time");
+    let expires_at = (expires_at.unix_timestamp_nanos() / 1_000_000) as u64;
     (expires_at - crate::runtime::clock::Clock::now(&*fake.clock).0) / 1000
 }
 
@@ -153,7 +156,7 @@ async fn refresh_retry_gets_same_token_after_its_key_was_retired() {
         active_from: Timestamp(0),
         retired: false,
     };
-    let mut state = fake::api_state(&cluster, SessionRegistry::default());
+    let mut state = api_state(&cluster, SessionRegistry::default());
     let tokens = TokenService::new(Arc::new(Arc::new(KeySet::new(&[seed]))));
     Arc::get_mut(&mut state).expect("the state is not shared yet").tokens = tokens;
     let lost = refresh(&state, &session).await;

@@ -5,13 +5,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::*;
+use crate::auth::testing::create_api_key;
 use crate::runtime::config::{LimitsConfig, RateLimit};
 use crate::runtime::cost::Payer;
 
 #[tokio::test]
 async fn rest_send_is_refused_only_for_the_heavy_user_or_api_key() {
     let (fake, state, _, alice_token) = alice_and_bob();
-    let key = fake.create_api_key("backend", &cluster_config::ApiScope::ALL);
+    let key = create_api_key(&fake, "backend", &cluster_config::ApiScope::ALL);
     let send_as_alice = async |token: &str, id: &str| {
         let mut request = Request::builder()
             .method("POST")

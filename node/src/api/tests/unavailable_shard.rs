@@ -3,11 +3,11 @@
 use store::{BlobStore, ExecutionMode, MemoryDisk, SingleBlobDir};
 
 use super::*;
-use crate::api::fake::Outage;
 use crate::search::{Search, SearchCoordinator};
 use crate::shard::conversation_lists::ConversationLists;
 use crate::shard::history::HistoryReader;
 use crate::shard::history::contacts::is_contact;
+use crate::shard::testing::Outage;
 
 const OUTAGES: [Outage; 2] = [Outage::NoLeader, Outage::NoReplica];
 

@@ -4,8 +4,9 @@ use bytes::Bytes;
 use futures::stream;
 
 use super::*;
-use crate::api::fake::{FakeCluster, assets_with_object_store, fake_node, user};
 use crate::assets::UploadRequest;
+use crate::assets::testing::assets_with_object_store;
+use crate::shard::testing::{FakeCluster, user};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -25,7 +26,7 @@ fn upload_request() -> UploadRequest {
 }
 
 fn setup() -> (Arc<FakeCluster>, ObjectStoreClient, AssetService) {
-    let fake = fake_node().0;
+    let fake = FakeCluster::new();
     fake.create_user("anna", 1);
     let objects = ObjectStoreClient::in_memory();
     let assets = assets_with_object_store(&fake, Some(objects.clone()));
@@ -62,7 +63,7 @@ async fn upload_goes_to_object_store_and_leaves_no_local_copy() {
 
 #[tokio::test]
 async fn upload_to_unreachable_store_fails_and_leaves_no_data() {
-    let fake = fake_node().0;
+    let fake = FakeCluster::new();
     fake.create_user("anna", 1);
     let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("credentials.toml");

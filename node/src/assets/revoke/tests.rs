@@ -9,10 +9,11 @@ use chat::{Body, ChangeMessage, Command, MessageId, MessageOp, Outcome, Refusal,
 use futures::stream;
 
 use super::*;
-use crate::api::fake::{FakeCluster, InjectedFault, assets_with_object_store, fake_node, user};
 use crate::assets::UploadRequest;
-use crate::auth::tokens::Identity;
+use crate::assets::testing::assets_with_object_store;
 use crate::shard::history::Consistency;
+use crate::shard::profiles::Identity;
+use crate::shard::testing::{FakeCluster, InjectedFault, user};
 
 struct Fixture {
     fake: Arc<FakeCluster>,
@@ -26,7 +27,7 @@ fn conversation() -> ConversationId {
 
 impl Fixture {
     fn new() -> Self {
-        let fake = fake_node().0;
+        let fake = FakeCluster::new();
         let anna = fake.create_user("anna", 1);
         fake.create_user("ben", 2);
         let assets = assets_with_object_store(&fake, None);

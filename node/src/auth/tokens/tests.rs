@@ -3,6 +3,8 @@
 use chat::{ChangeNumber, GroupId};
 use serde_json::json;
 
+use chat::DeviceId;
+
 use super::*;
 use crate::runtime::clock::SeededEntropy;
 

@@ -61,7 +61,7 @@ const HOUR: Duration = Duration::from_secs(60 * 60);
 /// Runs the scrubber for `time` and then drops it, like a killed process.
 async fn run_scrub_for(tables: &Arc<RecordingTables>, clock: &Arc<TokioClock>, time: Duration) {
     let (tables, clock) = (Arc::clone(tables), Arc::clone(clock));
-    let scrub = scrub_rows(tables, Arc::new(|_| true), clock, CorruptionReports::default());
+    let scrub = scrub_rows(tables, ClusterView::for_test(), clock, CorruptionReports::default());
     let result = tokio::time::timeout(time, scrub).await;
     assert!(result.is_err(), "the scrubber never returns");
 }

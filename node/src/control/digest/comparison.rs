@@ -3,16 +3,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::join_all;
-use proto::peer::{DigestReport, DigestRequest, DigestResponse};
 use raft::{Group, GroupId, NodeId, Raft};
 use tokio::time::{Instant, sleep};
+use transport::peer::PeerError;
 
 use super::divergence::{
     Divergence, ReplicaDigests, StateDigest, differing_replicas, differing_slots,
 };
-use super::replica::{DigestQuery, DigestService, DigestStatus, INDEX_NOT_REACHED, INDEX_PASSED};
+use super::replica::{
+    DigestQuery, DigestReport, DigestRequest, DigestService, DigestStatus, INDEX_NOT_REACHED,
+    INDEX_PASSED,
+};
 use super::{DIGEST_VERSION, DigestSchedule};
 use crate::runtime::clock::Clock;
 use crate::shard::peers::PeerClient;
@@ -23,6 +27,8 @@ const ATTEMPTS_MAX: u32 = 4;
 /// The chosen index is this many poll intervals' worth of writes ahead of the log, so that the
 /// request reaches the replicas before the entry does.
 const LOOKAHEAD_INTERVALS: u64 = 2;
+/// Timeout for a digest request or a report.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that compares the replicas of the groups that this node leads.
 pub(super) struct ComparisonTask {
@@ -134,7 +140,7 @@ impl ComparisonTask {
             self.digests.record_match();
         }
         tracing::debug!(group = %group.id(), index, outcome, failures = ?responses.failures, "compared replica digests");
-        self.clear_if_resolved(group, index, &responses.digests).await;
+        self.clear_if_resolved(group, &responses.digests).await;
         index
     }
 
@@ -164,8 +170,9 @@ impl ComparisonTask {
         let mut pending = replicas(group);
         let started = Instant::now();
         loop {
-            let polls =
-                pending.iter().map(async |node| (*node, self.poll_replica(*node, request).await));
+            let polls = pending
+                .iter()
+                .map(async |node| (*node, self.poll_replica(*node, request, false).await));
             for (node, status) in join_all(polls).await {
                 match status {
                     DigestStatus::Pending => continue,
@@ -202,13 +209,24 @@ impl ComparisonTask {
         }
     }
 
-    async fn poll_replica(&self, node: NodeId, request: DigestQuery) -> DigestStatus {
+    async fn poll_replica(
+        &self,
+        node: NodeId,
+        query: DigestQuery,
+        include_slots: bool,
+    ) -> DigestStatus {
+        let request = DigestRequest { version: DIGEST_VERSION, query, include_slots };
         if node == self.node {
-            return self.digests.poll_digest(request);
+            return self.digests.answer(&request);
         }
-        match self.peers.query_digest(node.0, encode_request(request, false)).await {
-            Ok(response) => decode_response(&response),
-            Err(refused) => refused.map_or(DigestStatus::Pending, DigestStatus::Failed),
+        match self.peers.request(node, &request, REQUEST_TIMEOUT).await {
+            Ok(status) => status,
+            Err(PeerError::Refused(code)) => {
+                DigestStatus::Failed(format!("the node refused the request: {code}"))
+            }
+            Err(PeerError::Unreachable | PeerError::Lost | PeerError::Timeout) => {
+                DigestStatus::Pending
+            }
         }
     }
 
@@ -229,7 +247,7 @@ impl ComparisonTask {
         let DigestQuery { group: id, index, .. } = request;
         let digests = responses.digests.clone();
         let divergence = Divergence { group: id, index, digests, differing: outliers, slots };
-        let report = divergence.encode();
+        let report = DigestReport::Diverged(divergence.clone());
         self.digests.record_divergence(divergence);
         self.broadcast(&replicas(group), &report).await;
         true
@@ -244,45 +262,30 @@ impl ComparisonTask {
         let by_digest: BTreeMap<StateDigest, NodeId> =
             digests.iter().map(|(node, digest)| (*digest, *node)).collect();
         let two =
-            by_digest.into_values().take(2).map(|node| self.fetch_slot_digests(node, request));
+            by_digest.into_values().take(2).map(|node| self.poll_replica(node, request, true));
         match join_all(two).await.as_slice() {
-            [Some(one), Some(other)] => differing_slots(one, other),
+            [DigestStatus::Ready(one), DigestStatus::Ready(other)] => {
+                differing_slots(&one.slots, &other.slots)
+            }
             _ => Vec::new(),
         }
     }
 
-    async fn fetch_slot_digests(
-        &self,
-        node: NodeId,
-        request: DigestQuery,
-    ) -> Option<Vec<(u16, u64)>> {
-        if node == self.node {
-            return match self.digests.poll_digest(request) {
-                DigestStatus::Ready(digest) => Some(digest.slots.clone()),
-                DigestStatus::Pending | DigestStatus::Failed(_) => None,
-            };
-        }
-        let response = self.peers.query_digest(node.0, encode_request(request, true)).await.ok()?;
-        let part = |part: &proto::peer::DigestPart| Some((part.part.try_into().ok()?, part.digest));
-        response.parts.iter().map(part).collect()
-    }
-
     /// Clears the group's recorded divergence if this comparison, in which all digests matched,
     /// resolves it.
-    async fn clear_if_resolved(&self, group: &Group, index: u64, digests: &ReplicaDigests) {
+    async fn clear_if_resolved(&self, group: &Group, digests: &ReplicaDigests) {
         let (id, replicas) = (group.id(), replicas(group));
         let divergence = self.digests.divergence(id);
         if divergence.is_some_and(|divergence| divergence.is_resolved_by(digests, &replicas)) {
             self.digests.clear_divergence(id);
-            let report = DigestReport { group: id.0, index, ..DigestReport::default() };
-            self.broadcast(&replicas, &report).await;
+            self.broadcast(&replicas, &DigestReport::Resolved(id)).await;
         }
     }
 
     /// Sends `report` to the other replicas. One that misses it is informed by the next comparison.
     async fn broadcast(&self, replicas: &BTreeSet<NodeId>, report: &DigestReport) {
         let others = replicas.iter().filter(|node| **node != self.node);
-        join_all(others.map(|node| self.peers.send_comparison_result(node.0, report))).await;
+        join_all(others.map(|node| self.peers.request(*node, report, REQUEST_TIMEOUT))).await;
     }
 }
 
@@ -306,7 +309,8 @@ pub(super) async fn notify_new_leaders(
             let Some(group) = raft.group(diverged.group) else { continue };
             let (Some(leader), term) = group.leader() else { continue };
             if leader != node && notified_terms.insert(diverged.group, term) != Some(term) {
-                peers.send_comparison_result(leader.0, &diverged.encode()).await;
+                let report = DigestReport::Diverged(diverged);
+                let _ = peers.request(leader, &report, REQUEST_TIMEOUT).await;
             }
         }
     }
@@ -320,31 +324,4 @@ fn applied_index(group: &Group) -> u64 {
 fn replicas(group: &Group) -> BTreeSet<NodeId> {
     let status = group.status();
     status.voters.union(&status.learners).copied().collect()
-}
-
-fn encode_request(request: DigestQuery, parts: bool) -> DigestRequest {
-    let DigestQuery { group, index, comparison_id: number } = request;
-    DigestRequest {
-        scheme: DIGEST_VERSION,
-        group: group.0,
-        index,
-        comparison_id: number,
-        include_parts: parts,
-    }
-}
-
-fn decode_response(response: &DigestResponse) -> DigestStatus {
-    if !response.failure.is_empty() {
-        return DigestStatus::Failed(response.failure.clone());
-    }
-    if response.digest.is_empty() {
-        return DigestStatus::Pending;
-    }
-    match <[u8; 32]>::try_from(response.digest.as_ref()) {
-        Ok(root) => {
-            let root = StateDigest(root);
-            DigestStatus::Ready(Arc::new(super::hasher::DigestTree { root, slots: Vec::new() }))
-        }
-        Err(_) => DigestStatus::Failed("the replica sent a malformed digest".to_owned()),
-    }
 }

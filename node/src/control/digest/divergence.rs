@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use proto::peer::{DigestReport, NodeDigest};
 use raft::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
 
 /// The SHA-256 digest of a replica's state.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct StateDigest(pub(crate) [u8; 32]);
 
 impl fmt::Display for StateDigest {
@@ -33,7 +33,7 @@ const REPORTED_SLOTS_MAX: usize = 8;
 const NO_SLOT: u16 = u16::MAX;
 
 /// A comparison in which a group's replicas had different states.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Divergence {
     pub(crate) group: GroupId,
     /// The applied index at which the replicas were compared.
@@ -135,46 +135,18 @@ impl Divergence {
         text
     }
 
-    pub(super) fn encode(&self) -> DigestReport {
-        let encode_digest = |(node, digest): (&NodeId, &StateDigest)| {
-            let digest = digest.0.to_vec().into();
-            NodeDigest { node: node.0, digest }
-        };
-        DigestReport {
-            group: self.group.0,
-            index: self.index,
-            digests: self.digests.iter().map(encode_digest).collect(),
-            diverged: self.differing.iter().map(|node| node.0).collect(),
-            parts: self.slots.iter().map(|part| u32::from(*part)).collect(),
-        }
-    }
-
-    /// Decodes a peer's report. Returns `None` if it names no differing replica or is malformed.
-    pub(super) fn decode(report: &DigestReport) -> Option<Self> {
-        let reported = report.digests.iter().map(|reported| {
-            let digest: [u8; 32] = reported.digest.as_ref().try_into().ok()?;
-            Some((NodeId(reported.node), StateDigest(digest)))
-        });
-        let reported: ReplicaDigests = reported.collect::<Option<_>>()?;
-        let differing: BTreeSet<NodeId> = report.diverged.iter().copied().map(NodeId).collect();
-        let slots = report.parts.iter().filter_map(|part| u16::try_from(*part).ok());
-        let is_consistent = differing.iter().all(|node| reported.contains_key(node));
-        let group = GroupId(report.group);
-        let slots = slots.take(REPORTED_SLOTS_MAX).collect();
-        let index = report.index;
-        (is_consistent && !differing.is_empty()).then_some(Self {
-            group,
-            index,
-            digests: reported,
-            differing,
-            slots,
-        })
+    /// Checks a peer's report. It must name a differing replica, and have the digest of each.
+    pub(super) fn is_valid(&self) -> bool {
+        !self.differing.is_empty()
+            && self.differing.iter().all(|node| self.digests.contains_key(node))
+            && self.slots.len() <= REPORTED_SLOTS_MAX
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shard::rpc::{decode, encode};
 
     fn digests_of(digests: &[u8]) -> ReplicaDigests {
         let nodes = (1..).map(NodeId);
@@ -260,7 +232,7 @@ mod tests {
     #[test]
     fn divergence_round_trips_and_describes_nodes_slots_and_index() {
         let divergence = divergence();
-        assert_eq!(Divergence::decode(&divergence.encode()), Some(divergence.clone()));
+        assert_eq!(decode(&encode(&divergence)), Some(divergence.clone()));
         let description = divergence.describe();
         assert_eq!(
             description,
@@ -281,16 +253,10 @@ mod tests {
 
     #[test]
     fn malformed_report_is_rejected() {
-        let good = divergence().encode();
-        let mut empty = good.clone();
-        empty.diverged.clear();
-        let mut unknown_node = good.clone();
-        unknown_node.diverged = vec![9];
-        let mut short = good.clone();
-        short.digests[0].digest.truncate(31);
-        for bad in [empty, unknown_node, short] {
-            assert_eq!(Divergence::decode(&bad), None);
-        }
-        assert!(Divergence::decode(&good).is_some());
+        let empty = Divergence { differing: nodes(&[]), ..divergence() };
+        let unknown_node = Divergence { differing: nodes(&[9]), ..divergence() };
+        assert!(!empty.is_valid() && !unknown_node.is_valid());
+        assert_eq!(decode::<StateDigest>(&[1; 31]), None);
+        assert!(divergence().is_valid());
     }
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use proto::keys;
 use raft::{AppliedState, GroupId, RowReader};
 use ring::digest::{Context, SHA256};
+use serde::{Deserialize, Serialize};
 
 use super::DIGEST_VERSION;
 use super::divergence::StateDigest;
@@ -16,7 +17,7 @@ use crate::shard::state as shard;
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The root digest of a state and the digests of its slots.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DigestTree {
     pub(super) root: StateDigest,
     /// The first eight bytes of the digest of each non-empty slot, in slot order.

@@ -5,6 +5,7 @@
 //! that leaders have reported.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,8 +13,8 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use parking_lot::Mutex;
-use proto::peer::{DigestPart, DigestReport, DigestRequest, DigestResponse};
 use raft::{GroupId, NodeId, Raft};
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, timeout};
 
@@ -23,6 +24,7 @@ use super::{DIGEST_VERSION, DigestSchedule};
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::blocking::blocking;
 use crate::runtime::byte_rate::ByteRateLimiter;
+use crate::shard::rpc::{PeerRequest, RpcHandlers};
 use crate::shard::state::ShardListener;
 
 /// Maximum number of unfinished digest jobs. Each leader requests one at a time, and every open
@@ -39,7 +41,7 @@ pub(super) const INDEX_PASSED: &str = "it is beyond that entry";
 pub(super) const INDEX_NOT_REACHED: &str = "it does not get to that entry";
 
 /// A request for the digest of a group's state at one applied index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct DigestQuery {
     pub(super) group: GroupId,
     pub(super) index: u64,
@@ -47,8 +49,36 @@ pub(super) struct DigestQuery {
     pub(super) comparison_id: u64,
 }
 
+/// Asks a replica for a digest. The group's leader polls with it until the digest is ready.
+#[derive(Serialize, Deserialize)]
+pub(super) struct DigestRequest {
+    /// The leader's [`DIGEST_VERSION`].
+    pub(super) version: u32,
+    pub(super) query: DigestQuery,
+    /// Also requests the digests of the slots, to locate a divergence.
+    pub(super) include_slots: bool,
+}
+
+impl PeerRequest for DigestRequest {
+    const NAME: &'static str = "digest";
+    type Response = DigestStatus;
+}
+
+/// Tells a replica the result of a comparison.
+#[derive(Serialize, Deserialize)]
+pub(super) enum DigestReport {
+    Diverged(Divergence),
+    /// Clears the earlier reports for the group.
+    Resolved(GroupId),
+}
+
+impl PeerRequest for DigestReport {
+    const NAME: &'static str = "digest_report";
+    type Response = ();
+}
+
 /// A replica's response to a [`DigestRequest`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum DigestStatus {
     /// Still in progress; poll again.
     Pending,
@@ -133,29 +163,27 @@ impl DigestService {
         DigestStatus::Pending
     }
 
-    /// Handles a peer's digest query: the wire form of [`Self::poll_digest`].
-    pub(crate) fn handle_query(&self, query: &DigestRequest) -> DigestResponse {
-        let DigestRequest { scheme, group, index, comparison_id: number, include_parts: parts } =
-            *query;
-        let failed =
-            |failed: String| DigestResponse { failure: failed, ..DigestResponse::default() };
-        if scheme != DIGEST_VERSION {
-            return failed(format!("the replica uses digest version {DIGEST_VERSION}"));
+    /// Takes part in the comparisons of other nodes from now on.
+    pub(crate) fn register_requests(&self, handlers: &RpcHandlers) {
+        let digests = self.clone();
+        handlers.register(move |_from, request: DigestRequest| ready(digests.answer(&request)));
+        let digests = self.clone();
+        handlers.register(move |_from, report: DigestReport| {
+            digests.handle_report(report);
+            ready(())
+        });
+    }
+
+    pub(super) fn answer(&self, request: &DigestRequest) -> DigestStatus {
+        if request.version != DIGEST_VERSION {
+            let reason = format!("the replica uses digest version {DIGEST_VERSION}");
+            return DigestStatus::Failed(reason);
         }
-        match self.poll_digest(DigestQuery { group: GroupId(group), index, comparison_id: number })
-        {
-            DigestStatus::Pending => DigestResponse::default(),
-            DigestStatus::Failed(reason) => failed(reason),
-            DigestStatus::Ready(digests) => {
-                let part = |(part, digest): &(u16, u64)| DigestPart {
-                    part: (*part).into(),
-                    digest: *digest,
-                };
-                let parts =
-                    if parts { digests.slots.iter().map(part).collect() } else { Vec::new() };
-                let digest = digests.root.0.to_vec().into();
-                DigestResponse { digest, failure: String::new(), parts }
+        match self.poll_digest(request.query) {
+            DigestStatus::Ready(tree) if !request.include_slots => {
+                DigestStatus::Ready(Arc::new(DigestTree { root: tree.root, slots: Vec::new() }))
             }
+            status => status,
         }
     }
 
@@ -253,14 +281,13 @@ impl DigestService {
 /// The results of comparisons.
 impl DigestService {
     /// Handles the result of a comparison that another node ran.
-    pub(crate) fn handle_report(&self, report: &DigestReport) {
-        match Divergence::decode(report) {
-            Some(divergence) => self.record_divergence(divergence),
-            None if report.diverged.is_empty() => self.clear_divergence(GroupId(report.group)),
-            None => tracing::warn!(
-                group = report.group,
-                "ignoring malformed divergence report from peer"
-            ),
+    fn handle_report(&self, report: DigestReport) {
+        match report {
+            DigestReport::Diverged(found) if found.is_valid() => self.record_divergence(found),
+            DigestReport::Diverged(Divergence { group, .. }) => {
+                tracing::warn!(%group, "ignoring malformed divergence report from peer");
+            }
+            DigestReport::Resolved(group) => self.clear_divergence(group),
         }
     }
 
@@ -278,7 +305,7 @@ impl DigestService {
     }
 
     /// Clears the group's divergence after its replicas match again.
-    pub(super) fn clear_divergence(&self, group: GroupId) {
+    pub(crate) fn clear_divergence(&self, group: GroupId) {
         if self.0.divergences.lock().remove(&group).is_some() {
             tracing::info!(%group, "diverged replicas match again");
             self.mark_diverged(group, BTreeSet::new());

@@ -44,7 +44,7 @@ struct DecommissionProgress {
 impl MembershipController {
     /// Runs the control loop, which acts only while this node leads the metadata group. Never
     /// returns.
-    pub(super) async fn run_controller(&self) {
+    pub(super) async fn run_controller(self) {
         let mut config_watch = self.meta.watch_config();
         let (mut tracker, mut decommissions) =
             (UnreachableNodes::default(), Decommissions::default());
@@ -54,7 +54,7 @@ impl MembershipController {
             let is_leader = meta_group.is_some_and(|group| group.status().is_leader);
             match config {
                 Some(config) if is_leader => {
-                    let mut commands = next_commands(&config, &mut tracker, self).await;
+                    let mut commands = next_commands(&config, &mut tracker, &self).await;
                     decommissions.defer_removals_for_clients(
                         &config,
                         &mut commands,

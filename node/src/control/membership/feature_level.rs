@@ -45,7 +45,7 @@ impl MembershipController {
     ///
     /// `grace` is [`ROLLBACK_GRACE_PERIOD`], or zero in the process that bootstrapped the cluster,
     /// which has no earlier release to roll back to.
-    pub(super) async fn run_level_upgrades(&self, grace: Duration) {
+    pub(super) async fn run_level_upgrades(self, grace: Duration) {
         let mut config_watch = self.meta.watch_config();
         let mut timer = GraceTimer::default();
         loop {

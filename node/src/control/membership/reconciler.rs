@@ -17,7 +17,7 @@ const REMOVAL_GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 impl MembershipController {
     /// Reconciles one group with the cluster config. Never returns.
-    pub(crate) async fn reconcile_group(&self, group: Group) {
+    pub(crate) async fn reconcile_group(self, group: Group) {
         let mut config_watch = self.meta.watch_config();
         let mut preferred = None;
         loop {

@@ -11,12 +11,12 @@ use tokio::time::{sleep, timeout};
 use super::cluster::{Placement, PollFuture};
 use super::protocol::{ChangefeedEvent, Poll};
 use super::*;
-use crate::api::fake::{fake_node, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Fanout, Hint, Mailbox, SessionRegistry};
 use crate::runtime::clock::SeededEntropy;
-use crate::shard::history::{MessageRange, Replica as _};
+use crate::shard::history::MessageRange;
 use crate::shard::state::{Audience, ShardEvent};
+use crate::shard::testing::{FakeCluster, user};
 
 const SHARD: GroupId = GroupId(1);
 const SLOTS: Range<u16> = 0..1024;
@@ -302,7 +302,7 @@ async fn buffer_is_bounded_by_age_and_size_and_empty_unless_needed() {
 
 #[test]
 fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
-    let (fake, _) = fake_node();
+    let fake = FakeCluster::new();
     let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
     let id = ConversationId::direct(&alice.user, &bob.user);
     fake.send_direct(&alice, "bob", "hello");
@@ -324,7 +324,10 @@ fn only_suspensions_that_are_lifted_later_are_removed() {
     use super::protocol::{ChangefeedEvent, remove_lifted_suspensions};
 
     let event = |(name, state): (&str, chat::AccountState)| {
-        ChangefeedEvent::User(crate::api::fake::user(name), chat::UserEvent::StateChanged { state })
+        ChangefeedEvent::User(
+            crate::shard::testing::user(name),
+            chat::UserEvent::StateChanged { state },
+        )
     };
     let all = [("ann", Suspended), ("ben", Suspended), ("ann", Active), ("ann", Suspended)];
     let mut events = Vec::from(all.map(event));
@@ -334,7 +337,7 @@ fn only_suspensions_that_are_lifted_later_are_removed() {
 
 #[tokio::test(start_paused = true)]
 async fn channel_events_reach_the_subscribers_of_a_gateway_that_has_no_admin() {
-    let (fake, _) = fake_node();
+    let fake = FakeCluster::new();
     let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
     let id = fake.create_news(&alice, &bob, chat::HistoryVisibility::All);
     fake.send_in(id, &alice, None, "post");

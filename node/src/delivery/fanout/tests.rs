@@ -8,8 +8,9 @@ use futures::FutureExt as _;
 use tokio::time::{Instant, timeout};
 
 use super::*;
-use crate::api::fake::{fake_node, user};
 use crate::auth::tokens::Identity;
+use crate::delivery::testing::fake_delivery_node;
+use crate::shard::testing::user;
 
 fn identity(name: &str, device: u64) -> Identity {
     Identity { user: user(name), device: DeviceId(device) }
@@ -40,7 +41,7 @@ fn removal(name: &str) -> ShardEvent {
 #[test]
 fn all_member_sessions_are_notified_with_few_or_many_other_users() {
     for non_members in [0, 50] {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let alice = fake.create_user("alice", 1);
         let first = state.session_registry.register(&alice);
         let second = state.session_registry.register(&alice);
@@ -120,7 +121,7 @@ async fn waiting_receiver_wakes_and_gets_at_most_its_limit() {
 
 #[test]
 fn session_is_not_woken_for_message_it_has_already_passed() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let alice = fake.create_user("alice", 1);
     fake.create_user("bob", 2);
     fake.send_direct(&alice, "bob", "one");
@@ -175,7 +176,7 @@ fn directory_drops_disconnected_sessions() {
 
 #[tokio::test]
 async fn typing_stops_at_a_block_and_members_of_a_deleted_group_are_removed() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
     fake.send_direct(&alice, "bob", "hello");
     let (direct, team) =
@@ -237,7 +238,7 @@ fn partial_messages_are_coalesced_and_bounded() {
 
 #[test]
 fn channel_post_is_shared_by_the_subscribers_and_reaches_no_other_session() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
     let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
     let [one, other, former] = [(); 3].map(|()| state.session_registry.register(&bob));
@@ -266,7 +267,7 @@ fn channel_post_is_shared_by_the_subscribers_and_reaches_no_other_session() {
 #[test]
 fn subscription_ends_with_a_removal_a_deletion_or_a_gap_even_if_the_mailbox_is_full() {
     for cause in ["removal", "deletion", "gap", "gap elsewhere"] {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
         let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
         let fanout = Fanout::new(state.session_registry.clone());
@@ -291,7 +292,7 @@ fn subscription_ends_with_a_removal_a_deletion_or_a_gap_even_if_the_mailbox_is_f
 
 #[tokio::test]
 async fn typing_in_a_channel_has_no_recipients() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
     let id = fake.create_news(&alice, &bob, HistoryVisibility::All);
     let notifier = crate::delivery::typing::TypingNotifier::new(

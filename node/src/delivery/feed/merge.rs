@@ -50,7 +50,7 @@ impl Query for ReadEvents {
         }
         let end = self.end.min(self.after.saturating_add(SCAN_EVENTS_MAX));
         let rows_max = self.rows_max.min(REMOTE_ROWS_MAX);
-        let events = shard.reader().feed_events(self.group, self.after, end, rows_max)?;
+        let events = shard.feed_events(self.group, self.after, end, rows_max)?;
         Ok(events.ok_or_else(cursor::trimmed)?)
     }
 }

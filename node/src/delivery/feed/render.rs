@@ -21,7 +21,7 @@ use store::StoreError;
 
 use super::merge::NumberedEvent;
 use super::{FeedPage, PageQuery, unavailable};
-use crate::shard::history::DeliveryStatuses;
+use crate::shard::history::{DeliveryStatuses, MessageRange};
 use crate::shard::query::{HeldShard, Query, QueryError, Shards};
 use crate::shard::state::{ShardFeed, ShardReader};
 
@@ -201,7 +201,7 @@ impl Query for RenderEvents {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<RenderedEvents, QueryError> {
-        let mut renderer = Renderer::new(shard.reader(), &self.events);
+        let mut renderer = Renderer::new(shard, &self.events);
         let (slots, mut data, mut bytes) = (shard.slots(), Vec::new(), 0);
         for event in self.events.iter().take_while(|event| slots.contains(&event.subject.slot())) {
             let rendered = renderer.data(event)?;
@@ -372,8 +372,10 @@ impl<'a> Renderer<'a> {
             let last = self.last_created.get(&conversation).filter(|_| may_read_ahead);
             let last = last.map_or(seq, |last| Seq(seq.0 + READ_AHEAD_MAX - 1).min(*last).max(seq));
             let (after, limit) = (Seq(seq.0.saturating_sub(1)), READ_AHEAD_MAX as usize);
-            let messages =
-                self.reader.messages(conversation, after, Some(last.next()), limit, false)?;
+            let messages = self.reader.messages(
+                conversation,
+                MessageRange { before: Some(last.next()), ..MessageRange::after(after, limit) },
+            )?;
             let mut overlays = match has_changes {
                 true => self.reader.overlays(conversation, seq, last)?,
                 false => BTreeMap::new(),

@@ -9,8 +9,8 @@ use proto::{Command, Problem};
 use tokio::time::sleep;
 
 use super::EventFeed;
-use crate::delivery::push::IsSlotLeader;
 use crate::runtime::clock::Clock;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::problems;
 
 /// Delay between passes that found nothing more to trim.
@@ -18,7 +18,7 @@ const IDLE_DELAY: Duration = Duration::from_secs(5);
 
 pub(crate) struct FeedTrimmer {
     pub(crate) feed: EventFeed,
-    pub(crate) is_leader: IsSlotLeader,
+    pub(crate) cluster: ClusterView,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -42,15 +42,15 @@ impl FeedTrimmer {
         let mut has_trimmed = true;
         while std::mem::take(&mut has_trimmed) {
             for shard in shards.all_held() {
-                let (reader, group, slot) = (shard.reader(), shard.group(), shard.slots().start);
-                if !(self.is_leader)(slot) {
+                let (group, slot) = (shard.group(), shard.slots().start);
+                if !self.cluster.is_leader(slot) {
                     continue;
                 }
-                let bounds = reader.feed(group, slot).map_err(store_error)?.bounds;
+                let bounds = shard.feed(group, slot).map_err(store_error)?.bounds;
                 if bounds.trimmed == bounds.last {
                     continue;
                 }
-                let oldest = reader.feed_rows(group, bounds.trimmed, 1).map_err(store_error)?;
+                let oldest = shard.feed_rows(group, bounds.trimmed, 1).map_err(store_error)?;
                 if oldest.iter().any(|(_, row)| row.at < before) {
                     let command = Command::TrimFeed { before }.encode();
                     has_trimmed |= shards.router().submit(slot, command).await.is_ok();

@@ -98,6 +98,6 @@ async fn wait_until(mut applied: watch::Receiver<()>, condition: impl Fn() -> bo
 
 /// An error counts as a change, so that the next read of the feed reports it.
 fn has_changed(shard: &HeldShard, known: &ShardFeed) -> bool {
-    let feed = shard.reader().feed(shard.group(), known.slots.start);
+    let feed = shard.feed(shard.group(), known.slots.start);
     !feed.is_ok_and(|feed| feed.slots == known.slots && feed.bounds.last <= known.bounds.last)
 }

@@ -11,21 +11,18 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use chat::{Timestamp, WEBHOOK_SLOT, Webhook, WebhookCommand, WebhookProgress};
+use chat::{WEBHOOK_SLOT, Webhook, WebhookCommand, WebhookProgress};
 use proto::{Command, Problem, ProblemCode};
 use ring::digest::{SHA256, digest};
-use ring::hmac;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
-use transport::outgoing::Request;
 
 use super::batch_sizer::{BatchSizer, FailureKind, Retry};
 use super::{EventFeed, FeedCursor, FeedPage, PageQuery, render};
-use crate::delivery::push::{IsSlotLeader, PushHttpClient};
 use crate::runtime::backoff;
 use crate::runtime::clock::{Clock, Entropy};
+use crate::runtime::outgoing::{OutgoingHttp, signed_request};
+use crate::shard::cluster_view::ClusterView;
 
 /// How often to look for new webhooks and for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,17 +36,12 @@ const RETRY_DELAY_MS: RangeInclusive<u64> = 500..=30_000;
 /// Longest stored reason for a failure.
 const REASON_CHARS_MAX: usize = 200;
 
-/// Formats a webhook's secret as the Standard Webhooks libraries expect it.
-pub(crate) fn format_secret(secret: &[u8]) -> String {
-    format!("whsec_{}", STANDARD.encode(secret))
-}
-
 /// Runs the webhooks' tasks while this node leads their shard. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct WebhookSender {
     pub(crate) feed: EventFeed,
-    pub(crate) is_leader: IsSlotLeader,
-    pub(crate) http: Arc<dyn PushHttpClient>,
+    pub(crate) cluster: ClusterView,
+    pub(crate) http: Arc<dyn OutgoingHttp>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
 }
@@ -81,9 +73,10 @@ impl WebhookSender {
 
     /// Returns the webhooks to which this node should deliver.
     fn assigned_webhooks(&self) -> chat::Webhooks {
-        let shard = self.feed.shards.held(WEBHOOK_SLOT).filter(|_| (self.is_leader)(WEBHOOK_SLOT));
+        let shard =
+            self.feed.shards.held(WEBHOOK_SLOT).filter(|_| self.cluster.is_leader(WEBHOOK_SLOT));
         let Some(shard) = shard else { return chat::Webhooks::new() };
-        shard.reader().webhooks().unwrap_or_else(|error| {
+        shard.webhooks().unwrap_or_else(|error| {
             if !shard.is_released() {
                 tracing::error!(%error, "cannot read the webhooks from the local replica");
             }
@@ -245,42 +238,5 @@ impl Delivery<'_> {
             saved.clone_from(&self.webhook.progress);
         }
         *tried_at = Instant::now();
-    }
-}
-
-/// Builds a request whose signature is the HMAC-SHA256 of `<id>.<timestamp>.<body>`.
-pub(crate) fn signed_request(
-    (url, secret): (&str, &[u8]),
-    id: String,
-    now: Timestamp,
-    body: String,
-) -> Request {
-    let timestamp = (now.0 / 1000).to_string();
-    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, secret));
-    [&id, ".", &timestamp, ".", &body].iter().for_each(|part| mac.update(part.as_bytes()));
-    let headers = vec![
-        ("content-type", "application/json".to_owned()),
-        ("user-agent", "synod-webhook/1".to_owned()),
-        ("webhook-id", id),
-        ("webhook-timestamp", timestamp),
-        ("webhook-signature", format!("v1,{}", STANDARD.encode(mac.sign()))),
-    ];
-    Request { url: url.to_owned(), headers, body: body.into() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The example that the reference libraries of Standard Webhooks test with.
-    #[test]
-    fn signature_matches_the_reference_example() {
-        let secret = STANDARD.decode("MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw").expect("base64");
-        assert_eq!(format_secret(&secret), "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
-        let (id, body) = ("msg_p5jXN8AQM9LWM0D4loKWxJek", r#"{"test": 2432232314}"#);
-        let now = Timestamp(1_614_265_330_000);
-        let request = signed_request(("", &secret), id.to_owned(), now, body.to_owned());
-        let signature = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=".to_owned();
-        assert!(request.headers.contains(&("webhook-signature", signature)));
     }
 }

@@ -146,13 +146,14 @@ impl PushJob {
     /// Returns whether the registration's device has been offline for so long that it must log in
     /// again. Registering counts as activity.
     async fn has_lapsed(&self, push: &PushRegistration) -> Result<bool, Problem> {
-        let JobContext { shards, clock, session_idle_timeout, .. } = &*self.context;
+        let JobContext { shards, clock, cluster, .. } = &*self.context;
         let seen = shards
             .user(&self.user)
             .await?
             .and_then(|user| user.devices_last_seen.get(&push.device).copied());
         let since = seen.unwrap_or_default().max(push.created_at);
-        Ok(Duration::from_millis(clock.now().0.saturating_sub(since.0)) > session_idle_timeout())
+        let idle_time = Duration::from_millis(clock.now().0.saturating_sub(since.0));
+        Ok(idle_time > cluster.settings().session_idle_timeout())
     }
 
     /// Sends a registration's outstanding notifications in order. Stops at the first that must be
@@ -315,7 +316,7 @@ impl PushJob {
     }
 
     fn is_leader(&self) -> bool {
-        (self.context.is_leader)(self.user.slot())
+        self.context.cluster.is_leader(self.user.slot())
     }
 
     fn run_after(&self, after: Duration, grace_elapsed: bool) -> Option<NextRun> {

@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 
 use crate::shard::history::scan::find_message;
-use crate::shard::history::{self, Direction, MessageRange, Replica};
+use crate::shard::history::{self, Direction, MessageRange};
 use crate::shard::query::{HeldShard, Query, QueryError, Shards};
+use crate::shard::state::ShardReader;
 
 /// How many of the newest messages are searched for one from another user. A user who has sent this
 /// many since then has seen the conversation.
@@ -253,7 +254,7 @@ impl Query for FindPending {
             output.rows += 1;
             if let Some(head) = shard.head(*id)?
                 && let Some((seq, at)) =
-                    self.newest_pending(&**shard, (*id, &head), marks, &mut output.rows)?
+                    self.newest_pending(shard, (*id, &head), marks, &mut output.rows)?
             {
                 match head.is_channel() && !self.wants_posts {
                     true => output.skipped_channels.push(*id),
@@ -273,7 +274,7 @@ impl FindPending {
     /// Returns a conversation's newest pending message, if a registration needs it.
     fn newest_pending(
         &self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         (id, head): (ConversationId, &ConversationHead),
         marks: &[PushMark],
         rows: &mut usize,
@@ -305,7 +306,7 @@ impl FindPending {
     /// foreground. In a channel, only reading counts as delivery.
     fn newest_from_others(
         &self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         covered_seq: Seq,
         rows: &mut usize,
@@ -363,7 +364,7 @@ impl Query for CheckNotification {
         if !self.while_pending.is_none_or(is_pending) {
             return Ok(None);
         }
-        Ok(Some(history::unread_count(&**shard, id, &view, user)?))
+        Ok(Some(history::unread_count(shard, id, &view, user)?))
     }
 }
 
@@ -372,7 +373,8 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use super::*;
-    use crate::api::fake::{fake_node, user};
+    use crate::delivery::testing::fake_delivery_node;
+    use crate::shard::testing::user;
 
     fn one_registration() -> BTreeMap<PushId, PushRegistration> {
         let target = chat::PushTarget::Fcm { token: "t".to_owned() };
@@ -381,24 +383,24 @@ mod tests {
 
     #[tokio::test]
     async fn scan_stops_at_the_first_pending_message_and_then_at_a_full_batch() {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let (bob, pushes) = (fake.create_user("bob", 2), one_registration());
         for number in 0..2 * NOTIFICATIONS_OUTSTANDING_MAX {
             fake.send_direct(&fake.create_user(&format!("anna{number}"), 1), "bob", "hello");
         }
-        fake.heads_read.store(0, Ordering::Relaxed);
+        fake.tables.heads_read.store(0, Ordering::Relaxed);
         let mut scan =
             PendingScan::new(&state.shards, &bob.user, &pushes, None).await.expect("memory");
         assert!(scan.has_pending().await);
-        assert_eq!(fake.heads_read.load(Ordering::Relaxed), 1);
+        assert_eq!(fake.tables.heads_read.load(Ordering::Relaxed), 1);
         let batches = scan.take_batches().await;
         assert_eq!(batches[0].items.len() as u64, NOTIFICATIONS_OUTSTANDING_MAX);
-        assert_eq!(fake.heads_read.load(Ordering::Relaxed), NOTIFICATIONS_OUTSTANDING_MAX);
+        assert_eq!(fake.tables.heads_read.load(Ordering::Relaxed), NOTIFICATIONS_OUTSTANDING_MAX);
     }
 
     #[tokio::test]
     async fn handshakes_and_silent_messages_do_not_trigger_notifications() {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
         let id = ConversationId::direct(&alice.user, &bob.user);
         let pushes = one_registration();
@@ -424,10 +426,10 @@ mod tests {
 
     #[tokio::test]
     async fn unread_count_is_exact_despite_many_own_messages() {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
         let id = ConversationId::direct(&alice.user, &bob.user);
-        let send = |from: &crate::auth::tokens::Identity, to: &str, count: u64, prefix: &str| {
+        let send = |from: &crate::shard::profiles::Identity, to: &str, count: u64, prefix: &str| {
             (0..count).for_each(|n| {
                 fake.send_direct(from, to, &format!("{prefix}{n}"));
             });

@@ -10,11 +10,9 @@ use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::IsSlotLeader;
 use super::channels::{ChannelQueue, MemberCheck, NewPosts};
 use super::hints::PushHints;
 use super::host_limit::HostLimiter;
-use super::http_client::PushHttpClient;
 use super::job::{JobResult, PushJob};
 use super::remote_messages::{RemoteHints, RemoteMessages};
 use super::schedule::{NextRun, Timer, UserRetries};
@@ -24,9 +22,11 @@ use super::vapid::VapidKeySource;
 use crate::delivery::presence::Presence;
 use crate::runtime::clock::{Clock, Entropy};
 use crate::runtime::config::PushConfig;
+use crate::runtime::outgoing::OutgoingHttp;
 use crate::runtime::pool::yield_periodically;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::query::Shards;
-use crate::shard::work_queue::{DueQueue, LeaderSlots, LeaderSlotsSource};
+use crate::shard::work_queue::{DueQueue, LeaderSlots};
 
 /// Maximum number of concurrent jobs for due timers. A job mostly waits for external servers.
 pub(super) const JOBS_MAX: usize = 512;
@@ -49,24 +49,18 @@ const TIMERS_MAX: usize = 100_000;
 /// allows.
 const RETRY_USERS_MAX: usize = 100_000;
 
-/// Returns how long a device may be offline before its session lapses, according to the current
-/// cluster settings.
-pub(crate) type SessionIdleTimeoutFn = Arc<dyn Fn() -> Duration + Send + Sync>;
-
 /// The dependencies of a [`Pusher`].
 pub(crate) struct PusherDeps {
     /// Hints from shard events.
     pub(crate) hints: PushHints,
-    /// Whether this node leads a slot's shard.
-    pub(crate) is_leader: IsSlotLeader,
-    /// The same for all slots at once.
-    pub(crate) get_leader_slots: LeaderSlotsSource,
+    /// The cluster's settings, placement and leaders.
+    pub(crate) cluster: ClusterView,
     /// Reads the shards and routes commands to their leaders.
     pub(crate) shards: Shards,
     /// Whether a user is connected to any node.
     pub(crate) presence: Presence,
     /// Sends requests to push services and webhooks.
-    pub(crate) http: Arc<dyn PushHttpClient>,
+    pub(crate) http: Arc<dyn OutgoingHttp>,
     /// Wall time.
     pub(crate) clock: Arc<dyn Clock>,
     /// Randomness.
@@ -77,13 +71,11 @@ pub(crate) struct PusherDeps {
     pub(crate) services: Arc<PushServices>,
     /// The `push` section of the node's config.
     pub(crate) settings: PushConfig,
-    /// When a registration lapses with its session.
-    pub(crate) session_idle_timeout: SessionIdleTimeoutFn,
 }
 
 /// The state shared by all push jobs.
 pub(super) struct JobContext {
-    pub(super) is_leader: IsSlotLeader,
+    pub(super) cluster: ClusterView,
     pub(super) shards: Shards,
     pub(super) presence: Presence,
     pub(super) sender: PushSender,
@@ -91,7 +83,6 @@ pub(super) struct JobContext {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) settings: PushConfig,
-    pub(super) session_idle_timeout: SessionIdleTimeoutFn,
 }
 
 /// The per-node task that sends push notifications.
@@ -99,7 +90,7 @@ pub(crate) struct Pusher {
     hints: PushHints,
     remote: RemoteMessages,
     context: Arc<JobContext>,
-    get_leader_slots: LeaderSlotsSource,
+    cluster: ClusterView,
     /// The slots that this node led at the last tick.
     leader_slots: LeaderSlots,
     timers: DueQueue<Timer, Instant>,
@@ -131,7 +122,7 @@ enum DeferredJob {
 
 impl Pusher {
     pub(crate) fn new(deps: PusherDeps) -> Self {
-        let PusherDeps { hints, is_leader, shards, presence, http, clock, entropy, .. } = deps;
+        let PusherDeps { hints, cluster, shards, presence, http, clock, entropy, .. } = deps;
         let sender = PushSender {
             http,
             clock: Arc::clone(&clock),
@@ -142,7 +133,7 @@ impl Pusher {
         };
         let channels = ChannelQueue::new(deps.settings.grace_period());
         let context = JobContext {
-            is_leader,
+            cluster: cluster.clone(),
             shards: shards.clone(),
             presence,
             sender,
@@ -150,13 +141,12 @@ impl Pusher {
             clock,
             entropy,
             settings: deps.settings,
-            session_idle_timeout: deps.session_idle_timeout,
         };
         Self {
             hints,
             remote: RemoteMessages::new(shards),
             context: Arc::new(context),
-            get_leader_slots: deps.get_leader_slots,
+            cluster,
             leader_slots: LeaderSlots::default(),
             timers: DueQueue::new("push", TIMERS_MAX, Instant::now()),
             retries: BTreeMap::new(),
@@ -213,7 +203,7 @@ impl Pusher {
 
     /// Reads the leadership, and starts the grace period of every hinted user. Reads no rows.
     async fn tick(&mut self) {
-        self.leader_slots = (self.get_leader_slots)();
+        self.leader_slots = self.cluster.leader_slots();
         self.start_due_jobs();
         metrics::gauge!("synod_push_backlog").set(self.backlog() as f64);
         let now = Instant::now();

@@ -23,8 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::channels::NewPosts;
-use crate::shard::history::{Direction, MessageRange, Replica};
+use crate::shard::history::{Direction, MessageRange};
 use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::state::ShardReader;
 
 /// How often each remote shard is asked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -86,7 +87,7 @@ impl Query for FindRecipients {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<RecipientPage, QueryError> {
-        let feed = shard.reader().feed(shard.group(), self.slot)?;
+        let feed = shard.feed(shard.group(), self.slot)?;
         let (group, end) = (feed.group, feed.bounds.last);
         let user_slots = self.user_slots.clone();
         let mut position = Position { group, shard_slots: feed.slots, user_slots, event: end };
@@ -94,7 +95,7 @@ impl Query for FindRecipients {
             after.group == group && after.shard_slots == position.shard_slots && after.event <= end
         });
         let events = match after {
-            Some(after) => shard.reader().feed_events(group, after.event, end, FEED_ROWS_MAX)?,
+            Some(after) => shard.feed_events(group, after.event, end, FEED_ROWS_MAX)?,
             None => None,
         };
         let mut hints = RemoteHints { scan: self.user_slots.clone(), ..RemoteHints::default() };
@@ -125,7 +126,7 @@ impl Query for FindRecipients {
                 }
             } else {
                 conversations.insert(id.conversation);
-                members_read += self.add_recipients(&**shard, id, &mut hints.users)?;
+                members_read += self.add_recipients(shard, id, &mut hints.users)?;
             }
         }
         Ok(RecipientPage { hints, has_more: position.event < end, position })
@@ -137,7 +138,7 @@ impl FindRecipients {
     /// conversation. Returns how many members it has read.
     fn add_recipients(
         &self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         first: CanonicalId,
         users: &mut BTreeSet<UserId>,
     ) -> Result<usize, StoreError> {
@@ -159,7 +160,7 @@ impl FindRecipients {
 }
 
 /// Returns the user who sent all messages from `first` on, if there is one and they are few.
-fn only_sender(replica: &dyn Replica, first: CanonicalId) -> Result<Option<UserId>, StoreError> {
+fn only_sender(replica: &ShardReader, first: CanonicalId) -> Result<Option<UserId>, StoreError> {
     let range = MessageRange {
         after: Seq(first.seq.0.saturating_sub(1)),
         before: None,

@@ -9,11 +9,11 @@ use proto::spec_json::rfc3339;
 use serde_json::{Value, json};
 use transport::outgoing::{self, Error, Request, Response};
 
-use super::http_client::PushHttpClient;
 use super::services::{ApnsClient, FcmClient, PushServices};
 use super::vapid::VapidKeySource;
 use super::{web_push, webhook};
 use crate::runtime::clock::{Clock, Entropy};
+use crate::runtime::outgoing::OutgoingHttp;
 
 /// The result of one push attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(super) enum PushResult {
 
 /// Builds and sends push requests.
 pub(super) struct PushSender {
-    pub(super) http: Arc<dyn PushHttpClient>,
+    pub(super) http: Arc<dyn OutgoingHttp>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) entropy: Arc<dyn Entropy>,
     pub(super) key: VapidKeySource,

@@ -106,7 +106,7 @@ impl CursorHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fake::user;
+    use crate::shard::testing::user;
 
     /// Returns an advance of user `name` over the messages after `from`, up to `to`.
     fn advance(name: &str, from: u64, to: u64) -> CursorAdvance {

@@ -219,8 +219,8 @@ mod tests {
     use chat::{Command, HistoryVisibility, Seq};
 
     use super::*;
-    use crate::api::fake::{fake_node, user};
     use crate::auth::tokens::Identity;
+    use crate::shard::testing::{FakeCluster, user};
 
     const ONE: GroupId = GroupId(1);
 
@@ -280,7 +280,8 @@ mod tests {
 
     #[test]
     fn cursor_changes_exclude_messages_from_before_a_member_joined() {
-        let (fake, _parts) = fake_node();
+        let (fake, recent) = (FakeCluster::new(), RecentChanges::default());
+        fake.add_listener(recent.clone());
         let (anna, ben, cara) =
             (fake.create_user("anna", 1), fake.create_user("ben", 2), fake.create_user("cara", 3));
         let group = chat::GroupId::parse("team").expect("valid");
@@ -313,15 +314,15 @@ mod tests {
                     unreadable: Default::default(),
                 },
             );
-            fake.recent.applied_indexes()
+            recent.applied_indexes()
         };
         let newest_range = |since: &AppliedIndexes, until: &AppliedIndexes| {
-            fake.recent.cursor_changes(ONE, id, &anna.user, (since, until)).newest()
+            recent.cursor_changes(ONE, id, &anna.user, (since, until)).newest()
         };
         for text in ["m1", "m2", "m3"] {
             fake.send_in(id, &anna, None, text);
         }
-        let start = fake.recent.applied_indexes();
+        let start = recent.applied_indexes();
         let after_ben = read(&ben, 2);
         let (by, members) = (anna.user.clone(), [cara.user.clone()].into());
         fake.apply(id, &Command::AddMembers { by, members, passive: false });

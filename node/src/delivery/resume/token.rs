@@ -150,7 +150,8 @@ mod tests {
     use chat::DeviceId;
 
     use super::*;
-    use crate::api::fake::{fake_node, user};
+    use crate::auth::testing::token_service;
+    use crate::shard::testing::user;
 
     fn identity(name: &str, device: u64) -> Identity {
         Identity { user: user(name), device: DeviceId(device) }
@@ -168,44 +169,40 @@ mod tests {
 
     #[test]
     fn token_is_valid_only_for_the_device_it_was_issued_to() {
-        let (_, state) = fake_node();
+        let tokens = token_service();
         let alice = identity("alice", 1);
         for original in
             [sample_token(3), sample_token(0), ResumeToken { unacked: None, ..sample_token(0) }]
         {
-            let token =
-                original.encode(&alice, &state.tokens).expect("the cluster has a token key");
-            assert_eq!(ResumeToken::decode(&token, &alice, &state.tokens), Some(original));
+            let token = original.encode(&alice, &tokens).expect("the cluster has a token key");
+            assert_eq!(ResumeToken::decode(&token, &alice, &tokens), Some(original));
             for other in [identity("alice", 2), identity("alicf", 1), identity("bob", 1)] {
-                assert_eq!(ResumeToken::decode(&token, &other, &state.tokens), None);
+                assert_eq!(ResumeToken::decode(&token, &other, &tokens), None);
             }
         }
     }
 
     #[test]
     fn modified_or_malformed_tokens_are_rejected_without_panic() {
-        let (_, state) = fake_node();
+        let tokens = token_service();
         let alice = identity("alice", 1);
-        let token =
-            sample_token(2).encode(&alice, &state.tokens).expect("the cluster has a token key");
+        let token = sample_token(2).encode(&alice, &tokens).expect("the cluster has a token key");
         for at in 0..token.len() {
             let mut altered = token.clone().into_bytes();
             altered[at] = if altered[at] == b'A' { b'B' } else { b'A' };
             let altered = String::from_utf8(altered).expect("ASCII");
-            assert_eq!(ResumeToken::decode(&altered, &alice, &state.tokens), None, "at {at}");
-            assert_eq!(ResumeToken::decode(&token[..at], &alice, &state.tokens), None);
+            assert_eq!(ResumeToken::decode(&altered, &alice, &tokens), None, "at {at}");
+            assert_eq!(ResumeToken::decode(&token[..at], &alice, &tokens), None);
         }
         for text in ["", "?", "null", &"A".repeat(TOKEN_BYTES_MAX + 1)] {
-            assert_eq!(ResumeToken::decode(text, &alice, &state.tokens), None);
+            assert_eq!(ResumeToken::decode(text, &alice, &tokens), None);
         }
     }
 
     #[test]
     fn no_token_is_issued_for_too_many_unacked_conversations() {
-        let (_, state) = fake_node();
-        assert!(sample_token(UNACKED_MAX).encode(&identity("alice", 1), &state.tokens).is_some());
-        assert!(
-            sample_token(UNACKED_MAX + 1).encode(&identity("alice", 1), &state.tokens).is_none()
-        );
+        let tokens = token_service();
+        assert!(sample_token(UNACKED_MAX).encode(&identity("alice", 1), &tokens).is_some());
+        assert!(sample_token(UNACKED_MAX + 1).encode(&identity("alice", 1), &tokens).is_none());
     }
 }

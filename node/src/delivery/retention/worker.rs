@@ -15,8 +15,8 @@ use super::check::{CheckResult, RetentionChecker};
 use super::hints::RetentionHints;
 use crate::runtime::clock::Clock;
 use crate::runtime::pool::yield_periodically;
-use crate::shard::config_watch::SettingsSource;
-use crate::shard::work_queue::{DueQueue, LeaderSlots, LeaderSlotsSource};
+use crate::shard::cluster_view::ClusterView;
+use crate::shard::work_queue::{DueQueue, LeaderSlots};
 
 /// How often the worker reads the clock and its hints. The messages of a conversation that expire
 /// between two ticks share a command.
@@ -33,9 +33,8 @@ const LAG_WINDOW: Duration = Duration::from_secs(3);
 pub(crate) struct RetentionWorker {
     pub(crate) hints: RetentionHints,
     pub(crate) checker: RetentionChecker,
-    /// The cluster settings, for the period that applies to all conversations.
-    pub(crate) settings: SettingsSource,
-    pub(crate) get_leader_slots: LeaderSlotsSource,
+    /// The cluster's settings, placement and leaders.
+    pub(crate) cluster: ClusterView,
     /// Wall time.
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -144,14 +143,15 @@ impl RetentionWorker {
     fn tick(&self, schedule: &mut Schedule) {
         // Before the clock is read, so that only what the last tick left undone counts.
         metrics::gauge!("synod_retention_lag_seconds").set(schedule.lag().as_secs_f64());
-        let (now, seconds) = (self.clock.now(), (self.settings)().message_retention.as_secs());
+        let (now, seconds) =
+            (self.clock.now(), self.cluster.settings().message_retention.as_secs());
         let cluster_retention = (seconds > 0).then_some(Retention(seconds));
         // After the clock was stepped back, work that was due at once lies in the future.
         if now < schedule.now || cluster_retention != schedule.cluster_retention {
             schedule.queue.request_scan(0..SLOTS, now);
         }
         (schedule.now, schedule.cluster_retention) = (now, cluster_retention);
-        schedule.leader_slots = (self.get_leader_slots)();
+        schedule.leader_slots = self.cluster.leader_slots();
         for id in schedule.queue.take_dirty(&self.hints.0, now) {
             schedule.queue.insert(id, now);
         }
@@ -170,7 +170,7 @@ impl RetentionWorker {
                         _ if !schedule.leader_slots.contains(slot) => {
                             Err(StoreError::NotHeld { slot })
                         }
-                        true => shard.conversations(slot),
+                        true => shard.conversations_in_slot(slot),
                         false => shard.conversations_with_retention(slot),
                     }
                 });

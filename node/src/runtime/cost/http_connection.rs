@@ -108,7 +108,10 @@ impl ConnectionMeter for HttpConnectionMeter {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::fake::user;
+
+    fn user(name: &str) -> chat::UserId {
+        chat::UserId::parse(name).expect("valid")
+    }
 
     #[tokio::test(start_paused = true)]
     async fn new_connections_of_an_address_share_a_limit_of_their_own() {

@@ -16,7 +16,7 @@ use super::{BATCH_BYTES_MAX, FrameBuffer, PAGE_BYTES_MAX, check_watch_limit};
 use crate::delivery::presence::PresenceUpdate;
 use crate::runtime::clock::Clock;
 use crate::send::SubmittedMessage;
-use crate::session::AddressProvider;
+use crate::session::RedirectAddresses;
 use crate::session::protocol::{
     ChangeAck, ChannelStart, ClientRequest, SendAck, SessionOutput, Watermarks,
 };
@@ -34,14 +34,14 @@ const UNSOLICITED_TAG: u64 = 0;
 pub(in crate::session) struct BinaryCodec {
     node: u64,
     clock: Arc<dyn Clock>,
-    address_provider: AddressProvider,
+    redirects: RedirectAddresses,
     /// The client asked for the other nodes' addresses.
     wants_nodes: bool,
 }
 
 impl BinaryCodec {
-    pub(super) fn new(node: u64, clock: Arc<dyn Clock>, address_provider: AddressProvider) -> Self {
-        Self { node, clock, address_provider, wants_nodes: false }
+    pub(super) fn new(node: u64, clock: Arc<dyn Clock>, redirects: RedirectAddresses) -> Self {
+        Self { node, clock, redirects, wants_nodes: false }
     }
 
     /// Returns as many node addresses as fit in a frame, or none if the client did not ask for
@@ -55,7 +55,7 @@ impl BinaryCodec {
             bytes += address.len();
             bytes <= NODES_BYTES_MAX
         };
-        (self.address_provider)().into_iter().take_while(fits).collect()
+        self.redirects.rotated().into_iter().take_while(fits).collect()
     }
 
     pub(super) fn decode(
@@ -518,10 +518,8 @@ mod tests {
     use crate::runtime::clock::ManualClock;
 
     fn codec() -> BinaryCodec {
-        let nodes = || -> Vec<String> {
-            (0..99).map(|node| format!("node-{node}.example.org:7400")).collect()
-        };
-        BinaryCodec::new(1, Arc::new(ManualClock::at(7)), Arc::new(nodes))
+        let nodes = (0..99).map(|node| format!("node-{node}.example.org:7400")).collect();
+        BinaryCodec::new(1, Arc::new(ManualClock::at(7)), RedirectAddresses::fixed(nodes))
     }
 
     #[test]
@@ -551,7 +549,7 @@ mod tests {
         };
         assert_eq!(welcome_nodes(false), Vec::<String>::new());
         let nodes = welcome_nodes(true);
-        assert_eq!(nodes[0], "node-0.example.org:7400");
+        assert_eq!(nodes[0], codec().redirects.rotated()[0]);
         assert!(nodes.iter().map(String::len).sum::<usize>() <= NODES_BYTES_MAX && nodes.len() > 9);
     }
 

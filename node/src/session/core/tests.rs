@@ -9,7 +9,6 @@ use chat::{
 use proto::frame::{SendRequest, SendTarget};
 
 use super::*;
-use crate::api::fake::user;
 use crate::delivery::fanout::{Hint, MailboxLag, SharedMessage};
 use crate::send::{ProposalError, SubmittedMessage};
 use crate::session::deliveries::DevicePosition;
@@ -17,6 +16,7 @@ use crate::session::protocol::{SendAck, Watermarks};
 use crate::shard::history::{Consistency, HistoryQuery, HistoryScope, PagePosition};
 use crate::shard::router::RouteError;
 use crate::shard::state::Audience;
+use crate::shard::testing::user;
 
 const DEVICE: DeviceId = DeviceId(1);
 

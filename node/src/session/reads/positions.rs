@@ -17,10 +17,11 @@ use crate::delivery::resume::{AppliedIndexes, RecentChanges};
 use crate::session::SessionContext;
 use crate::session::deliveries::DevicePosition;
 use crate::session::protocol::Watermarks;
-use crate::shard::history::{self, DeviceStart, MessageRange, Replica};
+use crate::shard::history::{self, DeviceStart, MessageRange};
 use crate::shard::query::{
     HeldShard, Query, QueryError, QueryServer, Recency, ShardRequest, Shards,
 };
+use crate::shard::state::ShardReader;
 
 pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
     let (for_list, for_coverage) = (recent.clone(), recent.clone());
@@ -202,12 +203,12 @@ impl ConversationRead for ReadPositions {
             || request.is_required
             || (self.with_channels && shard.head(id)?.is_some_and(|head| head.is_channel()));
         let mut found = match is_needed {
-            true => position(&**shard, &self.identity, id, request.start)?,
+            true => position(shard, &self.identity, id, request.start)?,
             false => None,
         };
         if let Some((position, _)) = found.as_mut().filter(|(it, _)| !it.is_channel) {
             position.skip_own_until = request.skip_own_until;
-            position.next = skip_own_messages(&**shard, self.identity.device, id, position)?;
+            position.next = skip_own_messages(shard, self.identity.device, id, position)?;
         }
         Ok(PositionResponse { position: found, is_tracked: has_changed.is_some() })
     }
@@ -229,8 +230,7 @@ impl ConversationRead for ReadChannelPositions {
         id: ConversationId,
         _input: &(),
     ) -> Result<Option<DevicePosition>, StoreError> {
-        let Some((mut position, _)) = position(&**shard, &self.0, id, DeviceStart::default())?
-        else {
+        let Some((mut position, _)) = position(shard, &self.0, id, DeviceStart::default())? else {
             return Ok(None);
         };
         let view = shard.view(id, &[&self.0.user])?;
@@ -301,14 +301,14 @@ impl Query for ReadPosition {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Option<DevicePosition>, QueryError> {
-        Ok(position(&**shard, &self.identity, self.id, self.start)?.map(|(position, _)| position))
+        Ok(position(shard, &self.identity, self.id, self.start)?.map(|(position, _)| position))
     }
 }
 
 /// Reads the device's position and the time of the last activity. Returns `None` if the user is not
 /// a member.
 fn position(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     identity: &Identity,
     id: ConversationId,
     start: DeviceStart,
@@ -351,7 +351,7 @@ fn position(
 /// device that has confirmed none also skips the changes made before `start`, the last message at
 /// its sign-in. Nothing is read if the conversation has no such changes.
 fn first_missing_change(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     (head, member): (&ConversationHead, &Member),
     (cursor, start): (&Cursor, Seq),
@@ -379,7 +379,7 @@ fn first_missing_change(
 /// Within such a run `seq - order`, the number of earlier messages from others, is constant. A
 /// binary search therefore finds its end without reading it all, however long it is.
 fn skip_own_messages(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     device: DeviceId,
     id: ConversationId,
     position: &DevicePosition,

@@ -94,12 +94,12 @@ async fn connection_gets_the_head_and_then_posts_and_changes_without_a_read() {
     channel.post("old");
     let mut client = connect(&channel.context, &channel.bob).await;
     assert_eq!(received(&mut client).await, ["head 1", "caught up"]);
-    let heads_read = channel.fake.heads_read.load(Ordering::Relaxed);
+    let heads_read = channel.fake.tables.heads_read.load(Ordering::Relaxed);
     channel.post("new");
     let (by, name) = (channel.alice.user.clone(), Some("renamed".to_owned()));
     channel.fake.apply(channel.id, &Command::UpdateGroup { by, name, custom: None });
     assert_eq!(received(&mut client).await, ["new", "change"]);
-    assert_eq!(channel.fake.heads_read.load(Ordering::Relaxed), heads_read);
+    assert_eq!(channel.fake.tables.heads_read.load(Ordering::Relaxed), heads_read);
     channel.fake.apply(channel.id, &Command::DeleteGroup { by: channel.alice.user.clone() });
     assert_eq!(received(&mut client).await, ["left"]);
 }

@@ -196,11 +196,11 @@ async fn binary_session_stays_idle_until_last_member_confirms() {
             },
         );
     };
-    let reads = fake.conversations_read.load(Ordering::Relaxed);
+    let reads = fake.tables.conversations_read.load(Ordering::Relaxed);
     confirm(bob);
     tokio::time::sleep(Duration::from_millis(1)).await;
     assert_eq!(
-        fake.conversations_read.load(Ordering::Relaxed),
+        fake.tables.conversations_read.load(Ordering::Relaxed),
         reads,
         "the first confirmation must not cause a read"
     );

@@ -7,12 +7,10 @@ use std::sync::atomic::Ordering;
 use chat::{ChangeMessage, Command, MessageId, MessageOp};
 use parking_lot::RwLock;
 
-use super::unavailable::test_shard;
 use super::*;
 use crate::delivery::fanout::SessionRegistry;
-use crate::delivery::resume::{RecentChanges, ResumeToken};
+use crate::delivery::resume::ResumeToken;
 use crate::runtime::clock::SeededEntropy;
-use crate::shard::history::Replica as _;
 use crate::shard::query::{Shards, TestPlacement};
 use crate::shard::state::ShardListener as _;
 
@@ -210,10 +208,8 @@ async fn unusable_resume_token_resets_without_losing_messages() {
     assert!(!first.reset && !first.token.is_empty());
     let other_users_token = connect_with_resume(&context, &alice, Some("")).await.token;
     // A node that started later has no record of changes that far back.
-    let mut later = Arc::new(session_context(&fake, SessionRegistry::default(), fake.clone()));
-    let recent = RecentChanges::default();
-    Arc::get_mut(&mut later).expect("not shared").recent_activity = recent.clone();
-    recent.on_started(raft::GroupId(1), 0..chat::SLOTS, 1_000_000);
+    let later = Arc::new(session_context(&fake, SessionRegistry::default(), fake.clone()));
+    later.recent_activity.on_started(raft::GroupId(1), 0..chat::SLOTS, 1_000_000);
     for (context, presented) in
         [(&context, other_users_token.as_str()), (&context, "x"), (&later, &first.token)]
     {
@@ -251,9 +247,9 @@ async fn resume_across_split_catches_up_with_both_shards() {
     fake.add_direct_conversations("bob", 0..40);
     let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), linearized: Mutex::default() });
     let mut context = session_context(&fake, SessionRegistry::default(), route.clone());
-    fake.recent.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
-    fake.recent.on_slots_reduced(raft::GroupId(1), 0..HALF);
-    let remote = vec![test_shard(&fake, 1, 0..HALF), test_shard(&fake, 2, HALF..chat::SLOTS)];
+    context.recent_activity.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
+    context.recent_activity.on_slots_reduced(raft::GroupId(1), 0..HALF);
+    let remote = vec![fake.held_shard(1, 0..HALF), fake.held_shard(2, HALF..chat::SLOTS)];
     let placement = Arc::new(RwLock::new(TestPlacement { held: Vec::new(), remote }));
     context.shards = Shards::with_test_placement(placement, context.router.clone());
     // The token comes from a node that has already applied the split.
@@ -283,11 +279,11 @@ async fn resume_reads_do_not_depend_on_other_users_traffic() {
         }
         // Let the previous connection close, so that its reads are not counted.
         tokio::time::sleep(TEST_TIMEOUT).await;
-        fake.members_read.store(0, Ordering::Relaxed);
+        fake.tables.members_read.store(0, Ordering::Relaxed);
         let connected = connect_with_resume(&context, &bob, Some(&token)).await;
         assert!(!connected.reset);
         assert_eq!(connected.received.into_values().collect::<Vec<_>>(), [(vec![1], vec![])]);
-        lookups.push(fake.members_read.load(Ordering::Relaxed));
+        lookups.push(fake.tables.members_read.load(Ordering::Relaxed));
         token = connected.token;
     }
     assert!(lookups[0] > 0 && lookups[0] == lookups[1], "{lookups:?}");

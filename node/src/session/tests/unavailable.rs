@@ -3,24 +3,17 @@
 use std::ops::Range;
 
 use parking_lot::RwLock;
-use raft::GroupId;
 use tokio::time::sleep;
 
 use super::*;
-use crate::api::fake::Outage;
 use crate::delivery::fanout::Fanout;
 use crate::shard::conversation_lists::ConversationLists;
-use crate::shard::query::{HeldShard, Shards, TestPlacement};
+use crate::shard::query::{Shards, TestPlacement};
 use crate::shard::router::Router;
 use crate::shard::state::ShardListener as _;
+use crate::shard::testing::Outage;
 
 const HALF: u16 = chat::SLOTS / 2;
-
-/// Returns a shard that reads the fake cluster.
-pub(super) fn test_shard(fake: &Arc<FakeCluster>, group: u32, slots: Range<u16>) -> HeldShard {
-    let tables = Arc::new(store::MemoryTables::new());
-    HeldShard::for_test_slots(GroupId(group), slots, tables, Some(Arc::clone(fake) as _))
-}
 
 struct TwoShardRoute(Arc<FakeCluster>);
 
@@ -71,7 +64,7 @@ impl Fixture {
 
     /// Makes the first `count` of the shards available.
     fn set_available(&self, count: usize) {
-        let shards = self.slots.iter().map(|slots| test_shard(&self.fake, 1, slots.clone()));
+        let shards = self.slots.iter().map(|slots| self.fake.held_shard(1, slots.clone()));
         self.placement.write().remote = shards.take(count).collect();
     }
 

@@ -21,8 +21,9 @@ use store::StoreError;
 use super::ConversationLists;
 use crate::shard::history::batch::{Batch, KeyRead, read_available};
 use crate::shard::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
-use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange, Replica};
+use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange};
 use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency};
+use crate::shard::state::ShardReader;
 
 /// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
 /// neither skip nor repeat entries.
@@ -158,7 +159,7 @@ impl Query for ReadUserList {
             entries: links
                 .map(|(id, link)| ListEntry { id, to: link.to, at: link.at, muted: link.muted })
                 .collect(),
-            devices: history::device_ids(&**shard, &self.0)?,
+            devices: history::device_ids(shard, &self.0)?,
             has_session: !shard.devices(&self.0)?.is_empty(),
         })
     }
@@ -180,7 +181,7 @@ impl KeyRead for ReadLastActivity {
 
     fn read(
         &self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: &ConversationId,
     ) -> Result<Option<Timestamp>, StoreError> {
         Ok(replica.head(*id)?.map(|head| head.last_at))
@@ -207,7 +208,7 @@ impl KeyRead for ReadSummary {
 
     fn read(
         &self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: &ConversationId,
     ) -> Result<Option<ConversationSummary>, StoreError> {
         ConversationSummary::read(replica, *id, &self.user, &self.devices)
@@ -248,7 +249,7 @@ impl ConversationSummary {
     /// # Errors
     /// On a storage error.
     pub(crate) fn read(
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         user: &UserId,
         devices: &BTreeSet<DeviceId>,
@@ -268,7 +269,7 @@ impl ConversationSummary {
 
 impl LastMessage {
     fn read(
-        replica: &dyn Replica,
+        replica: &ShardReader,
         view: &ConversationView,
         mut message: Message,
     ) -> Result<Self, StoreError> {

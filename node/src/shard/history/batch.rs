@@ -11,12 +11,12 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::sync::Mutex;
 
-use super::Replica;
 use crate::runtime::cost::CpuStopwatch;
 use crate::shard::problems;
 use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
 use crate::shard::router::UNAVAILABLE;
 use crate::shard::rpc::encoded_len;
+use crate::shard::state::ShardReader;
 
 /// A response ends with the item that takes it to this size. No item is as large as 1 MiB.
 const PART_BYTES: usize = 2 << 20;
@@ -42,7 +42,7 @@ pub(crate) trait KeyRead:
     /// Returns the slot of the rows that are read for `key`.
     fn slot(&self, key: &Self::Key) -> u16;
 
-    fn read(&self, replica: &dyn Replica, key: &Self::Key) -> Result<Self::Value, StoreError>;
+    fn read(&self, replica: &ShardReader, key: &Self::Key) -> Result<Self::Value, StoreError>;
 }
 
 /// Reads the first of `keys` that are in one shard and fit one response.
@@ -69,7 +69,7 @@ impl<R: KeyRead> Query for Batch<R> {
             if bytes >= PART_BYTES || !shard.slots().contains(slot) {
                 break;
             }
-            let value = self.read.read(&**shard, key)?;
+            let value = self.read.read(shard, key)?;
             bytes += encoded_len(&value);
             values.push(value);
             if R::IS_BACKGROUND && stopwatch.elapsed() >= PART_CPU_TIME {

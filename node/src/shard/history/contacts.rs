@@ -19,10 +19,11 @@ use store::StoreError;
 use tokio::time::timeout;
 
 use super::batch::{Batch, KeyRead, read_each};
-use super::{Replica, is_contact_group};
+use super::is_contact_group;
 use crate::runtime::pool::AccountLocks;
 use crate::shard::problems;
 use crate::shard::query::{QueryServer, Recency, Shards};
+use crate::shard::state::ShardReader;
 
 /// Up to this many candidates are looked up one by one in a group; with more, its members are read.
 const LOOKUPS_MAX: usize = 8;
@@ -282,7 +283,7 @@ impl KeyRead for ReadDirectRelation {
         ConversationId::direct(&self.viewer, other).slot()
     }
 
-    fn read(&self, replica: &dyn Replica, other: &UserId) -> Result<DirectRelation, StoreError> {
+    fn read(&self, replica: &ShardReader, other: &UserId) -> Result<DirectRelation, StoreError> {
         let member = replica.member(ConversationId::direct(&self.viewer, other), other)?;
         Ok(DirectRelation {
             is_active: member.is_some_and(|member| !member.passive),
@@ -320,7 +321,7 @@ impl KeyRead for ReadSharedMembers {
 
     fn read(
         &self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         group: &ConversationId,
     ) -> Result<SharedMembers, StoreError> {
         let mut members: Vec<(UserId, Member)> = Vec::new();
@@ -360,7 +361,7 @@ impl KeyRead for ReadHidesPresence {
         user.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<bool, StoreError> {
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<bool, StoreError> {
         Ok(replica.settings(user)?.hide_presence)
     }
 }

@@ -6,7 +6,7 @@ use proto::spec_json::DeliveryStatus;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 
-use super::Replica;
+use crate::shard::state::ShardReader;
 
 /// Computes delivery statuses from one read of a conversation's receipts.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -26,7 +26,7 @@ impl DeliveryStatuses {
     ///
     /// # Errors
     /// On a storage error.
-    pub(crate) fn read(replica: &dyn Replica, messages: &[Message]) -> Result<Self, StoreError> {
+    pub(crate) fn read(replica: &ShardReader, messages: &[Message]) -> Result<Self, StoreError> {
         let Some(first) = messages.first() else { return Ok(Self::default()) };
         let senders: Vec<&UserId> = messages.iter().map(|message| &message.sender).collect();
         replica.view(first.conversation, &senders).map(Self::new)

@@ -7,7 +7,8 @@ use chat::{ConversationId, Device, Seq, Timestamp, UserId};
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 
-use super::{MessageRange, Replica};
+use super::MessageRange;
+use crate::shard::state::ShardReader;
 
 /// The leaders of two shards timestamp the sign-in and the messages. Their clocks count as agreeing
 /// up to this difference (decision 0057).
@@ -34,7 +35,7 @@ impl DeviceStart {
     /// On a storage error.
     pub(crate) fn resolve(
         self,
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         user: &UserId,
         last_seq: Seq,

@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use super::scan::{MessageScan, read_change_page};
 use super::{
-    DeliveryStatuses, Direction, HistoryPage, MessageRange, MessageRef, PagePosition, Replica,
+    DeliveryStatuses, Direction, HistoryPage, MessageRange, MessageRef, PagePosition,
     VisibleHistory, beyond_end, visible_history,
 };
 use crate::shard::problems;
 use crate::shard::query::{HeldShard, Query, QueryError};
+use crate::shard::state::ShardReader;
 
 /// Reads a page of history for a user.
 #[derive(Clone, Serialize, Deserialize)]
@@ -41,7 +42,7 @@ impl Query for ReadPage {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        let replica: &dyn Replica = &**shard;
+        let replica: &ShardReader = shard;
         let page = match visible_history(replica, &self.user, self.id)? {
             Some(visible) => PageReader { replica, visible: &visible, query: self }.read_page()?,
             None if self.is_named => empty_page(self.id, &self.position)?,
@@ -75,13 +76,13 @@ impl Query for ReadChanges {
     }
 
     fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
-        let visible = visible_history(&**shard, &self.user, self.id)?
+        let visible = visible_history(shard, &self.user, self.id)?
             .ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         if self.after > visible.last_change {
             return Err(beyond_end("after", visible.last_change.0).into());
         }
         let after = self.after.max(ChangeNumber(visible.changes_from.0.saturating_sub(1)));
-        let mut changes = read_change_page(&**shard, self.id, after, self.limit)?;
+        let mut changes = read_change_page(shard, self.id, after, self.limit)?;
         // Membership was checked against the head, so drop changes applied since: the reader may
         // have been removed by then.
         changes.retain(|change| change.number <= visible.last_change);
@@ -113,7 +114,7 @@ fn empty_page(id: ConversationId, position: &PagePosition) -> Result<HistoryPage
 
 /// Reads one page of the history that a user may see.
 struct PageReader<'a> {
-    replica: &'a dyn Replica,
+    replica: &'a ShardReader,
     visible: &'a VisibleHistory,
     query: &'a ReadPage,
 }
@@ -225,13 +226,14 @@ impl PageReader<'_> {
         let id = MessageId::parse(name).map_err(|error| invalid(format!("{field} {error}")))?;
         let matches = self
             .replica
-            .locate_message(self.visible.id, &id)
+            .dedup_records(self.visible.id, &id)
             .map_err(|error| problems::from_store(&error))?;
         // Expired messages still resolve, so that a client that read up to one can continue after
         // it.
-        let mut candidates = matches.iter().filter(|found| found.seq >= self.visible.expired.0);
+        let mut candidates =
+            matches.iter().filter(|(_, found)| found.seq >= self.visible.expired.0);
         match (candidates.next(), candidates.next()) {
-            (Some(found), None) => Ok(found.seq),
+            (Some((_, found)), None) => Ok(found.seq),
             (Some(_), Some(_)) => {
                 let detail = "several devices used this messageId in this conversation; use the \
                      canonicalId";

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use chat::{Change, ChangeKind, ChangeNumber, ConversationId, Message, Overlay, Seq};
 use store::StoreError;
 
-use super::{Direction, MessageRange, Replica, load_overlays};
+use super::{Direction, MessageRange, load_overlays};
 use crate::shard::rpc::encoded_len;
+use crate::shard::state::ShardReader;
 
 /// The size limit of a page of messages, changes, matches or conversations, as measured by
 /// [`message_bytes`]. A page has at least one item, however large.
@@ -77,7 +78,7 @@ pub(crate) struct MessageScan {
 impl MessageScan {
     /// Reads up to `bytes_max` stored bytes of `range`, without overlays.
     pub(crate) fn read(
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         range: MessageRange,
         bytes_max: usize,
@@ -88,7 +89,7 @@ impl MessageScan {
     /// Reads as much of `range`, with overlays, as takes `bytes_max` bytes in a response.
     /// `last_change` is that of the conversation's head.
     pub(crate) fn read_page(
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         range: MessageRange,
         last_change: ChangeNumber,
@@ -98,7 +99,7 @@ impl MessageScan {
     }
 
     fn read_with(
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         mut range: MessageRange,
         last_change: ChangeNumber,
@@ -136,7 +137,7 @@ impl MessageScan {
 
 /// Returns the first message of `range` that satisfies `is_match`, within [`SCAN_BYTES_MAX`].
 pub(crate) fn find_message(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     mut range: MessageRange,
     mut is_match: impl FnMut(&Message) -> bool,
@@ -166,7 +167,7 @@ fn skip_past(range: &mut MessageRange, seq: Seq) {
 
 /// Returns up to `limit` changes with a number above `after`, within [`PAGE_BYTES_MAX`].
 pub(crate) fn read_change_page(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     after: ChangeNumber,
     limit: usize,

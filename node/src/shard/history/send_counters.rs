@@ -9,14 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use chat::{ConversationId, ConversationView, DeviceId, Order, Producer, UserId, UserRecord};
 use store::StoreError;
 
-use super::{Replica, view_of_loaded};
+use super::view_of_loaded;
+use crate::shard::state::ShardReader;
 
 /// Returns the devices of `user` that may have send counters. Reads the user's shard.
 ///
 /// # Errors
 /// On a storage error.
 pub(crate) fn device_ids(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     user: &UserId,
 ) -> Result<BTreeSet<DeviceId>, StoreError> {
     let mut devices = BTreeSet::from([DeviceId::backend(user)]);
@@ -44,7 +45,7 @@ impl SendCounters {
     /// # Errors
     /// On a storage error.
     pub(crate) fn read_with_view(
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         user: &UserId,
         devices: Option<&BTreeSet<DeviceId>>,
@@ -68,7 +69,7 @@ impl SendCounters {
     }
 
     fn read(
-        replica: &dyn Replica,
+        replica: &ShardReader,
         id: ConversationId,
         user: &UserId,
         devices: &BTreeSet<DeviceId>,

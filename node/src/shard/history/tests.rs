@@ -6,9 +6,8 @@ use std::sync::atomic::Ordering;
 use chat::{DeviceId, GroupId, HistoryVisibility};
 
 use super::*;
-use crate::api::fake::{FakeCluster, fake_node, user};
-use crate::auth::tokens::Identity;
-use crate::shard::router::Router;
+use crate::shard::profiles::Identity;
+use crate::shard::testing::{FakeCluster, user};
 
 fn query(name: &str, cut: PagePosition, limit: u32) -> HistoryQuery {
     let consistency = Consistency::Linearizable;
@@ -30,13 +29,12 @@ fn seqs(page: &HistoryPage) -> Vec<u64> {
 }
 
 fn history(fake: &Arc<FakeCluster>) -> HistoryReader {
-    let router = Router::new(Arc::clone(fake) as _);
-    HistoryReader::new(Shards::for_test(Arc::clone(fake) as Arc<dyn Replica>, router))
+    HistoryReader::new(fake.shards())
 }
 
 /// Creates a direct conversation in which Alice has sent `n` messages to Bob.
 fn direct_chat(n: u64) -> (Arc<FakeCluster>, HistoryReader, Identity) {
-    let (fake, _) = fake_node();
+    let fake = FakeCluster::new();
     let alice = fake.create_user("alice", 1);
     fake.create_user("bob", 2);
     for number in 1..=n {
@@ -241,8 +239,8 @@ async fn deleted_messages_far_from_the_end_do_not_count_as_unread() {
         fake.apply(id, &chat::Command::Change(change));
     }
     let conversation = fake.view(id, &[&bob, &alice.user]).expect("memory").expect("it exists");
-    assert_eq!(unread_count(&*fake, id, &conversation, &bob).expect("memory"), 1496);
-    assert_eq!(unread_count(&*fake, id, &conversation, &alice.user).expect("memory"), 0);
+    assert_eq!(unread_count(&fake, id, &conversation, &bob).expect("memory"), 1496);
+    assert_eq!(unread_count(&fake, id, &conversation, &alice.user).expect("memory"), 0);
 }
 
 #[tokio::test]
@@ -268,7 +266,7 @@ async fn removing_a_device_leaves_a_long_unread_count_unchanged() {
         );
         let state = || fake.conversation(id).expect("memory").expect("the conversation exists");
         let unread =
-            || unread_count(&*fake, id, &state().view([&alice.user]), &alice.user).expect("memory");
+            || unread_count(&fake, id, &state().view([&alice.user]), &alice.user).expect("memory");
         assert_eq!(unread(), 1100);
         for (_, removal) in state().device_removals(&alice.user) {
             fake.apply(id, &chat::Command::Cleanup(removal));
@@ -289,9 +287,9 @@ async fn long_unread_count_excludes_messages_of_a_device_that_awaits_cleanup() {
     fake.apply_user(&alice.user, &chat::UserCommand::EndSession { device: alice.device });
     assert!(fake.devices(&alice.user).expect("memory").is_empty());
     let view = fake.view(id, &[&alice.user]).expect("memory").expect("it exists");
-    let devices = device_ids(&*fake, &alice.user).expect("memory");
+    let devices = device_ids(&fake, &alice.user).expect("memory");
     for devices in [None, Some(&devices)] {
-        let unread = unread_count_with_devices(&*fake, id, &view, &alice.user, devices);
+        let unread = unread_count_with_devices(&fake, id, &view, &alice.user, devices);
         assert_eq!(unread.expect("memory"), 1);
     }
 }
@@ -329,7 +327,7 @@ async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let id = ConversationId::direct(&user("alice"), &bob.user);
     let conversation = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
     fake.send_direct(&bob, "alice", "meanwhile");
-    assert_eq!(unread_count(&*fake, id, &conversation, &bob.user).expect("memory"), 3);
+    assert_eq!(unread_count(&fake, id, &conversation, &bob.user).expect("memory"), 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,8 @@ use chat::{ConversationId, ConversationView, DeviceId, Message, Seq, UserId};
 use store::StoreError;
 
 use super::scan::{MessageScan, ROWS_PER_STEP, SCAN_BYTES_MAX};
-use super::{Direction, MessageRange, Replica, SendCounters};
+use super::{Direction, MessageRange, SendCounters};
+use crate::shard::state::ShardReader;
 
 /// Maximum number of messages scanned for the user's own, on each side of the cursor.
 const SCAN_MAX: usize = 1000;
@@ -31,7 +32,7 @@ const ENDED_SCAN_MAX: u64 = 10_000;
 /// # Errors
 /// On a storage error.
 pub(crate) fn unread_count(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     view: &ConversationView,
     user: &UserId,
@@ -45,7 +46,7 @@ pub(crate) fn unread_count(
 /// # Errors
 /// On a storage error.
 pub(crate) fn unread_count_with_devices(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     view: &ConversationView,
     user: &UserId,
@@ -74,7 +75,7 @@ fn is_countable(message: &Message) -> bool {
 /// Like [`unread_count`], for more messages after the read cursor than one scan reads. Subtracts from
 /// their number the user's own messages and those that do not count.
 fn unread_count_from_counters(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     user: &UserId,
     devices: Option<&BTreeSet<DeviceId>>,
@@ -103,7 +104,7 @@ fn unread_count_from_counters(
 /// [overlays](chat::Overlay), which exist only for messages with an edit, deletion or reaction, and
 /// then each deleted message for its sender.
 fn count_deleted(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     user: &UserId,
     after: Seq,
@@ -132,7 +133,7 @@ fn count_deleted(
 /// # Errors
 /// On a storage error.
 pub(crate) fn delivered_up_to(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     user: &UserId,
     devices: &BTreeSet<DeviceId>,
@@ -175,7 +176,7 @@ pub(crate) fn delivered_up_to(
 /// in the scanned range before `cursor` contributes only its messages among the newest ones, so the
 /// result may be slightly too low.
 fn count_own_after(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     counters: &SendCounters,
     (user, cursor): (&UserId, Seq),
@@ -210,7 +211,7 @@ fn count_own_after(
 /// Counts the messages of `user` after `after`, up to and including `up_to`, by reading them.
 /// Also returns whether all of them were read.
 fn count_own(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     user: &UserId,
     after: Seq,
@@ -225,7 +226,7 @@ fn count_own(
 
 /// Scans the newest messages between `after` and `before`, both exclusive.
 fn newest_messages(
-    replica: &dyn Replica,
+    replica: &ShardReader,
     id: ConversationId,
     after: Seq,
     before: Seq,

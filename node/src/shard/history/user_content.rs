@@ -115,7 +115,7 @@ impl Query for ReadParticipation {
             _ => None,
         });
         Ok(Some(Participation {
-            view: view_of_loaded(&**shard, self.id, &conversation, &self.user)?,
+            view: view_of_loaded(shard, self.id, &conversation, &self.user)?,
             is_closed: conversation.is_closed_for(&self.user),
             sent: conversation.sent_by(&self.user),
             devices: devices.collect(),
@@ -189,7 +189,7 @@ impl Query for SentMessages {
             direction: Direction::OldestFirst,
         };
         let MessageScan { mut messages, mut overlays, .. } =
-            MessageScan::read_page(&**shard, self.id, range, self.last_change, PAGE_BYTES_MAX)?;
+            MessageScan::read_page(shard, self.id, range, self.last_change, PAGE_BYTES_MAX)?;
         let last_read = messages.last().map(|last| last.seq);
         messages.retain(|message| message.sender == self.sender);
         overlays.retain(|seq, _| messages.binary_search_by_key(seq, |own| own.seq).is_ok());

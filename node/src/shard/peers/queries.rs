@@ -1,7 +1,5 @@
-//! Control requests between nodes: bootstrap status, supported feature levels, round-trip probes,
-//! state digests, and admin requests that target another node.
-//!
-//! A node of an older release refuses requests that it does not know.
+//! The uses of the `NodeInfo` request: bootstrap status, supported feature levels and round-trip
+//! probes.
 
 use std::time::Duration;
 
@@ -12,11 +10,6 @@ use transport::peer::PeerError;
 
 use super::{PeerClient, QUERY_TIMEOUT};
 use crate::runtime::upgrade::SupportedLevels;
-
-/// Timeout for a request to release the disk reserve.
-const RELEASE_RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for a digest query.
-const DIGEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Builds this node's response to a bootstrap status query, which includes its supported feature
 /// levels.
@@ -71,45 +64,5 @@ impl PeerClient {
             Ok(_) | Err(PeerError::Timeout) => Some(start.elapsed()),
             Err(_) => None,
         }
-    }
-}
-
-/// Replica comparison.
-impl PeerClient {
-    /// Asks `node` for the digest of a group's state. Fails with `Some(reason)` if the node cannot
-    /// provide it, and with `None` if a retry may succeed.
-    pub(crate) async fn query_digest(
-        &self,
-        node: u64,
-        query: peer::DigestRequest,
-    ) -> Result<peer::DigestResponse, Option<String>> {
-        match self.send_request(node, forward_request::Request::Digest(query), DIGEST_TIMEOUT).await
-        {
-            Ok(Some(forward_response::Response::Digest(response))) => Ok(response),
-            Ok(_) => Err(Some("the response is not a digest".to_owned())),
-            // Most likely an older release that does not know this request.
-            Err(PeerError::Refused(code)) => {
-                Err(Some(format!("the node refused the request: {code}")))
-            }
-            Err(PeerError::Unreachable | PeerError::Lost | PeerError::Timeout) => Err(None),
-        }
-    }
-
-    /// Sends the result of a replica comparison to `node`, best effort.
-    pub(crate) async fn send_comparison_result(&self, node: u64, request: &peer::DigestReport) {
-        let request = forward_request::Request::DigestReport(request.clone());
-        let _ = self.send_request(node, request, DIGEST_TIMEOUT).await;
-    }
-}
-
-/// Admin requests.
-impl PeerClient {
-    /// Makes `node` accept messages although its disk is almost full.
-    ///
-    /// # Errors
-    /// If the node did not confirm the request. It may have taken effect anyway.
-    pub(crate) async fn release_reserve(&self, node: u64) -> Result<(), PeerError> {
-        let request = forward_request::Request::ReleaseReserve(peer::Empty {});
-        self.send_request(node, request, RELEASE_RESERVE_TIMEOUT).await.map(|_| ())
     }
 }

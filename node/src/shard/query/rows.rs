@@ -1,5 +1,5 @@
-//! Queries that each make one call of [`Replica`](crate::shard::history::Replica), for callers that
-//! need a single row or range. Code that reads several of one shard defines a query of its own.
+//! Queries that each make one call of `ShardReader`, for callers that need a single row or range.
+//! Code that reads several of one shard defines a query of its own.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{HeldShard, Query, QueryError, QueryServer, Shards};
 
-/// Defines, for each method of `Replica`, a query and a method of [`Shards`] that runs it with
+/// Defines, for each method of `ShardReader`, a query and a method of [`Shards`] that runs it with
 /// `Recency::Monotonic`. The first argument determines the slot.
 macro_rules! row_queries {
     ($($query:ident => $method:ident($($arg:ident: $pass:ident $type:ty),+) -> $output:ty;)+) => {

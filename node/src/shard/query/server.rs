@@ -92,7 +92,7 @@ impl QueryServer {
         let answering = answer(body, shard.clone()).ok_or_else(malformed)?;
         let (result, cpu_time) = cost::measure(answering).await;
         // This fails if the replica was released, which may also have failed the query.
-        let Ok(index) = shard.reader().applied_index(shard.group()) else {
+        let Ok(index) = shard.stored_index(shard.group()) else {
             return Ok(rpc::encode(&ResponseHeader::Unavailable));
         };
         let (group, slots) = (shard.group().0, shard.slots());

@@ -304,7 +304,7 @@ impl Outbox {
     }
 
     /// Encodes the command that applies an item at the user's shard.
-    fn encode_command(&self, op: &OutboxOp) -> Result<Bytes, FatalError> {
+    pub(crate) fn encode_command(&self, op: &OutboxOp) -> Result<Bytes, FatalError> {
         let (user, command) = match op {
             OutboxOp::ReportUsage { user, conversation, report } => {
                 let (user, conversation, report) = (user.clone(), *conversation, *report);

@@ -24,6 +24,7 @@ use store::tables::{Direction, KeyRange, Tables};
 
 pub(crate) use self::key_backup::BackupEntryPage;
 use super::load::{self, corrupt_row};
+use crate::shard::history::{self, MessageRange};
 
 /// A cheaply cloned handle that reads the tables as `chat` types. It never waits for a state
 /// machine. Each point read or scan is consistent in itself. Every error is fatal: a disk failure
@@ -39,7 +40,7 @@ impl ShardReader {
     }
 
     /// Returns the log index that the rows of `group` reflect; 0 if it has applied nothing.
-    pub(crate) fn applied_index(&self, group: raft::GroupId) -> Result<u64, StoreError> {
+    pub(crate) fn stored_index(&self, group: raft::GroupId) -> Result<u64, StoreError> {
         let Some(row) = self.tables.get(&keys::applied(group))? else { return Ok(0) };
         let row = super::applied::decode(&row)
             .map_err(|error| StoreError::corrupt("tables", 0, error.to_string()))?;
@@ -47,7 +48,7 @@ impl ShardReader {
     }
 
     /// Returns a conversation's state, without its messages. Reads a row per member and device, so
-    /// prefer the narrower methods.
+    /// prefer [`Self::view`]. It has only the owners and admins of a channel.
     pub(crate) fn conversation(
         &self,
         id: ConversationId,
@@ -80,6 +81,7 @@ impl ShardReader {
 
     /// Returns a conversation's view for all its members. With a receipt summary, this reads the
     /// head once, and the summary and member rows twice. Without one, it reads the device rows too.
+    /// It has only the owners and admins of a channel.
     pub(crate) fn view_of_all_members(
         &self,
         id: ConversationId,
@@ -133,10 +135,12 @@ impl ShardReader {
         self.read_row(&keys::name_claim(lowercase), row::decode_name_claim)
     }
 
+    /// Returns a conversation's head: the part of its state that every message updates.
     pub(crate) fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
         self.read_row(&keys::head(id), row::decode_head)
     }
 
+    /// Returns one user's membership.
     pub(crate) fn member(
         &self,
         id: ConversationId,
@@ -155,6 +159,18 @@ impl ShardReader {
         user: &UserId,
     ) -> Result<Option<ChannelMember>, StoreError> {
         self.read_row(&keys::channel_member(id, user), row::decode_channel_member)
+    }
+
+    /// Returns the first `limit` members of a channel after `after`, ascending by user id. They
+    /// include its owners and admins.
+    pub(crate) fn channel_members(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError> {
+        let rows = self.channel_member_rows(id, after, limit)?;
+        Ok(if self.head(id)?.is_some_and(|head| !head.deleted) { rows } else { Vec::new() })
     }
 
     /// Returns the first `limit` member rows of a channel after `after`, even if it was deleted.
@@ -202,23 +218,23 @@ impl ShardReader {
         self.read_row(&keys::user_record(id, user), row::decode_user_record)
     }
 
-    /// Returns up to `limit` messages with `after < seq < before`; without `before` there is no
-    /// upper bound. Returns the oldest in ascending order or, if `newest_first`, the newest in
-    /// descending order.
+    /// Returns the messages in `range`, in its order. A read of more than a few on behalf of a
+    /// user belongs in [`scan`](history::scan), which also bounds its bytes.
     pub(crate) fn messages(
         &self,
         id: ConversationId,
-        after: Seq,
-        before: Option<Seq>,
-        limit: usize,
-        newest_first: bool,
+        range: MessageRange,
     ) -> Result<Vec<Message>, StoreError> {
+        let MessageRange { after, before, limit, direction } = range;
         let end = before.unwrap_or(Seq(u64::MAX));
         if end.0 <= after.0.saturating_add(1) {
             return Ok(Vec::new());
         }
         let range = keys::message_range(id, after.next(), end);
-        let direction = if newest_first { Direction::Descending } else { Direction::Ascending };
+        let direction = match direction {
+            history::Direction::OldestFirst => Direction::Ascending,
+            history::Direction::NewestFirst => Direction::Descending,
+        };
         let rows = self.tables.scan(KeyRange::new(range.start, range.end), direction, limit)?;
         rows.iter()
             .map(|(key, value)| {
@@ -241,7 +257,8 @@ impl ShardReader {
         Ok(!self.tables.scan(range, Direction::Ascending, 1)?.is_empty())
     }
 
-    /// Returns the overlays of those messages in `from..=to` that have one.
+    /// Returns the overlays of those messages in `from..=to` that have one. Only worth calling if
+    /// the conversation has changes; see [`ConversationHead::last_change`].
     pub(crate) fn overlays(
         &self,
         id: ConversationId,
@@ -315,6 +332,7 @@ impl ShardReader {
         self.read_row(&keys::group_info(id), row::decode_group_info)
     }
 
+    /// Returns all members. Of a channel, only its owners and admins.
     pub(crate) fn members(
         &self,
         id: ConversationId,
@@ -438,6 +456,7 @@ impl ShardReader {
         rows.iter().map(|(key, _)| keys::decode_pending_cleanup(key).map_err(corrupt_row)).collect()
     }
 
+    /// Returns an asset's record.
     pub(crate) fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {
         self.read_row(&keys::asset(id), row::decode_asset)
     }
@@ -491,7 +510,7 @@ impl ShardReader {
     }
 
     /// Returns the users in a slot who have push registrations.
-    pub(crate) fn push_users_in_slot(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
+    pub(crate) fn push_users(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
         let rows = load::scan_all(&*self.tables, keys::push_user_range(slot))?;
         rows.iter().map(|(key, _)| keys::decode_push_user(key).map_err(corrupt_row)).collect()
     }
@@ -499,7 +518,7 @@ impl ShardReader {
     /// Returns those of `slots` that contain rows, at the cost of one seek per non-empty slot.
     /// After a read error, all remaining slots are included, so the caller gets the error when it
     /// reads them.
-    pub(crate) fn non_empty_slots(&self, slots: Range<u16>) -> Vec<u16> {
+    pub(crate) fn occupied_slots(&self, slots: Range<u16>) -> Vec<u16> {
         let (mut from, mut found) = (slots.start, Vec::new());
         while from < slots.end {
             let rest = keys::slot_range(from, slots.end);

@@ -7,7 +7,6 @@ mod batch_visibility;
 mod costs;
 mod crashes;
 mod erasure;
-mod feed;
 mod fences;
 mod key_backup;
 mod moderation;
@@ -23,9 +22,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
-    Body, ChangeMessage, ChangeNumber, ConversationId, DeviceId, Fence, GroupId as ChatGroup,
-    HistoryVisibility, LinkTarget, MessageId, MessageOp, Order, Outcome, PushCommand, PushId,
-    PushTarget, SendMessage, Seq, Timestamp, UserCommand, UserId,
+    Body, ChangeMessage, ChangeNumber, ConversationId, DeviceId, Fence, LinkTarget, MessageId,
+    MessageOp, Outcome, PushCommand, PushId, PushTarget, SendMessage, Seq, Timestamp, UserCommand,
+    UserId,
 };
 use parking_lot::Mutex;
 use proto::{Command, CommandResponse};
@@ -34,9 +33,14 @@ use store::tables::{Direction, KeyRange, MemoryTables, Row, Tables};
 
 use super::{Outbox, ShardEvent, ShardListener, ShardReader, ShardStateMachine};
 use crate::runtime::clock::{Entropy, SeededEntropy};
+use crate::shard::history::MessageRange;
 use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend, SlotOwners};
+use crate::shard::testing::commands::{
+    add_member, committed, create_group, direct, entry, message, register, remove_member,
+    send_direct, team, user,
+};
+use crate::shard::testing::{GROUP, StoppedRoute};
 
-const GROUP: GroupId = GroupId(1);
 const NAMES: [&str; 5] = ["alice", "bob", "carol", "dave", "team"];
 
 /// A state machine that owns all slots, with its tables, outbox and recorded events.
@@ -67,19 +71,6 @@ impl ShardListener for RecordingListener {
 
     fn on_state_replaced(&self, slots: std::ops::Range<u16>) {
         self.0.lock().push(format!("replaced {slots:?}"));
-    }
-}
-
-/// A route on which every request fails, for tests that do not exercise the outbox.
-struct StoppedRoute;
-
-impl RouterBackend for StoppedRoute {
-    fn submit(&self, _slot: u16, _command: Bytes) -> OutcomeFuture {
-        Box::pin(async { Err(RouteError::Stopped) })
-    }
-
-    fn linearize(&self, _slot: u16) -> futures::future::BoxFuture<'static, Result<(), RouteError>> {
-        Box::pin(async { Err(RouteError::Stopped) })
     }
 }
 
@@ -156,74 +147,11 @@ impl TestShard {
     }
 }
 
-fn committed(index: u64, entry: Bytes) -> CommittedEntry {
-    CommittedEntry {
-        position: Position { term: 1, node: 1, index },
-        payload: CommittedPayload::Commands(entry),
-        applied_membership: Bytes::from_static(b"membership"),
-        wants_outcomes: true,
-    }
-}
-
 fn all_rows(tables: &dyn Tables) -> Vec<Row> {
     let everything = KeyRange::new(vec![0], vec![0xFF; 64]);
     tables
         .scan(everything, Direction::Ascending, usize::MAX)
         .expect("in-memory tables are readable")
-}
-
-fn entry(at_ms: u64, commands: &[Command]) -> Bytes {
-    let commands: Vec<_> = commands.iter().map(Command::encode).collect();
-    proto::encode_entry(at_ms, &commands)
-}
-
-fn user(name: &str) -> UserId {
-    UserId::parse(name).expect("valid")
-}
-
-fn direct(one: &str, other: &str) -> ConversationId {
-    ConversationId::direct(&user(one), &user(other))
-}
-
-fn team() -> ConversationId {
-    ConversationId::group(&ChatGroup::parse("team").expect("valid"))
-}
-
-/// Builds a command that sends a direct message from `device`.
-fn send_direct(from: &str, to: &str, device: u64, id: &str, order: Option<u64>) -> Command {
-    let mut send = message(from, device, id, order);
-    send.receiver = Some(user(to));
-    Command::Conversation { id: direct(from, to), command: chat::Command::Send(send) }
-}
-
-fn message(from: &str, device: u64, id: &str, order: Option<u64>) -> SendMessage {
-    SendMessage {
-        sender: user(from),
-        device: DeviceId(device),
-        receiver: None,
-        order: order.map(Order),
-        predecessor: None,
-        message_id: MessageId::parse(id).expect("valid"),
-        body: Body { text: format!("text of {id}"), ..Body::default() },
-        fence: Fence::default(),
-    }
-}
-
-fn create_group(group: &str, owner: &str, members: &[&str]) -> Command {
-    let group = ChatGroup::parse(group).expect("valid");
-    Command::Conversation {
-        id: ConversationId::group(&group),
-        command: chat::Command::CreateGroup {
-            group,
-            name: "The team".to_owned(),
-            owner: user(owner),
-            members: members.iter().map(|name| user(name)).collect(),
-            history: HistoryVisibility::SinceJoin,
-            passive: false,
-            custom: None,
-            channel: false,
-        },
-    }
 }
 
 /// Like [`create_group`], for a channel with the id of [`team`] that alice owns.
@@ -235,25 +163,6 @@ fn create_channel(members: &[&str]) -> Command {
         *channel = true;
     }
     create
-}
-
-fn register(name: &str) -> Command {
-    let command = UserCommand::Create {
-        password_hash: "hash".to_owned(),
-        origin: chat::AccountOrigin::Password,
-    };
-    Command::User { user: user(name), command }
-}
-
-fn remove_member(by: &str, member: &str) -> Command {
-    let command = chat::Command::RemoveMember { by: user(by), member: user(member) };
-    Command::Conversation { id: team(), command }
-}
-
-fn add_member(by: &str, member: &str) -> Command {
-    let command =
-        chat::Command::AddMembers { by: user(by), members: [user(member)].into(), passive: false };
-    Command::Conversation { id: team(), command }
 }
 
 /// Generates random commands from a seed.

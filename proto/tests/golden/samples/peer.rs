@@ -55,77 +55,10 @@ pub(super) fn samples() -> Vec<Sample> {
         })),
     };
     let id = Bytes::from_static(b"0123456789abcdef");
-    let asset_header =
-        peer::AssetHeader { asset: id.clone(), size: 300, sha256: vec![3; 32].into() };
-    let read = peer::AssetRead { asset: id, offset: 65_536, length: 1 << 20 };
-    let read =
-        peer::ForwardRequest { request: Some(peer::forward_request::Request::AssetRead(read)) };
-    let append_chunk = peer::UploadRequest {
-        upload: Bytes::from_static(b"0123456789abcdef"),
-        user: "alice".into(),
-        step: Some(peer::upload_request::Step::Append(peer::UploadChunk {
-            offset: 300,
-            bytes: Bytes::from_static(&[1, 2]),
-        })),
-    };
-    let append_chunk = peer::ForwardRequest {
-        request: Some(peer::forward_request::Request::Upload(append_chunk)),
-    };
-    let state = peer::UploadState {
-        offset: 302,
-        size: 400,
-        problem: "unavailable".into(),
-        detail: "why".into(),
-        expected: Some(1),
-        retry_after_ms: Some(50),
-        expires_at_ms: None,
-    };
-    let in_progress = peer::UploadState {
-        offset: 302,
-        size: 400,
-        expires_at_ms: Some(1_700_000_000_000),
-        ..peer::UploadState::default()
-    };
-    let in_progress = peer::ForwardResponse {
-        response: Some(peer::forward_response::Response::Upload(in_progress)),
-    };
-    let state =
-        peer::ForwardResponse { response: Some(peer::forward_response::Response::Upload(state)) };
-    let queries = peer::PresenceBatchRequest { users: vec!["alice".into(), "bob".into()] };
-    let queries =
-        peer::ForwardRequest { request: Some(peer::forward_request::Request::Presences(queries)) };
-    let responses = peer::PresenceBatchResponse { online: vec![true, false] };
-    let responses = peer::ForwardResponse {
-        response: Some(peer::forward_response::Response::Presences(responses)),
-    };
-    let query = peer::DigestRequest {
-        scheme: 1,
-        group: 2,
-        index: 70_000,
-        comparison_id: 9,
-        include_parts: true,
-    };
-    let query =
-        peer::ForwardRequest { request: Some(peer::forward_request::Request::Digest(query)) };
-    let digest = peer::DigestResponse {
-        digest: Bytes::from_static(&[7; 32]),
-        failure: String::new(),
-        parts: vec![peer::DigestPart { part: 65_535, digest: 3 }],
-    };
-    let digest = peer::forward_response::Response::Digest(digest);
-    let digest = peer::ForwardResponse { response: Some(digest) };
-    let report = peer::DigestReport {
-        group: 2,
-        index: 70_000,
-        digests: vec![peer::NodeDigest { node: 3, digest: Bytes::from_static(&[8; 32]) }],
-        diverged: vec![3],
-        parts: vec![77, 65_535],
-    };
-    let report = peer::ForwardRequest {
-        request: Some(peer::forward_request::Request::DigestReport(report)),
-    };
-    let chunk = peer::forward_response::Response::AssetData(Bytes::from_static(&[1, 2, 3]));
-    let chunk = peer::ForwardResponse { response: Some(chunk) };
+    let asset_header = peer::AssetHeader { asset: id, size: 300, sha256: vec![3; 32].into() };
+    let typed = peer::TypedRequest { name: "digest".into(), body: Bytes::from_static(&[1, 2]) };
+    let typed =
+        peer::ForwardRequest { request: Some(peer::forward_request::Request::Typed(typed)) };
     let moved = peer::NodeAddress { node: 2, address: "n2:7401".into() };
     let batch =
         peer::Batch { journal_position: 9, addresses: vec![moved], ..peer::Batch::default() };
@@ -150,36 +83,7 @@ pub(super) fn samples() -> Vec<Sample> {
         sample("asset_header", asset_header.clone(), asset_header.encode_to_vec(), |b| {
             peer::AssetHeader::decode(b)
         }),
-        sample("asset_read", read.clone(), read.encode_to_vec(), |b| {
-            peer::ForwardRequest::decode(b)
-        }),
-        sample("upload_append", append_chunk.clone(), append_chunk.encode_to_vec(), |b| {
-            peer::ForwardRequest::decode(b)
-        }),
-        sample("upload_state", state.clone(), state.encode_to_vec(), |b| {
-            peer::ForwardResponse::decode(b)
-        }),
-        sample("upload_state_going_on", in_progress.clone(), in_progress.encode_to_vec(), |b| {
-            peer::ForwardResponse::decode(b)
-        }),
-        sample("presence_queries", queries.clone(), queries.encode_to_vec(), |b| {
-            peer::ForwardRequest::decode(b)
-        }),
-        sample("presence_answers", responses.clone(), responses.encode_to_vec(), |b| {
-            peer::ForwardResponse::decode(b)
-        }),
-        sample("asset_piece", chunk.clone(), chunk.encode_to_vec(), |b| {
-            peer::ForwardResponse::decode(b)
-        }),
-        sample("digest_query", query.clone(), query.encode_to_vec(), |b| {
-            peer::ForwardRequest::decode(b)
-        }),
-        sample("digest_answer", digest.clone(), digest.encode_to_vec(), |b| {
-            peer::ForwardResponse::decode(b)
-        }),
-        sample("compared", report.clone(), report.encode_to_vec(), |b| {
-            peer::ForwardRequest::decode(b)
-        }),
+        sample("typed", typed.clone(), typed.encode_to_vec(), |b| peer::ForwardRequest::decode(b)),
         sample("forward_failure", failure.clone(), failure.encode_to_vec(), |b| {
             peer::ForwardResponse::decode(b)
         }),

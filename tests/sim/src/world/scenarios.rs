@@ -319,7 +319,11 @@ fn digest_request(world: &World, node: usize) -> Option<u64> {
         Event::Node {
             event: NodeEvent::Call { from, lane: Lane::Forward, request, .. }, ..
         } if *from == node => match ForwardRequest::decode(request.clone()).ok()?.request? {
-            Request::Digest(query) if query.group == SHARD => Some(query.index),
+            Request::Typed(typed) if typed.name == "digest" => {
+                let (_version, group, index): (u32, u32, u64) =
+                    postcard::from_bytes(&typed.body).expect("the first fields of the request");
+                (group == SHARD).then_some(index)
+            }
             _ => None,
         },
         _ => None,

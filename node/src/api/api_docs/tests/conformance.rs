@@ -11,14 +11,16 @@ use serde_json::{Map, Value, json};
 use store::{BlobStore, ExecutionMode, MemoryDisk, SingleBlobDir};
 use tower::ServiceExt as _;
 
-use super::super::super::fake::{FakeCluster, fake_node, user};
 use super::super::super::route::Route;
 use super::super::super::{ApiState, ROUTES, router};
 use super::super::openapi::{PROBLEM_CODES, operation_pointer, resolve};
 use super::json_schema::{items, validate};
+use crate::api::testing::fake_node;
+use crate::auth::testing::create_api_key;
 use crate::auth::tokens::Invitation;
 use crate::runtime::clock::{Entropy as _, SeededEntropy};
 use crate::search::{Search, SearchCoordinator};
+use crate::shard::testing::{FakeCluster, user};
 
 /// Requests sent to each endpoint.
 const REQUESTS_PER_ENDPOINT: u64 = 120;
@@ -258,7 +260,7 @@ async fn every_endpoint_responds_as_documented() {
         let endpoint = Endpoint { route, operation, document };
         let (fake, state, mut token, known_ids) = populated_node();
         if route.is_admin() {
-            token = fake.create_api_key("backend", &cluster_config::ApiScope::ALL);
+            token = create_api_key(&fake, "backend", &cluster_config::ApiScope::ALL);
         }
         let rng = SeededRng(SeededEntropy::new(seed));
         let generator = Generator { rng, document, known_ids: &known_ids };

@@ -7,10 +7,10 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::api::fake::{FakeCluster, fake_node, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Hint, Mailbox};
-use crate::shard::history::Replica as _;
+use crate::delivery::testing::fake_delivery_node;
+use crate::shard::testing::{FakeCluster, user};
 
 /// Number of messages that the first member has sent.
 const MESSAGE_COUNT: u64 = 3;
@@ -24,7 +24,7 @@ struct TestGroup {
 
 impl TestGroup {
     fn new(size: usize, wants_counts: bool) -> Self {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let identity = |n| Identity { user: user(&format!("m{n:04}")), device: DeviceId(n as u64) };
         let group = GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);

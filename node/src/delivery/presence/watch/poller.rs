@@ -12,17 +12,16 @@ use proto::ProblemCode;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::sync::CancellationToken;
 
 use super::{ContactCheck, PresenceUpdate, WatchList, WatchRegistry, WatchState};
 use crate::delivery::fanout::SessionRegistry;
+use crate::delivery::presence::remote::PRESENCE_GRACE;
 use crate::delivery::presence::{PresenceStatus, RemotePresence};
 use crate::runtime::clock::Clock;
-use crate::shard::history::Replica;
 use crate::shard::history::batch::{Batch, KeyRead, read_keys};
 use crate::shard::history::contacts::ContactSearch;
-use crate::shard::peers::PRESENCE_GRACE;
 use crate::shard::query::{QueryServer, Recency, Shards};
+use crate::shard::state::ShardReader;
 
 /// Interval between rounds while any watch list exists.
 const ROUND_INTERVAL: Duration = Duration::from_millis(400);
@@ -72,7 +71,7 @@ impl KeyRead for ReadLastSeen {
         user.slot()
     }
 
-    fn read(&self, replica: &dyn Replica, user: &UserId) -> Result<Option<Timestamp>, StoreError> {
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<Option<Timestamp>, StoreError> {
         Ok(replica.user(user)?.map(|account| account.last_seen).filter(|at| *at > Timestamp(0)))
     }
 }
@@ -111,12 +110,8 @@ pub(super) struct PollerState {
 }
 
 impl PresencePoller {
-    /// Runs rounds until `stop` is cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.poll_loop()).await;
-    }
-
-    async fn poll_loop(&self) {
+    /// Runs rounds. Never returns.
+    pub(crate) async fn run(self) {
         let mut state = PollerState::default();
         loop {
             if self.watches.is_empty() {

@@ -11,10 +11,11 @@ use super::poller::{
     ACCOUNT_CHECKS_PER_ROUND_MAX, ACCOUNT_WATCHED_MAX, PollerState, ROWS_PER_ROUND,
 };
 use super::*;
-use crate::api::fake::{FakeCluster, Outage, fake_node, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{SessionRegistry, TypingEvent};
 use crate::delivery::presence::RemotePresence;
+use crate::delivery::testing::fake_delivery_node;
+use crate::shard::testing::{FakeCluster, Outage, user};
 
 /// A scripted peer node.
 #[derive(Default)]
@@ -68,7 +69,7 @@ struct Fixture {
 impl Fixture {
     /// Sets up Alice as the watcher, with Bob as her only contact.
     fn new() -> Self {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let alice = fake.create_user("alice", 1);
         let bob = fake.create_user("bob", 2);
         fake.create_user("carol", 3);
@@ -304,13 +305,13 @@ async fn a_round_does_bounded_work_for_an_account_with_many_groups_and_lists() {
     fixture.handle = fixture.poller.watches.register(&user("alice"));
     fixture.set(&["bob"]);
 
-    let before = fixture.fake.lists_read.load(Ordering::Relaxed);
+    let before = fixture.fake.tables.lists_read.load(Ordering::Relaxed);
     assert_eq!(
         fixture.run_round().await,
         [status("bob", false)],
         "alice does not queue behind mallory"
     );
-    let lists_read = fixture.fake.lists_read.load(Ordering::Relaxed) - before;
+    let lists_read = fixture.fake.tables.lists_read.load(Ordering::Relaxed) - before;
     assert_eq!(lists_read, ACCOUNT_CHECKS_PER_ROUND_MAX as u64);
     assert!(hostile[0].watch.list.lock().check.is_some(), "the rest is left to later rounds");
 

@@ -14,11 +14,11 @@ use transport::outgoing::{Error, Request, Response};
 
 use super::super::job::JOB_DURATION_MAX;
 use super::*;
-use crate::api::ApiState;
-use crate::api::fake::{FakeCluster, fake_node, user};
+use crate::delivery::testing::{DeliveryState, fake_delivery_node};
 use crate::runtime::clock::SeededEntropy;
-use crate::shard::history::{MessageRange, Replica as _};
+use crate::shard::history::MessageRange;
 use crate::shard::state::{Audience, ShardEvent, ShardListener as _};
+use crate::shard::testing::{FakeCluster, user};
 
 /// Response time of the slow host, just below the request timeout.
 const SLOW: Duration = Duration::from_secs(9);
@@ -33,7 +33,7 @@ const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(90 * 86_400);
 #[derive(Default)]
 struct FakeServers(Mutex<Vec<String>>);
 
-impl PushHttpClient for FakeServers {
+impl OutgoingHttp for FakeServers {
     fn send(&self, request: Request) -> BoxFuture<'static, Result<Response, Error>> {
         let delay = if request.url.contains("//slow.") { SLOW } else { QUICK };
         let status = if request.url.contains("//failing.") { 503 } else { 204 };
@@ -45,11 +45,18 @@ impl PushHttpClient for FakeServers {
     }
 }
 
-fn new_pusher(fake: &Arc<FakeCluster>, state: &ApiState, servers: &Arc<FakeServers>) -> Pusher {
+fn new_pusher(
+    fake: &Arc<FakeCluster>,
+    state: &DeliveryState,
+    servers: &Arc<FakeServers>,
+) -> Pusher {
     Pusher::new(PusherDeps {
         hints: PushHints::default(),
-        is_leader: Arc::new(|_| true),
-        get_leader_slots: Arc::new(LeaderSlots::all),
+        cluster: ClusterView::for_test().with_settings(|| cluster_config::Settings {
+            access_token_ttl: Duration::ZERO,
+            refresh_token_ttl: SESSION_IDLE_TIMEOUT,
+            ..Default::default()
+        }),
         shards: state.shards.clone(),
         presence: state.presence.clone(),
         http: Arc::clone(servers) as _,
@@ -58,7 +65,6 @@ fn new_pusher(fake: &Arc<FakeCluster>, state: &ApiState, servers: &Arc<FakeServe
         key: VapidKeySource::default(),
         services: Arc::default(),
         settings: PushConfig::default(),
-        session_idle_timeout: Arc::new(|| SESSION_IDLE_TIMEOUT),
     })
 }
 
@@ -73,7 +79,7 @@ fn add_user_with_webhook(fake: &FakeCluster, name: &str, server: &str) {
 
 /// Sends a direct message and publishes its event to `hints`.
 fn send_with_hint(fake: &FakeCluster, hints: &PushHints, from: &str, to: &str, text: &str) {
-    let sender = crate::auth::tokens::Identity { user: user(from), device: chat::DeviceId(1) };
+    let sender = crate::shard::profiles::Identity { user: user(from), device: chat::DeviceId(1) };
     let (seq, id) =
         (fake.send_direct(&sender, to, text), chat::ConversationId::direct(&user(from), &user(to)));
     let message = Arc::new(fake.messages(id, MessageRange::single(seq)).expect("memory").remove(0));
@@ -113,7 +119,7 @@ async fn time_until_push(pusher: Pusher, servers: &FakeServers, suffix: &str) ->
 
 #[tokio::test(start_paused = true)]
 async fn suspended_user_is_notified_only_after_the_suspension() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let anna = fake.create_user("anna", 1);
     for name in ["ben", "carl"] {
@@ -136,7 +142,7 @@ async fn scan_does_not_restart_the_grace_period() {
     let grace = PushConfig::default().grace_period();
     // Without a hint, as after a leader change, the scan alone must find the message.
     for (users, hinted) in [1, 10].into_iter().flat_map(|users| [(users, true), (users, false)]) {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let servers = Arc::new(FakeServers::default());
         let pusher = new_pusher(&fake, &state, &servers);
         for name in (0..users).map(|number| format!("ben{number}")) {
@@ -153,7 +159,7 @@ async fn scan_does_not_restart_the_grace_period() {
 
 #[tokio::test(start_paused = true)]
 async fn retries_do_not_restart_another_registrations_grace_period() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let mut pusher = new_pusher(&fake, &state, &servers);
     let settings = &mut Arc::get_mut(&mut pusher.context).expect("not shared yet").settings;
@@ -187,7 +193,7 @@ async fn retries_do_not_restart_another_registrations_grace_period() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_host_does_not_delay_pushes_to_other_hosts() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let pusher = new_pusher(&fake, &state, &servers);
     let anna = fake.create_user("anna", 1);
@@ -213,7 +219,7 @@ async fn slow_host_does_not_delay_pushes_to_other_hosts() {
 #[tokio::test(start_paused = true)]
 async fn fast_host_receives_a_thousand_pushes_within_seconds() {
     const USERS: usize = 2 * JOBS_MAX;
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let pusher = new_pusher(&fake, &state, &servers);
     let anna = fake.create_user("anna", 1);
@@ -240,7 +246,7 @@ async fn fast_host_receives_a_thousand_pushes_within_seconds() {
 async fn rows_read_do_not_depend_on_the_number_of_idle_users() {
     let mut heads_read = Vec::new();
     for users in [1, 200] {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let servers = Arc::new(FakeServers::default());
         let pusher = new_pusher(&fake, &state, &servers);
         let hints = pusher.hints.clone();
@@ -251,8 +257,10 @@ async fn rows_read_do_not_depend_on_the_number_of_idle_users() {
         let running = tokio::spawn(pusher.run(CancellationToken::new()));
         sleep(SETTLE).await;
         assert_eq!(servers.0.lock().len(), users);
-        let take_reads =
-            || [&fake.lists_read, &fake.heads_read].map(|count| count.swap(0, Ordering::Relaxed));
+        let take_reads = || {
+            [&fake.tables.lists_read, &fake.tables.heads_read]
+                .map(|count| count.swap(0, Ordering::Relaxed))
+        };
         take_reads();
         sleep(2 * SETTLE).await;
         assert_eq!(take_reads(), [0, 0], "an idle pusher reads nothing");
@@ -267,7 +275,7 @@ async fn rows_read_do_not_depend_on_the_number_of_idle_users() {
 
 #[tokio::test(start_paused = true)]
 async fn users_beyond_the_timer_bound_are_notified() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let mut pusher = new_pusher(&fake, &state, &servers);
     pusher.timers = DueQueue::new("push", 4, Instant::now());
@@ -282,12 +290,12 @@ async fn users_beyond_the_timer_bound_are_notified() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_from_before_a_leader_change_or_in_a_snapshot_are_pushed() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let mut pusher = new_pusher(&fake, &state, &servers);
     let (is_leader, hints) = (Arc::new(AtomicBool::new(true)), pusher.hints.clone());
     let flag = Arc::clone(&is_leader);
-    pusher.get_leader_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
+    pusher.cluster = pusher.cluster.with_leader_slots(move || match flag.load(Ordering::Relaxed) {
         true => LeaderSlots::all(),
         false => LeaderSlots::default(),
     });
@@ -312,7 +320,7 @@ async fn messages_from_before_a_leader_change_or_in_a_snapshot_are_pushed() {
 
 #[tokio::test(start_paused = true)]
 async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let pusher = new_pusher(&fake, &state, &servers);
     add_users(&fake, 1);
@@ -336,7 +344,7 @@ async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() 
 
 #[tokio::test(start_paused = true)]
 async fn notification_that_could_not_be_committed_is_retried_without_a_hint() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let pusher = new_pusher(&fake, &state, &servers);
     add_users(&fake, 1);
@@ -353,7 +361,7 @@ async fn notification_that_could_not_be_committed_is_retried_without_a_hint() {
 
 #[tokio::test(start_paused = true)]
 async fn job_stops_at_its_time_limit_and_the_next_one_continues() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let pusher = new_pusher(&fake, &state, &servers);
     add_user_with_webhook(&fake, "ben", "slow");
@@ -383,7 +391,7 @@ async fn job_stops_at_its_time_limit_and_the_next_one_continues() {
 
 #[tokio::test(start_paused = true)]
 async fn conversations_are_read_once_for_all_registrations() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let context = new_pusher(&fake, &state, &Arc::default()).context;
     let ben = fake.create_user("ben", 1);
     fake.create_user("anna", 2);
@@ -394,7 +402,7 @@ async fn conversations_are_read_once_for_all_registrations() {
         fake.apply_user(&ben.user, &UserCommand::Push { push: PushId(number), command });
     }
     fake.send_direct(&ben, "anna", "hello");
-    let before = fake.heads_read.load(Ordering::Relaxed);
+    let before = fake.tables.heads_read.load(Ordering::Relaxed);
     PushJob {
         context,
         user: ben.user,
@@ -404,12 +412,12 @@ async fn conversations_are_read_once_for_all_registrations() {
     }
     .run()
     .await;
-    assert_eq!(fake.heads_read.load(Ordering::Relaxed) - before, 1);
+    assert_eq!(fake.tables.heads_read.load(Ordering::Relaxed) - before, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_ends_when_its_session_lapses() {
-    let (fake, state) = fake_node();
+    let (fake, state) = fake_delivery_node();
     let servers = Arc::new(FakeServers::default());
     let context = new_pusher(&fake, &state, &servers).context;
     add_user_with_webhook(&fake, "ben", "quick");

@@ -9,9 +9,9 @@ use cluster_config::Setting;
 use tokio::time::sleep;
 
 use super::*;
-use crate::api::fake::{FakeCluster, fake_node, user};
-use crate::shard::history::{Direction, MessageRange, Replica};
+use crate::shard::history::{Direction, MessageRange};
 use crate::shard::state::{ShardEvent, ShardListener as _};
+use crate::shard::testing::{FakeCluster, user};
 
 /// Long enough for the worker to do all that is due.
 const SETTLE: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ const SETTLE: Duration = Duration::from_secs(60);
 /// Creates a group with a retention period of one minute, in which Alice sent Bob `count`
 /// messages, one per second.
 fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
-    let (fake, state) = fake_node();
+    let fake = FakeCluster::new();
     let alice = fake.create_user("alice", 1);
     let group = chat::GroupId::parse("team").expect("valid");
     let id = ConversationId::group(&group);
@@ -42,9 +42,8 @@ fn setup(count: u64) -> (Arc<FakeCluster>, RetentionWorker, ConversationId) {
     set_retention(&fake, id, Some(Retention(60)));
     let worker = RetentionWorker {
         hints: RetentionHints::default(),
-        checker: RetentionChecker::new(state.shards.clone()),
-        settings: Arc::new(move || cluster.settings.lock().clone()),
-        get_leader_slots: Arc::new(LeaderSlots::all),
+        checker: RetentionChecker::new(fake.shards()),
+        cluster: cluster.cluster_view(),
         clock: Arc::clone(&fake.clock) as _,
     };
     (fake, worker, id)
@@ -57,7 +56,7 @@ fn set_retention(fake: &FakeCluster, id: ConversationId, retention: Option<Reten
 }
 
 fn expired_seq(fake: &FakeCluster, id: ConversationId) -> u64 {
-    fake.head(id).expect("the fake replica cannot fail").expect("the conversation exists").expired.0
+    fake.head(id).expect("memory").expect("the conversation exists").expired.0
 }
 
 /// Creates `count` direct conversations, each with one message that expires after a minute.
@@ -92,7 +91,7 @@ async fn only_expired_messages_are_erased_in_bounded_batches() {
     assert_eq!(result.overdue_since, Some(Timestamp(now.0 - 340_000)));
     let all =
         MessageRange { after: Seq(0), before: None, limit: 400, direction: Direction::OldestFirst };
-    let texts = fake.messages(id, all).expect("the fake replica cannot fail").into_iter();
+    let texts = fake.messages(id, all).expect("memory").into_iter();
     let remaining = texts.filter(|message| !message.body.text.is_empty()).count();
     assert_eq!(remaining, 59);
 }
@@ -110,7 +109,7 @@ async fn only_the_leader_erases_and_a_new_leader_needs_no_event() {
     let (fake, mut worker, id) = setup(100);
     let is_leader = Arc::new(AtomicBool::new(false));
     let flag = Arc::clone(&is_leader);
-    worker.get_leader_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
+    worker.cluster = worker.cluster.with_leader_slots(move || match flag.load(Ordering::Relaxed) {
         true => LeaderSlots::all(),
         false => LeaderSlots::default(),
     });
@@ -145,17 +144,17 @@ async fn idle_worker_reads_nothing_until_a_message_is_due() {
     let running = tokio::spawn(worker.run(CancellationToken::new()));
     let heads_read_in_two_hours = async |wall_ms| {
         sleep(SETTLE).await;
-        let before = fake.heads_read.load(Ordering::Relaxed);
+        let before = fake.tables.heads_read.load(Ordering::Relaxed);
         fake.clock.advance(wall_ms);
         sleep(Duration::from_secs(7200)).await;
-        fake.heads_read.load(Ordering::Relaxed) - before
+        fake.tables.heads_read.load(Ordering::Relaxed) - before
     };
     assert_eq!(heads_read_in_two_hours(59_000).await, 0, "no message is due");
     assert!(heads_read_in_two_hours(1000).await >= 40);
     assert_eq!(unexpired_count(&fake, &ids), 0);
     assert_eq!(heads_read_in_two_hours(7_200_000).await, 0, "no message has a short period");
 
-    let alice = crate::auth::tokens::Identity { user: user("alice"), device: chat::DeviceId(1) };
+    let alice = crate::shard::profiles::Identity { user: user("alice"), device: chat::DeviceId(1) };
     fake.send_in(group, &alice, None, "first");
     hints.on_events(&[ShardEvent::FirstUnexpiredMessage(group)]);
     heads_read_in_two_hours(60_000).await;

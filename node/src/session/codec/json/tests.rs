@@ -15,11 +15,12 @@ use tokio_util::sync::CancellationToken;
 use transport::Encoding;
 
 use super::statuses::READS_PER_ITERATION;
-use crate::api::fake::{FakeCluster, fake_session_node, user};
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::HINTS_MAX;
 use crate::session::SessionContext;
+use crate::session::testing::fake_session_node;
 use crate::session::tests::{TestClient, open_connection, token};
+use crate::shard::testing::{FakeCluster, user};
 
 use std::sync::Arc;
 
@@ -653,7 +654,7 @@ async fn cursor_move_over_others_messages_does_not_read_members() {
         mark_read(&fake, &alice, seq);
         assert_eq!(receiver.next_items().await[0]["sequence"], seq);
         tokio::time::sleep(Duration::from_millis(1)).await;
-        reads.push(fake.conversations_read.swap(0, Ordering::Relaxed));
+        reads.push(fake.tables.conversations_read.swap(0, Ordering::Relaxed));
     }
     assert_eq!(reads[1..], [0, 0], "only the first move reads the conversation, to get the floors");
 }

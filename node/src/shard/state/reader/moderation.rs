@@ -13,21 +13,20 @@ use store::StoreError;
 use store::tables::{Direction, KeyRange, Row};
 
 use super::ShardReader;
-use crate::shard::history::ModerationReplica;
 use crate::shard::state::load::{corrupt_row, scan_all, unexpected_key};
 
 impl ShardReader {
     fn first_rows(&self, range: Range<Bytes>, limit: usize) -> Result<Vec<Row>, StoreError> {
         self.tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, limit)
     }
-}
 
-impl ModerationReplica for ShardReader {
-    fn blocks(&self, id: ConversationId) -> Result<Blocks, StoreError> {
+    /// Returns the blocks between the two users of a direct conversation; none for a group.
+    pub(crate) fn blocks(&self, id: ConversationId) -> Result<Blocks, StoreError> {
         Ok(self.read_row(&keys::blocks(id), row::decode_blocks)?.unwrap_or_default())
     }
 
-    fn blocked_users(&self, user: &UserId) -> Result<Vec<UserId>, StoreError> {
+    /// Returns a user's block list, sorted by id.
+    pub(crate) fn blocked_users(&self, user: &UserId) -> Result<Vec<UserId>, StoreError> {
         let mut blocked = Vec::new();
         for (key, value) in scan_all(&*self.tables, keys::block_list_range(user))? {
             let entry = row::decode_block_list_entry(&value).map_err(corrupt_row)?;
@@ -39,11 +38,17 @@ impl ModerationReplica for ShardReader {
         Ok(blocked)
     }
 
-    fn departure(&self, id: ConversationId, user: &UserId) -> Result<Departure, StoreError> {
+    /// Returns why a user is not a member of a group; the default if there is no reason.
+    pub(crate) fn departure(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Departure, StoreError> {
         Ok(self.read_row(&keys::departure(id, user), row::decode_departure)?.unwrap_or_default())
     }
 
-    fn bans(
+    /// Returns up to `limit` banned users of a group whose ids sort after `after`.
+    pub(crate) fn bans(
         &self,
         id: ConversationId,
         after: Option<&UserId>,
@@ -56,7 +61,8 @@ impl ModerationReplica for ShardReader {
         self.first_rows(keys::ban_range(id, after), limit)?.iter().map(user).collect()
     }
 
-    fn revoked_invitations(
+    /// Returns an inviter's revoked invitations to a group.
+    pub(crate) fn revoked_invitations(
         &self,
         id: ConversationId,
         inviter: &UserId,
@@ -65,7 +71,8 @@ impl ModerationReplica for ShardReader {
         Ok(self.read_row(&key, row::decode_revoked_invitations)?.unwrap_or_default())
     }
 
-    fn reports(
+    /// Returns up to `limit` reports with a number above `after`, each with its number and time.
+    pub(crate) fn reports(
         &self,
         after: u64,
         limit: usize,
@@ -80,8 +87,14 @@ impl ModerationReplica for ShardReader {
         self.first_rows(keys::report_range(after), limit)?.iter().map(report).collect()
     }
 
-    fn open_reports(&self, reporter: &UserId) -> Result<OpenReports, StoreError> {
+    /// Returns a user's open reports.
+    pub(crate) fn open_reports(&self, reporter: &UserId) -> Result<OpenReports, StoreError> {
         let open = self.read_row(&keys::open_reports(reporter), row::decode_open_reports)?;
         Ok(open.unwrap_or_default())
+    }
+
+    /// Returns whether `blocker` has blocked `user`, from their direct conversation's shard.
+    pub(crate) fn has_blocked(&self, blocker: &UserId, user: &UserId) -> Result<bool, StoreError> {
+        Ok(self.blocks(ConversationId::direct(blocker, user))?.has_blocked(blocker, user))
     }
 }

@@ -3,70 +3,12 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use store::StoreError;
-use store::tables::{Batch, RowView};
+use store::tables::Batch;
 
 use super::*;
 use crate::shard::conversation_lists::ConversationSummary;
 use crate::shard::history::{self, SendCounters};
-
-/// Tables that count reads and record written keys.
-#[derive(Default)]
-struct CountingTables {
-    inner: MemoryTables,
-    gets: AtomicUsize,
-    scans: AtomicUsize,
-    /// The rows that scans returned.
-    scanned: AtomicUsize,
-    /// The start key of every scan and view.
-    range_starts: Mutex<Vec<Bytes>>,
-    written: Mutex<Vec<Bytes>>,
-}
-
-impl CountingTables {
-    /// Returns the number of rows read since the last call.
-    fn take_rows_read(&self) -> usize {
-        self.take_counts().0 + self.scanned.swap(0, Ordering::Relaxed)
-    }
-
-    /// Returns the number of point reads, the number of scans and the written keys since the last
-    /// call.
-    fn take_counts(&self) -> (usize, usize, Vec<Bytes>) {
-        let gets = self.gets.swap(0, Ordering::Relaxed);
-        let scans = self.scans.swap(0, Ordering::Relaxed);
-        (gets, scans, std::mem::take(&mut *self.written.lock()))
-    }
-}
-
-impl Tables for CountingTables {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.gets.fetch_add(1, Ordering::Relaxed);
-        self.inner.get(key)
-    }
-    fn scan(
-        &self,
-        range: KeyRange,
-        direction: Direction,
-        rows_max: usize,
-    ) -> Result<Vec<Row>, StoreError> {
-        self.scans.fetch_add(1, Ordering::Relaxed);
-        self.range_starts.lock().push(range.start.clone());
-        let rows = self.inner.scan(range, direction, rows_max)?;
-        self.scanned.fetch_add(rows.len(), Ordering::Relaxed);
-        Ok(rows)
-    }
-    fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        self.written.lock().extend(batch.changes().iter().map(|change| change.key.clone()));
-        self.inner.write(batch)
-    }
-    fn flush(&self) -> Result<(), StoreError> {
-        self.inner.flush()
-    }
-    fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
-        self.range_starts.lock().push(range.start.clone());
-        self.inner.view(range)
-    }
-}
+use crate::shard::testing::CountingTables;
 
 #[test]
 fn batch_writes_each_row_once() {
@@ -298,7 +240,7 @@ fn published_messages_are_already_readable() {
             for event in events {
                 if let ShardEvent::Message { message, audience } = event {
                     let id = message.conversation;
-                    let read = self.0.messages(id, Seq(message.seq.0 - 1), None, 1, false);
+                    let read = self.0.messages(id, MessageRange::after(Seq(message.seq.0 - 1), 1));
                     assert_eq!(read.expect("no error"), [chat::Message::clone(message)]);
                     let members = self
                         .0

@@ -4,7 +4,6 @@
 use chat::{CanonicalId, Refusal, Report, ReportCommand};
 
 use super::*;
-use crate::shard::history::ModerationReplica as _;
 
 fn in_team(command: chat::Command) -> Command {
     Command::Conversation { id: team(), command }

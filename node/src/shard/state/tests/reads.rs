@@ -1,6 +1,7 @@
 //! Tests of `ShardReader`.
 
 use super::*;
+use crate::shard::history::Direction::{NewestFirst, OldestFirst};
 
 fn shard_with_messages() -> TestShard {
     let mut shard = TestShard::new();
@@ -19,7 +20,9 @@ fn seqs(
 ) -> Vec<u64> {
     let id = direct("alice", "bob");
     let before = before.map(Seq);
-    let messages = shard.reader().messages(id, Seq(after), before, limit, newest_first);
+    let direction = if newest_first { NewestFirst } else { OldestFirst };
+    let range = MessageRange { after: Seq(after), before, limit, direction };
+    let messages = shard.reader().messages(id, range);
     messages.expect("no error").iter().map(|message| message.seq.0).collect()
 }
 
@@ -42,7 +45,7 @@ fn pages_neither_skip_nor_repeat() {
 fn messages_are_read_as_they_were_published() {
     let shard = shard_with_messages();
     let id = direct("alice", "bob");
-    let read = shard.reader().messages(id, Seq(0), None, 100, false).expect("no error");
+    let read = shard.reader().messages(id, MessageRange::after(Seq(0), 100)).expect("no error");
     let mut published = shard.listener.0.lock();
     published.retain(|event| event.starts_with("Message"));
     assert_eq!(published.len(), read.len());
@@ -143,13 +146,10 @@ fn push_registrations_are_persisted_and_indexed_by_slot() {
     assert_eq!(read.notifications[&2].seq, Seq(6));
     assert_eq!(read.notified_seqs[&conversation], Seq(6));
     assert_eq!(read.dead_letters[&1].attempts, 9);
-    assert_eq!(
-        reader.push_users_in_slot(name.slot()).expect("no error"),
-        std::slice::from_ref(&name)
-    );
+    assert_eq!(reader.push_users(name.slot()).expect("no error"), std::slice::from_ref(&name));
     shard.run(&[to_push(PushCommand::Remove)]);
     assert!(reader.push_registrations(&name).expect("no error").is_empty());
-    assert!(reader.push_users_in_slot(name.slot()).expect("no error").is_empty());
+    assert!(reader.push_users(name.slot()).expect("no error").is_empty());
     let remaining =
         shard.rows().iter().filter(|(key, _)| key.starts_with(&user_key_prefix(&name))).count();
     assert_eq!(remaining, 3, "the account, its device and its link");
@@ -160,7 +160,7 @@ fn user_key_prefix(user: &UserId) -> Bytes {
 }
 
 #[test]
-fn non_empty_slots_lists_exactly_the_slots_with_rows() {
+fn occupied_slots_lists_exactly_the_slots_with_rows() {
     let shard = TestShard::new();
     let mut batch = store::tables::Batch::new();
     let last = chat::SLOTS - 1;
@@ -170,9 +170,9 @@ fn non_empty_slots_lists_exactly_the_slots_with_rows() {
     batch.put(proto::keys::scrub(), Bytes::new());
     shard.tables.write(batch).expect("no error");
     let reader = shard.reader();
-    assert_eq!(reader.non_empty_slots(0..chat::SLOTS), [0, 1, 700, last]);
-    assert_eq!(reader.non_empty_slots(1..700), [1]);
-    assert_eq!(reader.non_empty_slots(701..last), [0; 0]);
+    assert_eq!(reader.occupied_slots(0..chat::SLOTS), [0, 1, 700, last]);
+    assert_eq!(reader.occupied_slots(1..700), [1]);
+    assert_eq!(reader.occupied_slots(701..last), [0; 0]);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn channel_members_are_readable_until_the_channel_is_deleted() {
     shard.run(&[create_channel(&["bob", "carol"])]);
     let (reader, bob) = (shard.reader(), user("bob"));
     let page = |after, limit| -> Vec<UserId> {
-        let page = crate::shard::history::Replica::channel_members(&reader, team(), after, limit);
+        let page = reader.channel_members(team(), after, limit);
         page.expect("no error").into_iter().map(|(user, _)| user).collect()
     };
     let is_member = || {

@@ -142,7 +142,8 @@ fn shard_matches_the_reference_model() {
                 "seed {seed}"
             );
         }
-        let all = |id| shard.reader().messages(id, Seq(0), None, 999, false).expect("no error");
+        let all =
+            |id| shard.reader().messages(id, MessageRange::after(Seq(0), 999)).expect("no error");
         for (id, up_to) in &model.expired {
             let old = all(*id).into_iter().filter(|message| message.seq <= *up_to);
             assert!(old.into_iter().all(|message| message.body.text.is_empty()), "seed {seed}");

@@ -338,7 +338,8 @@ fn concurrent_readers_see_consistent_conversations() {
                     .conversation(id)
                     .expect("no error")
                     .expect("the conversation has a head");
-                let messages = reader.messages(id, Seq(0), None, 1000, false).expect("no error");
+                let messages =
+                    reader.messages(id, MessageRange::after(Seq(0), 1000)).expect("no error");
                 let last = messages.last().map(|message| message.seq).unwrap_or_default();
                 assert!(last >= conversation.head.last_seq, "seed {seed}: a message is missing");
             }
@@ -383,8 +384,8 @@ fn install_removal_of_bob(create: Command) {
     behind.apply(&entries[..1]).expect("storage does not fail");
 
     let after_write = |tables: &MemoryTables| {
-        let reader = Arc::new(ShardReader::new(Arc::new(tables.clone())));
-        let shards = Shards::for_test(reader, Router::new(Arc::new(StoppedRoute)));
+        let shards =
+            Shards::for_test(Arc::new(tables.clone()), Router::new(Arc::new(StoppedRoute)));
         let history = history::HistoryReader::new(shards);
         let (of, cut) = (HistoryScope::Conversation(team()), PagePosition::After(None));
         let consistency = Consistency::Local;

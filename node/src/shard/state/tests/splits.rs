@@ -7,6 +7,8 @@ use proto::keys::{self, Key};
 use raft::{AppliedState, RowReader};
 
 use super::*;
+use crate::shard::testing::commands::membership;
+use crate::shard::testing::open_machine;
 
 const NEW_GROUP: GroupId = GroupId(9);
 
@@ -16,29 +18,6 @@ struct SplitReplica {
     tables: Arc<dyn Tables>,
     owners: SlotOwners,
     old: ShardStateMachine,
-}
-
-pub(super) fn open(
-    group: GroupId,
-    initial_slots: Range<u16>,
-    tables: &Arc<dyn Tables>,
-    owners: &SlotOwners,
-) -> Result<ShardStateMachine, FatalError> {
-    let router = Router::new(Arc::new(StoppedRoute));
-    let outbox = Outbox::new(group, Arc::clone(tables), router);
-    let listener = Arc::new(RecordingListener::default());
-    ShardStateMachine::open(
-        group,
-        initial_slots,
-        Arc::clone(tables),
-        listener,
-        outbox.handle(),
-        owners.clone(),
-    )
-}
-
-pub(super) fn membership() -> Bytes {
-    raft::bootstrap_state(&[1, 2, 3].map(raft::NodeId).into(), 0).expect("three").membership
 }
 
 fn apply_commands(machine: &mut ShardStateMachine, commands: &[Command]) -> Vec<CommandResponse> {
@@ -58,7 +37,7 @@ impl SplitReplica {
     fn new() -> Self {
         let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
         let owners = SlotOwners::default();
-        let old = open(GROUP, 0..chat::SLOTS, &tables, &owners).expect("no error");
+        let old = open_machine(GROUP, 0..chat::SLOTS, &tables, &owners).expect("no error");
         Self { tables, owners, old }
     }
 
@@ -69,13 +48,13 @@ impl SplitReplica {
     /// Simulates a process restart.
     fn reopen(self) -> Self {
         let (tables, owners) = (self.tables, SlotOwners::default());
-        let old = open(GROUP, 0..chat::SLOTS, &tables, &owners).expect("no error");
+        let old = open_machine(GROUP, 0..chat::SLOTS, &tables, &owners).expect("no error");
         Self { tables, owners, old }
     }
 
     /// Opens the new group's state machine. Fails while the old group still owns the slots.
     fn open_new_half(&self, slots: &Range<u16>) -> Result<ShardStateMachine, FatalError> {
-        open(NEW_GROUP, slots.clone(), &self.tables, &self.owners)
+        open_machine(NEW_GROUP, slots.clone(), &self.tables, &self.owners)
     }
 }
 
@@ -312,7 +291,7 @@ fn install_snapshot(machine: &mut ShardStateMachine, from: &ShardStateMachine) {
 
 fn message_ids(tables: &Arc<dyn Tables>, id: ConversationId) -> Vec<String> {
     let reader = ShardReader::new(Arc::clone(tables));
-    let messages = reader.messages(id, Seq(0), None, 99, false).expect("no error");
+    let messages = reader.messages(id, MessageRange::after(Seq(0), 99)).expect("no error");
     messages.into_iter().map(|message| message.message_id.as_str().to_owned()).collect()
 }
 
@@ -372,7 +351,7 @@ fn empty_replica_refuses_a_snapshot_from_before_the_split() {
     ]);
     let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
     let mut joining =
-        open(GROUP, 0..slots.start, &tables, &SlotOwners::default()).expect("no error");
+        open_machine(GROUP, 0..slots.start, &tables, &SlotOwners::default()).expect("no error");
     let mut can_install = |from: &ShardStateMachine| {
         joining.begin_install().expect("no error");
         joining.stage(collect_rows(from.view().expect("readable"))).expect("no error");

@@ -13,14 +13,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{FakeServers, SETTLE, add_user_with_webhook, new_pusher, send_with_hint};
-use crate::api::ApiState;
-use crate::api::fake::{FakeCluster, fake_node, user};
-use crate::auth::tokens::Identity;
 use crate::delivery::push::PushHints;
 use crate::delivery::push::channels::PAGE_MEMBERS;
 use crate::delivery::push::pusher::WALK_JOBS_MAX;
-use crate::shard::history::{MessageRange, Replica as _};
+use crate::delivery::testing::{DeliveryState, fake_delivery_node};
+use crate::shard::history::MessageRange;
+use crate::shard::profiles::Identity;
 use crate::shard::state::{Audience, ShardEvent, ShardListener as _};
+use crate::shard::testing::{FakeCluster, user};
 use crate::shard::work_queue::LeaderSlots;
 
 /// Creates a channel that Anna owns.
@@ -54,7 +54,7 @@ fn member_names(count: usize) -> Vec<String> {
 /// A running pusher, and a channel whose owner and members all have a webhook.
 struct TestChannel {
     fake: Arc<FakeCluster>,
-    state: Arc<ApiState>,
+    state: DeliveryState,
     id: ConversationId,
     servers: Arc<FakeServers>,
     hints: PushHints,
@@ -65,17 +65,18 @@ struct TestChannel {
 impl TestChannel {
     /// The webhooks of `members` are at the host `server`.
     async fn start(members: &[String], server: &str) -> Self {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         add_user_with_webhook(&fake, "anna", "quick");
         members.iter().for_each(|name| add_user_with_webhook(&fake, name, server));
         let id = create_channel(&fake, "news", members);
         let (servers, is_leader) = (Arc::default(), Arc::new(AtomicBool::new(true)));
         let mut pusher = new_pusher(&fake, &state, &servers);
         let flag = Arc::clone(&is_leader);
-        pusher.get_leader_slots = Arc::new(move || match flag.load(Ordering::Relaxed) {
-            true => LeaderSlots::all(),
-            false => LeaderSlots::default(),
-        });
+        pusher.cluster =
+            pusher.cluster.with_leader_slots(move || match flag.load(Ordering::Relaxed) {
+                true => LeaderSlots::all(),
+                false => LeaderSlots::default(),
+            });
         let hints = pusher.hints.clone();
         let task = AbortOnDropHandle::new(tokio::spawn(pusher.run(CancellationToken::new())));
         sleep(SETTLE).await;
@@ -160,9 +161,9 @@ async fn post_notifies_only_offline_members_who_have_not_muted_written_or_read_i
     sleep(SETTLE).await;
     assert_eq!(channel.pushed(), ["offline"]);
 
-    fake.lists_read.store(0, Ordering::Relaxed);
+    fake.tables.lists_read.store(0, Ordering::Relaxed);
     sleep(SETTLE).await;
-    assert_eq!(fake.lists_read.load(Ordering::Relaxed), 0, "no member is checked again");
+    assert_eq!(fake.tables.lists_read.load(Ordering::Relaxed), 0, "no member is checked again");
     channel.hints.on_state_replaced(0..1);
     sleep(SETTLE).await;
     assert_eq!(channel.pushed(), ["offline"], "a scan repeats no notification");

@@ -10,19 +10,20 @@ use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use proto::{keys, row, rows};
 use raft::GroupId;
-use store::tables::{Batch, MemoryTables, Tables};
+use store::tables::{Batch, Tables as _};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::channels::create_channel;
 use super::{FakeServers, add_user_with_webhook, new_pusher, send_with_hint};
-use crate::api::fake::{FakeCluster, fake_node, user};
-use crate::auth::tokens::Identity;
 use crate::delivery::push::PushHints;
 use crate::delivery::push::remote_messages::RemoteMessages;
+use crate::delivery::testing::fake_delivery_node;
+use crate::shard::profiles::Identity;
 use crate::shard::query::{HeldShard, Shards, TestPlacement};
 use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend};
+use crate::shard::testing::{FakeCluster, user};
 use crate::shard::work_queue::LeaderSlots;
 
 const REMOTE: GroupId = GroupId(2);
@@ -58,15 +59,13 @@ struct TestNode {
     is_leader: Arc<AtomicBool>,
     anna: Identity,
     remote: HeldShard,
-    /// The remote shard's feed, which the fake cluster does not record.
-    feed_tables: Arc<dyn Tables>,
     last_event: u64,
     _pusher: AbortOnDropHandle<()>,
 }
 
 impl TestNode {
     async fn start() -> Self {
-        let (fake, state) = fake_node();
+        let (fake, state) = fake_delivery_node();
         let anna = fake.create_user("anna", 1);
         add_user_with_webhook(&fake, "ben", "quick");
         let (ben, conversation) = (user("ben").slot(), conversation_with("anna").slot());
@@ -75,11 +74,8 @@ impl TestNode {
             true => (0..boundary, boundary..SLOTS),
             false => (boundary..SLOTS, 0..boundary),
         };
-        let feed_tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
-        let shard = |group, slots| {
-            HeldShard::for_test_slots(group, slots, feed_tables.clone(), Some(fake.clone() as _))
-        };
-        let (held, remote) = (vec![shard(GroupId(1), led.clone())], shard(REMOTE, other));
+        let (held, remote) =
+            (vec![fake.held_shard(1, led.clone())], fake.held_shard(REMOTE.0, other));
         let placement = Arc::new(RwLock::new(TestPlacement { held, remote: vec![remote.clone()] }));
         let router = Router::new(Arc::new(TwoShards { fake: Arc::clone(&fake), boundary }));
         let shards = Shards::with_test_placement(Arc::clone(&placement), router);
@@ -89,7 +85,7 @@ impl TestNode {
         pusher.remote = RemoteMessages::new(shards.clone());
         Arc::get_mut(&mut pusher.context).expect("not shared yet").shards = shards;
         let flag = Arc::clone(&is_leader);
-        pusher.get_leader_slots = Arc::new(move || {
+        pusher.cluster = pusher.cluster.with_leader_slots(move || {
             LeaderSlots(flag.load(Ordering::Relaxed).then(|| led.clone()).into_iter().collect())
         });
         let node = Self {
@@ -100,7 +96,6 @@ impl TestNode {
             is_leader,
             anna,
             remote,
-            feed_tables,
             last_event: 0,
             _pusher: AbortOnDropHandle::new(tokio::spawn(pusher.run(CancellationToken::new()))),
         };
@@ -139,7 +134,7 @@ impl TestNode {
             ..Default::default()
         };
         batch.put(keys::applied(REMOTE), row::encode_applied(&applied));
-        self.feed_tables.write(batch).expect("in memory");
+        self.fake.tables.write(batch).expect("in memory");
     }
 
     /// Creates a user whose conversation with Ben is in the local shard, and returns their name.
@@ -175,9 +170,9 @@ async fn remote_message_is_pushed_and_causes_no_check_of_its_sender() {
     let ben = Identity { user: user("ben"), device: chat::DeviceId(2) };
     let seq = node.fake.send_direct(&ben, "anna", "reply");
     node.record(Some(CanonicalId { conversation: conversation_with("anna"), seq }));
-    node.fake.lists_read.store(0, Ordering::Relaxed);
+    node.fake.tables.lists_read.store(0, Ordering::Relaxed);
     assert_eq!(node.pushes().await, 1);
-    assert_eq!(node.fake.lists_read.load(Ordering::Relaxed), 0, "no user is checked");
+    assert_eq!(node.fake.tables.lists_read.load(Ordering::Relaxed), 0, "no user is checked");
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::UserId;
-use cluster_config::{Command, NodeState, Outcome, Setting};
+use cluster_config::{ClusterConfig, Command, NodeState, Outcome, Setting, Shard};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
 use proto::keys;
+use raft::{GroupId, NodeId, StartMode};
 use store::tables::{Direction, KeyRange};
 use store::{
     BlobStore, ExecutionMode, Journal, JournalConfig, MemoryDisk, MemoryTables, SingleBlobDir,
@@ -23,12 +24,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use transport::peer::{Lane, LivenessEvent, PeerError, PeerHandler};
 
-use super::*;
 use crate::control::digest::DigestSchedule;
-use crate::delivery::push::NoPushHttpClient;
+use crate::control::membership::{redirect_addresses, should_redirect_clients, start_mode};
 use crate::embedded::{ClientGateway, EmbeddedNode, Environment, NodeView};
 use crate::runtime::clock::{ManualClock, SeededEntropy};
 use crate::runtime::config::Config;
+use crate::runtime::outgoing::NoOutgoingHttp;
 use crate::shard::peer_network::PeerNetwork;
 
 /// How long to wait for a condition, in virtual time. Far longer than it should take.
@@ -219,7 +220,7 @@ impl TestCluster {
                 node_id: node,
                 network: Arc::clone(&self.network),
             }),
-            outgoing: Arc::new(NoPushHttpClient),
+            outgoing: Arc::new(NoOutgoingHttp),
             mailboxes: None,
             changefeed_retention: None,
             digest_schedule: self.schedule,

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use cluster_config::{
-    Addresses, AdmissionState, ApiKey, ApiScope, ClusterConfig, ClusterId, Command, NodeId,
-    NodeSpec, Outcome, TokenKey,
+    Addresses, AdmissionState, ClusterConfig, ClusterId, Command, NodeId, NodeSpec, Outcome,
+    TokenKey,
 };
 use futures::future::BoxFuture;
 
 use super::FakeCluster;
-use crate::auth::api_keys;
 use crate::runtime::clock::Clock as _;
 use crate::shard::meta::MetaGroup;
 use crate::shard::router::{RouteError, RouterBackend};
@@ -36,20 +35,6 @@ impl FakeCluster {
     /// Applies a command to the metadata group.
     pub(crate) fn apply_to_meta(&self, actor: &str, command: &Command) -> Outcome {
         cluster_config::apply(&mut self.config.lock(), self.clock.now().0, actor, command).outcome
-    }
-
-    /// Creates an API key and returns its bearer token.
-    pub(crate) fn create_api_key(&self, name: &str, scopes: &[ApiScope]) -> String {
-        let token = format!("synod_sk_{name}");
-        let key = ApiKey {
-            name: name.to_owned(),
-            secret: api_keys::fingerprint(&token),
-            scopes: scopes.iter().copied().collect(),
-            created_at_ms: 0,
-            created_by: None,
-        };
-        self.apply_to_meta("test", &Command::AddApiKey(key));
-        token
     }
 }
 

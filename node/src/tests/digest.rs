@@ -8,8 +8,8 @@ use chat::UserId;
 use proto::keys::{self, Key};
 use store::tables::{Batch, KeyRange, Row, Tables as _};
 
-use super::*;
-use crate::control::membership::tests::TestCluster;
+use super::membership::TestCluster;
+use crate::control::digest::DigestSchedule;
 
 /// Compares constantly, and reads rows in the async task because there are few.
 const FAST_SCHEDULE: DigestSchedule = DigestSchedule {

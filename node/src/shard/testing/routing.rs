@@ -76,3 +76,16 @@ impl RouterBackend for FakeCluster {
         Some(*self.linearized_at.lock())
     }
 }
+
+/// A route on which every request fails, for tests that do not exercise the outbox.
+pub(crate) struct StoppedRoute;
+
+impl RouterBackend for StoppedRoute {
+    fn submit(&self, _slot: u16, _command: Bytes) -> OutcomeFuture {
+        Box::pin(async { Err(RouteError::Stopped) })
+    }
+
+    fn linearize(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(async { Err(RouteError::Stopped) })
+    }
+}

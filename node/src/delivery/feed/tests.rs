@@ -3,21 +3,32 @@
 use std::collections::BTreeSet;
 use std::future::ready;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use chat::{ChangeMessage, DeviceId, MessageId, MessageOp, Outcome, Seq, UserCommand};
 use cluster_config::{ClusterConfig, Setting};
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
-use proto::{Problem, ProblemCode};
+use parking_lot::{Mutex, RwLock};
+use proto::{Command, Problem, ProblemCode};
+use raft::{CommittedEntry, GroupId, StateMachine as _};
 use serde_json::{Value, json};
+use store::tables::{MemoryTables, Tables};
 use tokio::sync::watch;
 
-use super::*;
-use crate::api::fake::fake_node;
-use crate::delivery::feed::{EventFeed, FeedCursor, FeedTrimmer, PageQuery};
+use super::{EventFeed, FeedCursor, FeedTrimmer, PageQuery};
 use crate::runtime::clock::ManualClock;
+use crate::shard::cluster_view::ClusterView;
 use crate::shard::meta::MetaGroup;
 use crate::shard::query::{HeldShard, Shards, TestPlacement};
+use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend, SlotOwners};
+use crate::shard::state::{ShardReader, ShardStateMachine};
+use crate::shard::testing::commands::{
+    add_member, committed, create_group, direct, entry, membership, register, remove_member,
+    send_direct,
+};
+use crate::shard::testing::{GROUP, bootstrapped, open_machine, user};
 
 /// The shards of a cluster whose config never hears of splits. The reader's node holds only `GROUP`.
 struct TestFeed {
@@ -37,7 +48,7 @@ impl TestFeed {
             tables: Arc::new(MemoryTables::new()),
             owners: SlotOwners::default(),
             machines: Mutex::default(),
-            config: Mutex::new(ClusterConfig::clone(&MetaGroup::config(&*fake_node().0))),
+            config: Mutex::new(bootstrapped().expect("a config")),
             leaderless: Mutex::new(0..0),
             placement: Arc::default(),
             applied: watch::Sender::new(()),
@@ -58,11 +69,11 @@ impl TestFeed {
     fn run_in(&self, group: GroupId, at_ms: u64, commands: &[Command]) {
         let mut machines = self.machines.lock();
         let machine = machines.entry(group).or_insert_with(|| {
-            splits::open(group, 0..chat::SLOTS, &self.tables, &self.owners).expect("it opens")
+            open_machine(group, 0..chat::SLOTS, &self.tables, &self.owners).expect("it opens")
         });
         let index = machine.applied_state().expect("read").position.map_or(0, |at| at.index + 1);
         let entry = committed(index, entry(at_ms, commands));
-        let entry = CommittedEntry { applied_membership: splits::membership(), ..entry };
+        let entry = CommittedEntry { applied_membership: membership(), ..entry };
         machine.apply(vec![entry]).expect("storage does not fail");
         *self.placement.write() = self.current_placement();
         self.applied.send_replace(());
@@ -75,7 +86,7 @@ impl TestFeed {
             let slots = reader.feed(group, slot).expect("the owner has the slot").slots;
             slot = slots.end;
             let shards = if group == GROUP { &mut placement.held } else { &mut placement.remote };
-            shards.push(HeldShard::for_test_slots(group, slots, Arc::clone(&self.tables), None));
+            shards.push(HeldShard::for_test(group, slots, Arc::clone(&self.tables)));
         }
         placement
     }
@@ -288,7 +299,7 @@ async fn old_events_are_trimmed_and_only_cursors_before_them_expire() {
     let idle = feed.end().await.expect("available");
     node.run_in(GROUP, 95_000, &[send("recent")]);
     let clock = Arc::new(ManualClock::at(100_000));
-    tokio::spawn(FeedTrimmer { feed: feed.clone(), is_leader: Arc::new(|_| true), clock }.run());
+    tokio::spawn(FeedTrimmer { feed: feed.clone(), cluster: ClusterView::for_test(), clock }.run());
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!(read_all(&feed, start.clone(), 99).await.len(), 12, "a week by default");
     node.config.lock().settings.change(Setting::EventRetention(Duration::from_secs(10)));

@@ -1,16 +1,14 @@
 //! A view of the fake cluster in which one shard is unavailable.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::SLOTS;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
-use store::tables::MemoryTables;
 
 use super::FakeCluster;
-use crate::shard::query::{HeldShard, Shards, TestPlacement};
+use crate::shard::query::{Shards, TestPlacement};
 use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend, UNAVAILABLE};
 
 /// What the unavailable shard lacks.
@@ -51,13 +49,9 @@ impl RouterBackend for LeaderlessSlot {
 impl FakeCluster {
     /// Returns the shards of this cluster while the one that consists of `slot` has an `outage`.
     pub(crate) fn shards_during(self: &Arc<Self>, outage: Outage, slot: u16) -> Shards {
-        let shard = |group: u32, slots: Range<u16>| {
-            let (group, tables) = (raft::GroupId(group), Arc::new(MemoryTables::new()));
-            HeldShard::for_test_slots(group, slots, tables, Some(Arc::clone(self) as _))
-        };
-        let mut held = vec![shard(1, 0..slot), shard(2, slot + 1..SLOTS)];
+        let mut held = vec![self.held_shard(1, 0..slot), self.held_shard(2, slot + 1..SLOTS)];
         if outage == Outage::NoLeader {
-            held.push(shard(3, slot..slot + 1));
+            held.push(self.held_shard(3, slot..slot + 1));
         }
         let placement = Arc::new(RwLock::new(TestPlacement { held, remote: Vec::new() }));
         let router = Router::new(Arc::new(LeaderlessSlot { fake: Arc::clone(self), slot }));
