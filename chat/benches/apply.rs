@@ -2,8 +2,8 @@
 //! encoding or the Raft log.
 
 use chat::{
-    Body, Command, Conversation, ConversationId, DeviceId, Fence, MessageId, Order, PrefetchedRows,
-    SendMessage, Timestamp, UserId, apply,
+    Body, Command, Conversation, ConversationId, DeviceId, GrantEpoch, MessageId, OrderNumber,
+    PrefetchedRows, SendMessage, Timestamp, UserId, apply,
 };
 
 fn main() {
@@ -16,11 +16,11 @@ fn send(order: u64) -> Command {
         sender: user("alice"),
         device: DeviceId(7),
         receiver: Some(user("bob")),
-        order: Some(Order(order)),
+        order: Some(OrderNumber(order)),
         predecessor: None,
         message_id: MessageId::parse(&format!("m{order}")).expect("valid message id"),
         body: Body { text: "x".repeat(300), ..Body::default() },
-        fence: Fence::default(),
+        grant_epoch: GrantEpoch::default(),
     })
 }
 

@@ -9,14 +9,14 @@
 //! The record lives in the shard of the asset id, while storage usage lives in the user's shard, so
 //! quota is reserved there before the record is created.
 
-mod fence;
+mod grant_epoch;
 mod storage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-pub use fence::raise_fence;
+pub use grant_epoch::raise_grant_epoch;
 pub use storage::{AssetCharge, StorageCommand, StorageUsage, apply_storage, apply_usage_report};
 
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use crate::chain::Digest;
 use crate::hex;
 use crate::id::{IdError, UserId};
 use crate::limits::{GRANTS_MAX, HOLDERS_MAX};
-use crate::number::{Fence, Timestamp};
+use crate::number::{GrantEpoch, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::{ConversationId, slot_of};
 
@@ -112,9 +112,9 @@ pub struct Asset {
     pub created_at: Timestamp,
     /// The holders that store the bytes.
     pub holders: BTreeSet<Holder>,
-    /// The conversations the asset is granted to, each with the highest fence that a grant to it
+    /// The conversations the asset is granted to, each with the highest grant epoch that a grant to it
     /// carried.
-    pub grants: BTreeMap<ConversationId, Fence>,
+    pub grants: BTreeMap<ConversationId, GrantEpoch>,
 }
 
 /// A command to an asset record.
@@ -142,17 +142,17 @@ pub enum AssetCommand {
         conversation: ConversationId,
         /// The user who shares the asset.
         by: UserId,
-        /// The conversation's fence, as last seen by the proposer.
-        fence: Fence,
+        /// The conversation's grant epoch, as last seen by the proposer.
+        grant_epoch: GrantEpoch,
     },
     /// Revokes the grant of a conversation in which no message refers to the asset, unless the
     /// grant has been renewed since.
     Revoke {
         /// The conversation that loses access.
         conversation: ConversationId,
-        /// Only a grant with a lower fence is revoked. The conversation's fence was raised to this
+        /// Only a grant of a lower epoch is revoked. The conversation's grant epoch was raised to this
         /// value before its messages were scanned.
-        below: Fence,
+        below: GrantEpoch,
     },
     /// Records an additional holder of the bytes.
     AddHolder {
@@ -209,8 +209,8 @@ pub fn apply_asset(
             }
         }
         (None, _) => Outcome::Refused(Refusal::NoSuchAsset),
-        (Some(asset), AssetCommand::Grant { conversation, by, fence }) => {
-            grant(asset, at, (*conversation, *fence), by)
+        (Some(asset), AssetCommand::Grant { conversation, by, grant_epoch }) => {
+            grant(asset, at, (*conversation, *grant_epoch), by)
         }
         (Some(asset), AssetCommand::Revoke { conversation, below }) => {
             revoke(asset, at, *conversation, *below)
@@ -273,7 +273,7 @@ fn duplicate_or_conflict(existing: &Asset, new: &Asset) -> Outcome {
 fn grant(
     asset: &mut Asset,
     at: Timestamp,
-    (id, fence): (ConversationId, Fence),
+    (id, grant_epoch): (ConversationId, GrantEpoch),
     by: &UserId,
 ) -> Outcome {
     if asset.grants.is_empty() && *by != asset.owner {
@@ -281,19 +281,19 @@ fn grant(
         return Outcome::Refused(Refusal::AssetNotAccessible);
     }
     if let Some(granted) = asset.grants.get_mut(&id) {
-        *granted = fence.max(*granted);
+        *granted = grant_epoch.max(*granted);
         return accepted(at);
     }
     if asset.grants.len() >= GRANTS_MAX {
         return Outcome::Refused(Refusal::TooManyGrants { limit: GRANTS_MAX as u64 });
     }
-    asset.grants.insert(id, fence);
+    asset.grants.insert(id, grant_epoch);
     accepted(at)
 }
 
 /// Removes the grant unless it was renewed at or above `below`: a message that the scan did not see
 /// may rely on a renewed grant.
-fn revoke(asset: &mut Asset, at: Timestamp, id: ConversationId, below: Fence) -> Outcome {
+fn revoke(asset: &mut Asset, at: Timestamp, id: ConversationId, below: GrantEpoch) -> Outcome {
     if asset.grants.get(&id).is_some_and(|granted| *granted < below) {
         asset.grants.remove(&id);
     }

@@ -199,8 +199,8 @@ mod tests {
 
     use super::*;
     use crate::{
-        ChangeNumber, ConversationId, DeviceId, Epoch, Handshake, MessageId, Order, Seq, Timestamp,
-        UserId,
+        ChangeNumber, ConversationId, DeviceId, Epoch, Handshake, MessageId, OrderNumber, Seq,
+        Timestamp, UserId,
     };
 
     fn message() -> Message {
@@ -210,7 +210,7 @@ mod tests {
             seq: Seq(1),
             sender: user("alice"),
             device: DeviceId(7),
-            order: Order(1),
+            order: OrderNumber(1),
             message_id: MessageId::parse("m1").expect("valid"),
             at: Timestamp(1000),
             body: Body {
@@ -295,7 +295,7 @@ mod tests {
             |m| m.seq = Seq(2),
             |m| m.sender = UserId::parse("bob").expect("valid"),
             |m| m.device = DeviceId(8),
-            |m| m.order = Order(2),
+            |m| m.order = OrderNumber(2),
             |m| m.message_id = MessageId::parse("m2").expect("valid"),
             |m| m.at = Timestamp(1001),
             |m| m.body.text.push('!'),

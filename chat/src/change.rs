@@ -3,8 +3,8 @@
 //!
 //! Changes are numbered 1, 2, 3 … per conversation, independently of messages. They use no seq and
 //! do not affect the hash chain: a message keeps its seq and chain value permanently, and its
-//! [`Overlay`] holds its current state. Replaying all changes in order always reproduces the
-//! overlays.
+//! [`MessagePatch`] holds its current state. Replaying all changes in order always reproduces the
+//! patches.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -122,7 +122,7 @@ impl ChangeKind {
 
 /// The accumulated edits, deletion and reactions of one message, stored beside the original.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Overlay {
+pub struct MessagePatch {
     /// The current text, if the message was edited and not deleted.
     pub text: Option<String>,
     /// The change numbers of its edits, ascending.
@@ -146,7 +146,7 @@ pub struct Reaction {
     pub change: ChangeNumber,
 }
 
-impl Overlay {
+impl MessagePatch {
     /// Returns the numbers of the edits, the deletion and the current reactions.
     pub fn change_numbers(&self) -> BTreeSet<ChangeNumber> {
         let reactions = self.reactions.values().map(|reaction| reaction.change);
@@ -201,13 +201,13 @@ pub struct ChangeDedupRecord {
     pub text_digest: Option<Digest>,
 }
 
-/// A stored message together with its overlay.
+/// A stored message together with its patch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MessageWithOverlay {
+pub struct MessageWithPatch {
     /// The message as stored.
     pub message: Arc<Message>,
     /// Its edits, deletion and reactions.
-    pub overlay: Overlay,
+    pub patch: MessagePatch,
 }
 
 /// The rows to write for an accepted change.
@@ -217,8 +217,8 @@ pub struct ChangeWriteSet {
     pub change: Arc<Change>,
     /// The deduplication record to store under the device and change id, if the change has an id.
     pub dedup: Option<ChangeDedupRecord>,
-    /// The target message's new overlay, if the change concerns a message.
-    pub overlay: Option<Overlay>,
+    /// The target message's new patch, if the change concerns a message.
+    pub patch: Option<MessagePatch>,
     /// For a deletion: the message without its content, which replaces the stored row.
     pub erased_message: Option<Arc<Message>>,
     /// For a deletion: earlier edits whose text must be dropped with [`ChangeKind::erase`].

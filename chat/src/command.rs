@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::CustomData;
 use crate::chain::Digest;
-use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithOverlay};
+use crate::change::{ChangeDedupRecord, ChangeMessage, MessageWithPatch};
 use crate::conversation::{
     Blocks, ChannelMember, CleanupCommand, Departure, HistoryVisibility, InvitationId, Retention,
     Role, Usage,
@@ -12,7 +12,7 @@ use crate::conversation::{
 use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, MessageId, UserId};
 use crate::message::Body;
-use crate::number::{ChangeNumber, Fence, Order, Seq, Timestamp};
+use crate::number::{ChangeNumber, GrantEpoch, OrderNumber, Seq, Timestamp};
 
 /// A command to a conversation. `by`, `sender` and `user` were authenticated before the command was
 /// proposed.
@@ -212,7 +212,7 @@ pub struct SendMessage {
     /// conversation.
     pub receiver: Option<UserId>,
     /// The device's own message counter, starting at 1; `None` lets the state machine assign it.
-    pub order: Option<Order>,
+    pub order: Option<OrderNumber>,
     /// If set, the message is stored only if this identifies the device's last message in the
     /// conversation.
     pub predecessor: Option<Fingerprint>,
@@ -220,8 +220,8 @@ pub struct SendMessage {
     pub message_id: MessageId,
     /// The content.
     pub body: Body,
-    /// A lower bound on the fences of the asset grants that the message relies on.
-    pub fence: Fence,
+    /// A lower bound on the grant epochs of the asset grants that the message relies on.
+    pub grant_epoch: GrantEpoch,
 }
 
 /// Rows outside the [`Conversation`](crate::Conversation) that the caller reads before applying a
@@ -230,8 +230,8 @@ pub struct SendMessage {
 pub struct PrefetchedRows {
     /// For a send: the record of an earlier message with the same device and message id, if any.
     pub prior_send: Option<SendDedupRecord>,
-    /// For a send that refers to assets: the conversation's fence.
-    pub fence: Fence,
+    /// For a send that refers to assets: the conversation's grant epoch.
+    pub grant_epoch: GrantEpoch,
     /// For every command: the blocks between the two users of a direct conversation.
     pub blocks: Blocks,
     /// The stored departures of [`Command::departures_to_prefetch`].
@@ -246,9 +246,9 @@ pub struct PrefetchedRows {
     /// any.
     pub prior_change: Option<ChangeDedupRecord>,
     /// For a message change: the target message, if it exists.
-    pub target: Option<MessageWithOverlay>,
+    pub target: Option<MessageWithPatch>,
     /// For an expiry: all messages to expire, in ascending order.
-    pub expiring: Vec<MessageWithOverlay>,
+    pub expiring: Vec<MessageWithPatch>,
     /// The stored rows of
     /// [`channel_members_to_prefetch`](crate::Conversation::channel_members_to_prefetch).
     pub channel_members: BTreeMap<UserId, ChannelMember>,
@@ -271,7 +271,7 @@ pub struct SendDedupRecord {
     /// When it was accepted.
     pub at: Timestamp,
     /// The sender order assigned to the message.
-    pub order: Order,
+    pub order: OrderNumber,
     /// The unsalted hash of its body; `None` once the message has been deleted or has expired.
     pub digest: Option<Digest>,
 }

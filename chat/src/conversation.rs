@@ -1,12 +1,12 @@
 //! The conversation state machine: its state, queries on it, and [`apply`], the only way to change
 //! it.
 //!
-//! The state mirrors the stored rows: a head, members, producers and cursors. Messages are not part
+//! The state mirrors the stored rows: a head, members, sender states and cursors. Messages are not part
 //! of it. An accepted message is returned in the [`WriteSet`](crate::WriteSet), and whatever a
 //! later command needs to know about it is passed in through [`PrefetchedRows`].
 //!
-//! A removed member's producers and cursors stay, so that a member who rejoins keeps their order and
-//! progress. Once a device's session has ended, its rows are folded into [`UserRecord`].
+//! A removed member's sender states and cursors stay, so that a member who rejoins keeps their order and
+//! progress. Once a device's session has ended, its rows are folded into [`MemberHistory`].
 
 mod admission;
 mod blocks;
@@ -32,16 +32,16 @@ use crate::command::{Command, PrefetchedRows};
 use crate::event::ApplyResult;
 use crate::fingerprint::Fingerprint;
 use crate::id::{DeviceId, GroupId, UserId};
-use crate::number::{ChangeNumber, Order, Seq, Timestamp};
+use crate::number::{ChangeNumber, OrderNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::ConversationId;
 pub use admission::{Departure, InvitationId};
 pub use blocks::Blocks;
 pub use channel::{ChannelHead, ChannelMember};
-pub use cleanup::{CleanupCommand, UserRecord};
+pub use cleanup::{CleanupCommand, MemberHistory};
 pub use encryption::EncryptionState;
 use membership::NewGroup;
-pub use progress::{LowestTwo, ReceiptFloors, UserProgress};
+pub use progress::{LowestTwo, ReceiptWatermarks, UserProgress};
 pub use retention::{Retention, RetentionSpan};
 pub use unreadable::{MemberUnreadable, UnreadableByMember, UserUnreadable};
 pub use usage::{Usage, UsageReport};
@@ -58,11 +58,11 @@ pub struct Conversation {
     /// The current members. Of a channel, only its owners and admins.
     pub members: BTreeMap<UserId, Member>,
     /// The send state of each device that has sent a message here.
-    pub producers: BTreeMap<DeviceId, Producer>,
+    pub sender_states: BTreeMap<DeviceId, SenderState>,
     /// The delivery and read progress of each device.
     pub cursors: BTreeMap<DeviceId, Cursor>,
     /// What remains of each user's ended devices, and the messages that the user could not decrypt.
-    pub user_records: BTreeMap<UserId, UserRecord>,
+    pub member_histories: BTreeMap<UserId, MemberHistory>,
     /// The bytes that each user stores here, including former members. Of a channel, only those
     /// who are or were owners or admins.
     pub usage: BTreeMap<UserId, Usage>,
@@ -207,11 +207,11 @@ pub struct Member {
 
 /// The send state of one device in one conversation, used to enforce sender order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Producer {
+pub struct SenderState {
     /// The device's user.
     pub user: UserId,
     /// The order of its last accepted message, from 1.
-    pub last_order: Order,
+    pub last_order: OrderNumber,
     /// The fingerprint of that message.
     pub last_message: Fingerprint,
     /// The user's usage as of that message.
@@ -253,15 +253,16 @@ impl Conversation {
     pub fn from_parts(
         head: ConversationHead,
         members: BTreeMap<UserId, Member>,
-        producers: BTreeMap<DeviceId, Producer>,
+        sender_states: BTreeMap<DeviceId, SenderState>,
         cursors: BTreeMap<DeviceId, Cursor>,
-        user_records: BTreeMap<UserId, UserRecord>,
+        member_histories: BTreeMap<UserId, MemberHistory>,
     ) -> Self {
-        let progress = progress::Progress::compute(&members, &cursors, &user_records);
-        let copies: Vec<_> = producers.values().map(|one| (one.user.clone(), one.usage)).collect();
+        let progress = progress::Progress::compute(&members, &cursors, &member_histories);
+        let copies: Vec<_> =
+            sender_states.values().map(|one| (one.user.clone(), one.usage)).collect();
         let usage = BTreeMap::new();
         let mut conversation =
-            Self { head, members, producers, cursors, user_records, usage, progress };
+            Self { head, members, sender_states, cursors, member_histories, usage, progress };
         copies.into_iter().for_each(|(user, copy)| conversation.load_usage(&user, copy));
         conversation.assert_invariants();
         conversation
@@ -330,20 +331,20 @@ impl Conversation {
     }
 
     /// Returns an owned summary of how far all members have received and read.
-    pub fn floors(&self) -> ReceiptFloors {
-        self.progress.floors(self.head.last_receipt_seq())
+    pub fn watermarks(&self) -> ReceiptWatermarks {
+        self.progress.watermarks(self.head.last_receipt_seq())
     }
 
     /// Returns the seq up to which all members other than `except` have received everything, or the
     /// last seq if there are no other members.
-    pub fn delivered_floor(&self, except: &UserId) -> Seq {
-        self.floors().delivered(except)
+    pub fn delivered_watermark(&self, except: &UserId) -> Seq {
+        self.watermarks().delivered(except)
     }
 
     /// Returns the seq up to which all members other than `except` have publicly read everything,
     /// or the last seq if there are no other members.
-    pub fn read_floor(&self, except: &UserId) -> Seq {
-        self.floors().read(except)
+    pub fn read_watermark(&self, except: &UserId) -> Seq {
+        self.watermarks().read(except)
     }
 
     /// Returns the members who have received message `seq`, sorted by id. The sender is included
@@ -354,9 +355,9 @@ impl Conversation {
 
     /// Returns the members who have publicly read message `seq`, sorted by id.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
-        let (mut readers, floors) =
-            (self.members_at_or_past(seq, |progress| progress.public_read), self.floors());
-        readers.retain(|user| !floors.is_unreadable_for(seq, user));
+        let (mut readers, watermarks) =
+            (self.members_at_or_past(seq, |progress| progress.public_read), self.watermarks());
+        readers.retain(|user| !watermarks.is_unreadable_for(seq, user));
         readers
     }
 
@@ -375,7 +376,8 @@ impl Conversation {
     /// path.
     pub fn assert_invariants(&self) {
         self.assert_rows();
-        let derived = progress::Progress::compute(&self.members, &self.cursors, &self.user_records);
+        let derived =
+            progress::Progress::compute(&self.members, &self.cursors, &self.member_histories);
         assert_eq!(self.progress, derived);
     }
 
@@ -413,9 +415,10 @@ impl Conversation {
             assert!(cursor.read <= cursor.foreground && cursor.foreground <= cursor.delivered);
             assert!(cursor.delivered <= last_seq && cursor.changes <= last_change);
         }
-        let sent = self.producers.values().map(|producer| producer.last_order.0).sum::<u64>();
-        let ended = self.user_records.values().map(|ended| ended.sent).sum::<u64>();
-        assert_eq!(sent + ended, last_seq.0, "every message has one producer and one order");
+        let sent =
+            self.sender_states.values().map(|sender_state| sender_state.last_order.0).sum::<u64>();
+        let ended = self.member_histories.values().map(|ended| ended.sent).sum::<u64>();
+        assert_eq!(sent + ended, last_seq.0, "every message has one sender state and one order");
     }
 }
 
@@ -636,9 +639,9 @@ fn assert_change(before: &HeadBefore, after: &ConversationHead, applied: &ApplyR
     assert_eq!((change.at, change.after), (after.last_change_at, after.last_seq));
     assert!(applied.writes.head && applied.writes.message.is_none());
     assert_eq!(
-        writes.overlay.is_some(),
+        writes.patch.is_some(),
         change.kind.seq().is_some(),
-        "only message changes write an overlay"
+        "only message changes write a patch"
     );
     let deleted = matches!(change.kind, crate::change::ChangeKind::Deleted { .. });
     assert_eq!(writes.erased_message.is_some(), deleted, "only deletions erase");

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::change::{Change, ChangeWriteSet};
 use crate::command::SendDedupRecord;
 use crate::conversation::{
-    Blocks, ChannelMember, Cursor, Departure, InvitationId, ReceiptFloors, Usage, UsageReport,
+    Blocks, ChannelMember, Cursor, Departure, InvitationId, ReceiptWatermarks, Usage, UsageReport,
     UserProgress,
 };
 use crate::id::{DeviceId, GroupId, UserId};
@@ -53,8 +53,8 @@ pub enum Event {
         progress_before: UserProgress,
         /// The user's progress over all devices after the confirmation.
         progress_after: UserProgress,
-        /// The floors after the confirmation.
-        floors: ReceiptFloors,
+        /// The watermarks after the confirmation.
+        watermarks: ReceiptWatermarks,
     },
     /// A change other than a member's removal was appended to the change log.
     Changed(Arc<Change>),
@@ -87,7 +87,7 @@ pub enum Event {
     },
 }
 
-/// Describes a member's removal. The floors no longer include that member, so messages that only
+/// Describes a member's removal. The watermarks no longer include that member, so messages that only
 /// they had not confirmed now count as delivered or read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberDeparture {
@@ -99,8 +99,8 @@ pub struct MemberDeparture {
     pub delivered: Seq,
     /// Their public read position; at least the seq at which they joined.
     pub read: Seq,
-    /// The floors of the remaining members.
-    pub floors: ReceiptFloors,
+    /// The watermarks of the remaining members.
+    pub watermarks: ReceiptWatermarks,
 }
 
 /// The rows of a conversation that a command changed, so that only those are written.
@@ -135,12 +135,12 @@ pub struct WriteSet {
     pub revoked_invitations: Option<(UserId, BTreeSet<InvitationId>)>,
     /// The users whose usage rows changed.
     pub usage: BTreeSet<UserId>,
-    /// The device whose producer changed.
-    pub producer: Option<DeviceId>,
+    /// The device whose sender state changed.
+    pub sender_state: Option<DeviceId>,
     /// The device whose cursor changed.
     pub cursor: Option<DeviceId>,
-    /// The user whose [`UserRecord`](crate::UserRecord) changed.
-    pub user_record: Option<UserId>,
+    /// The user whose [`MemberHistory`](crate::MemberHistory) changed.
+    pub member_history: Option<UserId>,
     /// An earlier reaction to blank with [`ChangeKind::erase`](crate::ChangeKind::erase).
     pub erased_reaction: Option<ChangeNumber>,
 }
@@ -152,8 +152,8 @@ pub struct ExpiryWriteSet {
     pub up_to: Seq,
     /// Erased versions of the messages that still had content, which replace the stored rows.
     pub messages: Vec<Arc<Message>>,
-    /// The messages whose overlays must be deleted.
-    pub removed_overlays: Vec<Seq>,
+    /// The messages whose patches must be deleted.
+    pub removed_patches: Vec<Seq>,
     /// Edits of the expired messages, whose text must be dropped with
     /// [`ChangeKind::erase`](crate::ChangeKind::erase).
     pub erased_edits: Vec<ChangeNumber>,
@@ -170,13 +170,13 @@ impl WriteSet {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OutboxOp {
     /// Adds the conversation to the user's list.
-    Link {
+    AddToList {
         /// The owner of the list.
         user: UserId,
         /// The conversation to add.
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
-        to: LinkTarget,
+        to: ListTarget,
     },
     /// Updates the user's block list.
     ListBlock {
@@ -190,7 +190,7 @@ pub enum OutboxOp {
         entry: BlockListEntry,
     },
     /// Removes the conversation from the user's list.
-    Unlink {
+    RemoveFromList {
         /// The owner of the list.
         user: UserId,
         /// The conversation to remove.
@@ -211,9 +211,9 @@ impl OutboxOp {
     /// Returns the user whose list is updated.
     pub fn user(&self) -> &UserId {
         match self {
-            Self::Link { user, .. }
+            Self::AddToList { user, .. }
             | Self::ListBlock { user, .. }
-            | Self::Unlink { user, .. }
+            | Self::RemoveFromList { user, .. }
             | Self::ReportUsage { user, .. } => user,
         }
     }
@@ -221,9 +221,9 @@ impl OutboxOp {
     /// Returns the conversation whose command caused the update.
     pub fn conversation(&self) -> ConversationId {
         match self {
-            Self::Link { conversation, .. }
+            Self::AddToList { conversation, .. }
             | Self::ListBlock { conversation, .. }
-            | Self::Unlink { conversation, .. }
+            | Self::RemoveFromList { conversation, .. }
             | Self::ReportUsage { conversation, .. } => *conversation,
         }
     }
@@ -231,7 +231,7 @@ impl OutboxOp {
 
 /// The peer or group that a conversation in a user's list is with.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum LinkTarget {
+pub enum ListTarget {
     /// The other user of a direct conversation.
     Peer(UserId),
     /// A group.

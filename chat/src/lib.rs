@@ -18,7 +18,7 @@
 //! 4. Cursors only move forward, and never beyond the last message.
 //! 5. Time never goes backwards within a conversation.
 //! 6. Every message extends a hash chain that covers all earlier messages.
-//! 7. Changes are numbered separately and without gaps, and a message's overlay is the result of
+//! 7. Changes are numbered separately and without gaps, and a message's patch is the result of
 //!    applying its changes in that order.
 //! 8. A conversation's keys change one handshake at a time, and no message is stored that a removed
 //!    member could decrypt.
@@ -52,24 +52,24 @@ mod webhook;
 
 pub use asset::{
     Asset, AssetApplyResult, AssetCharge, AssetCommand, AssetId, Holder, StorageCommand,
-    StorageUsage, apply_asset, apply_storage, apply_usage_report, raise_fence,
+    StorageUsage, apply_asset, apply_storage, apply_usage_report, raise_grant_epoch,
 };
 pub use chain::{Chain, Digest, Salt};
 pub use change::{
-    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp,
-    MessageWithOverlay, Overlay, Reaction,
+    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp, MessagePatch,
+    MessageWithPatch, Reaction,
 };
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
     Blocks, ChannelHead, ChannelMember, CleanupCommand, Conversation, ConversationHead,
     ConversationKind, ConversationView, Cursor, Departure, EncryptionState, HistoryVisibility,
-    InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member, MemberUnreadable, Producer,
-    ReceiptFloors, ReceiptSummary, Retention, RetentionSpan, Role, SeqHistogram,
-    UnreadableByMember, Usage, UsageReport, UserProgress, UserRecord, UserUnreadable, apply,
+    InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member, MemberHistory, MemberUnreadable,
+    ReceiptSummary, ReceiptWatermarks, Retention, RetentionSpan, Role, SenderState, SeqHistogram,
+    UnreadableByMember, Usage, UsageReport, UserProgress, UserUnreadable, apply,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{
-    ApplyResult, Event, ExpiryWriteSet, LinkTarget, MemberDeparture, OutboxOp, WriteSet,
+    ApplyResult, Event, ExpiryWriteSet, ListTarget, MemberDeparture, OutboxOp, WriteSet,
 };
 pub use feed::{EventSubject, EventType, FeedEvent, UserSummary, conversation_events, user_event};
 pub use fingerprint::Fingerprint;
@@ -81,7 +81,7 @@ pub use key_backup::{
 pub use message::{Attachment, Body, Message};
 pub use mls::{EncryptedPayload, Handshake, MlsContent, mls_base_epoch, mls_group_id};
 pub use name::{NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
-pub use number::{ChangeNumber, Epoch, Fence, Order, Seq, Timestamp};
+pub use number::{ChangeNumber, Epoch, GrantEpoch, OrderNumber, Seq, Timestamp};
 pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
 pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, create_report};

@@ -53,7 +53,7 @@ pub const CHANNEL_MEMBERS_MAX: usize = 100_000;
 /// costs a few rows.
 pub const CHANNEL_BATCH_MAX: usize = 1000;
 
-/// Maximum number of devices per user. Each adds a cursor and a producer to every conversation it
+/// Maximum number of devices per user. Each adds a cursor and a sender state to every conversation it
 /// takes part in.
 pub const DEVICES_MAX: usize = 10;
 
@@ -206,7 +206,7 @@ const _: () = assert!(
 const _: () = assert!(
     TEXT_BYTES_MAX + REACTIONS_MAX * (REACTION_BYTES_MAX + ID_BYTES_MAX + 16) + EDITS_MAX * 10
         <= MESSAGE_BYTES_MAX,
-    "an overlay must be no larger than the largest message"
+    "a patch must be no larger than the largest message"
 );
 const _: () = assert!(
     NOTIFICATIONS_OUTSTANDING_MAX <= NOTIFICATIONS_RETAINED as u64,

@@ -11,7 +11,7 @@ use crate::asset::AssetId;
 use crate::chain::{Chain, Digest, Salt};
 use crate::id::{DeviceId, MessageId, UserId};
 use crate::mls::{EncryptedPayload, Handshake};
-use crate::number::{Order, Seq, Timestamp};
+use crate::number::{OrderNumber, Seq, Timestamp};
 use crate::slot::{CanonicalId, ConversationId};
 
 /// The description of an asset that a message refers to.
@@ -121,7 +121,7 @@ pub struct Message {
     /// The sending device.
     pub device: DeviceId,
     /// Its position among this device's messages in the conversation, starting at 1.
-    pub order: Order,
+    pub order: OrderNumber,
     /// The client-chosen id.
     pub message_id: MessageId,
     /// When it was accepted; never earlier than the previous message.

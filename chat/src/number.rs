@@ -38,7 +38,7 @@ number! {
 }
 number! {
     /// The sender order: a message counter per device and conversation, 1, 2, 3 …
-    Order
+    OrderNumber
 }
 
 number! {
@@ -54,8 +54,8 @@ number! {
 
 number! {
     /// A fencing token that orders the asset grants to a conversation: see
-    /// [`raise_fence`](crate::raise_fence).
-    Fence
+    /// [`raise_grant_epoch`](crate::raise_grant_epoch).
+    GrantEpoch
 }
 
 /// Milliseconds since 1970-01-01T00:00:00Z.

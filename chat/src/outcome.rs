@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use crate::number::{ChangeNumber, Epoch, Order, Seq, Timestamp};
+use crate::number::{ChangeNumber, Epoch, OrderNumber, Seq, Timestamp};
 
 /// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct CommitInfo {
     pub at: Timestamp,
     /// For a message: the sender order, assigned by the state machine if the sender gave none. For
     /// a push command: a notification number.
-    pub order: Order,
+    pub order: OrderNumber,
     /// For a confirmation: the device's delivery cursor. For a message: its seq if the conversation
     /// has no other member.
     pub delivered: Seq,
@@ -108,7 +108,7 @@ refusals! {
     /// The conversation does not exist.
     NoSuchConversation = "no_such_conversation",
     /// The sender order leaves a gap; the device's next order in this conversation is `expected`.
-    OutOfOrder { expected: Order } = "out_of_order",
+    OutOfOrder { expected: OrderNumber } = "out_of_order",
     /// The send's predecessor is not the device's last message in this conversation, whose
     /// [`Fingerprint`](crate::Fingerprint) is `last`.
     WrongPredecessor { last: u64 } = "wrong_predecessor",
@@ -173,7 +173,7 @@ refusals! {
     AssetNotAccessible = "asset_not_accessible",
     /// An asset can be granted to at most `limit` conversations.
     TooManyGrants { limit: u64 } = "too_many_grants",
-    /// The message relies on a grant older than the conversation's fence. The asset must be granted
+    /// The message relies on a grant older than the conversation's grant epoch. The asset must be granted
     /// again.
     StaleGrant = "stale_grant",
     /// The user's storage quota of `limit` bytes would be exceeded.
@@ -271,7 +271,7 @@ macro_rules! numbered {
     };
 }
 
-numbered!(Seq, Order, Epoch, ChangeNumber);
+numbered!(Seq, OrderNumber, Epoch, ChangeNumber);
 
 #[cfg(test)]
 mod tests {

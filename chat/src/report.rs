@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::UserId;
 use crate::limits::OPEN_REPORTS_MAX;
-use crate::number::{Order, Timestamp};
+use crate::number::{OrderNumber, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::CanonicalId;
 
@@ -62,7 +62,7 @@ pub fn create_report(
     if let Err(refusal) = report.check_size() {
         return Outcome::Refused(refusal);
     }
-    let info = |number| CommitInfo { at, order: Order(number), ..CommitInfo::default() };
+    let info = |number| CommitInfo { at, order: OrderNumber(number), ..CommitInfo::default() };
     if let Some(number) = open.get(&report.message) {
         return Outcome::Duplicate(info(*number));
     }
@@ -96,7 +96,7 @@ mod tests {
             };
             create_report(&mut last, &mut open, Timestamp(0), &report)
         };
-        let info = |number| CommitInfo { order: Order(number), ..CommitInfo::default() };
+        let info = |number| CommitInfo { order: OrderNumber(number), ..CommitInfo::default() };
         let limit = OPEN_REPORTS_MAX as u64;
         for seq in 1..=limit {
             assert_eq!(create(seq), Outcome::Accepted(info(7 + seq)));

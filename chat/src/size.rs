@@ -99,8 +99,8 @@ impl UserCommand {
             Self::Suspend { .. }
             | Self::RefreshSession { .. }
             | Self::EndSession { .. }
-            | Self::Link { .. }
-            | Self::Unlink { .. }
+            | Self::AddToList { .. }
+            | Self::RemoveFromList { .. }
             | Self::SetMuted { .. }
             | Self::ListBlock { .. }
             | Self::Configure { .. }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::chain::Digest;
 use crate::custom::CustomData;
-use crate::event::LinkTarget;
+use crate::event::ListTarget;
 use crate::id::{DeviceId, UserId};
 use crate::limits::CONVERSATIONS_MAX;
 use crate::number::{ChangeNumber, Seq, Timestamp};
@@ -185,7 +185,7 @@ impl Device {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationListEntry {
     /// The peer or group that the conversation is with.
-    pub to: LinkTarget,
+    pub to: ListTarget,
     /// When the entry was added.
     pub at: Timestamp,
     /// The change that added the user to the conversation; 0 if there was none or it is unknown.
@@ -194,7 +194,7 @@ pub struct ConversationListEntry {
     pub muted: bool,
 }
 
-/// A command to a user record.
+/// A command to a member history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UserCommand {
     /// Creates the account.
@@ -267,17 +267,17 @@ pub enum UserCommand {
         device: DeviceId,
     },
     /// Adds a conversation to the list. Sent from the outbox of the conversation's shard.
-    Link {
+    AddToList {
         /// The conversation to add.
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
-        to: LinkTarget,
+        to: ListTarget,
         /// The change that added the user to the conversation; 0 if there was none or it is
         /// unknown.
         joined: ChangeNumber,
     },
     /// Removes a conversation from the list. Sent from the outbox of the conversation's shard.
-    Unlink {
+    RemoveFromList {
         /// The conversation to remove.
         conversation: ConversationId,
         /// A change as of which the user was not a member. The entry stays if a later change added
@@ -466,7 +466,7 @@ pub enum UserEvent {
         /// The added conversation.
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
-        to: LinkTarget,
+        to: ListTarget,
     },
     /// A conversation was removed from the list.
     Unlinked {
@@ -608,10 +608,12 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
             refresh_session(user, at, *device, old, new)
         }
         UserCommand::EndSession { device } => end_session(user, at, *device),
-        UserCommand::Link { conversation, to, joined } => {
+        UserCommand::AddToList { conversation, to, joined } => {
             link(user, at, *conversation, (to, *joined))
         }
-        UserCommand::Unlink { conversation, left } => unlink(user, at, *conversation, *left),
+        UserCommand::RemoveFromList { conversation, left } => {
+            unlink(user, at, *conversation, *left)
+        }
         UserCommand::SetMuted { conversation, muted, last_seq } => {
             lists::set_muted(user, at, *conversation, (*muted, *last_seq))
         }
@@ -730,14 +732,14 @@ fn link(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
-    (to, joined): (&LinkTarget, ChangeNumber),
+    (to, joined): (&ListTarget, ChangeNumber),
 ) -> UserApplyResult {
     if let Some(link) = user.conversations.get_mut(&id) {
         if joined <= link.joined {
             return no_op(at);
         }
         link.joined = joined;
-        return accepted(at, None, link_changed(id));
+        return accepted(at, None, list_entry_changed(id));
     }
     if user.conversations.len() >= CONVERSATIONS_MAX {
         return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
@@ -745,7 +747,7 @@ fn link(
     user.conversations
         .insert(id, ConversationListEntry { to: to.clone(), at, joined, muted: false });
     let event = UserEvent::Linked { conversation: id, to: to.clone() };
-    accepted(at, Some(event), link_changed(id))
+    accepted(at, Some(event), list_entry_changed(id))
 }
 
 /// Removes a list entry, unless the command was delayed and the user has been added to the
@@ -763,14 +765,14 @@ fn unlink(
     user.conversations.remove(&id);
     let event = UserEvent::Unlinked { conversation: id };
     let push = push::unlink(user, id);
-    accepted(at, Some(event), UserWriteSet { push, ..link_changed(id) })
+    accepted(at, Some(event), UserWriteSet { push, ..list_entry_changed(id) })
 }
 
 fn device_changed(device: DeviceId) -> UserWriteSet {
     UserWriteSet { devices: BTreeSet::from([device]), ..UserWriteSet::default() }
 }
 
-fn link_changed(conversation: ConversationId) -> UserWriteSet {
+fn list_entry_changed(conversation: ConversationId) -> UserWriteSet {
     UserWriteSet { link: Some(conversation), ..UserWriteSet::default() }
 }
 

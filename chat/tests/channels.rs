@@ -8,9 +8,9 @@ use chat::limits::{CHANNEL_BATCH_MAX, CHANNEL_MEMBERS_MAX, MEMBERS_MAX, ROW_OVER
 use chat::{
     ApplyResult, Body, ChangeMessage, ChangeNumber, ChannelMember, CleanupCommand, Command,
     Conversation, ConversationHead, ConversationId, ConversationView, DeviceId, EncryptedPayload,
-    Epoch, Event, EventType, Fence, GroupId, Handshake, HistoryVisibility, InvitationId, MessageId,
-    MessageOp, MessageWithOverlay, MlsContent, OutboxOp, Outcome, Overlay, PrefetchedRows, Refusal,
-    Role, SendMessage, Seq, Timestamp, Usage, UserId, apply,
+    Epoch, Event, EventType, GrantEpoch, GroupId, Handshake, HistoryVisibility, InvitationId,
+    MessageId, MessageOp, MessagePatch, MessageWithPatch, MlsContent, OutboxOp, Outcome,
+    PrefetchedRows, Refusal, Role, SendMessage, Seq, Timestamp, Usage, UserId, apply,
 };
 use proptest::prelude::*;
 
@@ -85,7 +85,7 @@ impl Channel {
         if let Some(message) = writes.message.clone() {
             self.other_rows.prior_send = writes.dedup;
             self.other_rows.target =
-                Some(MessageWithOverlay { message, overlay: Overlay::default() });
+                Some(MessageWithPatch { message, patch: MessagePatch::default() });
         }
         let Some(after) = &self.state else { return applied };
         let mut events = Vec::new();
@@ -151,7 +151,7 @@ fn send(from: &str, id: &str, body: Body) -> Command {
         predecessor: None,
         message_id: MessageId::parse(id).expect("valid"),
         body,
-        fence: Fence::default(),
+        grant_epoch: GrantEpoch::default(),
     })
 }
 
@@ -243,7 +243,7 @@ fn channel_has_read_markers_but_no_receipts() {
     assert_eq!(channel.refusal(confirm("bob", 2, true)), Refusal::BeyondEnd { last: Seq(1) });
     let view = channel.view();
     assert_eq!((view.member_count(), view.user_progress(&bob).read), (2, Seq(1)));
-    assert_eq!(view.floors().overall(), (Seq(0), Seq(0)));
+    assert_eq!(view.watermarks().overall(), (Seq(0), Seq(0)));
     assert!(view.delivered_to(Seq(1)).is_empty());
 }
 
@@ -330,9 +330,9 @@ fn channel_limits_are_enforced() {
     channel.members.extend(numbered(MEMBERS_MAX - 1).into_iter().map(|user| (user, owner)));
     let owners = channel.members.iter().filter(|(_, row)| **row == owner);
     let owners = owners.map(|(user, row)| (user.clone(), row.member)).collect();
-    let (producers, cursors, ended) = Default::default();
+    let (sender_states, cursors, ended) = Default::default();
     let head = channel.head().clone();
-    channel.state = Some(Conversation::from_parts(head, owners, producers, cursors, ended));
+    channel.state = Some(Conversation::from_parts(head, owners, sender_states, cursors, ended));
     assert_eq!(channel.refusal(set_role("alice", "bob", Role::Admin)), too_many(MEMBERS_MAX));
 }
 
@@ -350,7 +350,7 @@ fn deleted_channel_is_purged_in_idempotent_batches() {
     for name in ["bob", "alice"] {
         assert!(channel.head().pending_retention().is_some());
         let unlinks = channel.accept(purge(name)).outbox;
-        assert!(matches!(unlinks[..], [OutboxOp::Unlink { .. }]), "{unlinks:?}");
+        assert!(matches!(unlinks[..], [OutboxOp::RemoveFromList { .. }]), "{unlinks:?}");
         assert!(channel.accept(purge(name)).writes.is_empty());
     }
     assert!(channel.members.is_empty() && channel.head().pending_retention().is_none());

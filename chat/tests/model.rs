@@ -1,7 +1,7 @@
 //! Model-based property tests: for random commands, the conversation state machine must give the
 //! same outcomes as a naive reference model.
 //!
-//! The model has no producers, floors or other derived state. It answers every query by scanning
+//! The model has no sender states, watermarks or other derived state. It answers every query by scanning
 //! all accepted messages and confirmations. Users, devices, ids and orders are drawn from small
 //! sets, so that retries, gaps and collisions are frequent.
 
@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use changes::{ChangeModel, ChangeStep};
 use chat::{
     ApplyResult, Body, ChangeNumber, Command, Conversation, ConversationId, Cursor, DeviceId,
-    Event, Fence, GroupId, HistoryVisibility, Message, MessageId, Order, Outcome, PrefetchedRows,
-    Retention, SendDedupRecord, SendMessage, Seq, Timestamp, UserId, apply,
+    Event, GrantEpoch, GroupId, HistoryVisibility, Message, MessageId, OrderNumber, Outcome,
+    PrefetchedRows, Retention, SendDedupRecord, SendMessage, Seq, Timestamp, UserId, apply,
 };
 use proptest::prelude::*;
 
@@ -77,10 +77,10 @@ struct Model {
 /// The outcome of a send, as the model predicts it.
 #[derive(Debug, PartialEq)]
 enum SendOutcome {
-    Stored(Order),
+    Stored(OrderNumber),
     Duplicate(Seq),
     Conflict,
-    OutOfOrder(Order),
+    OutOfOrder(OrderNumber),
     NotAMember,
     Blocked,
 }
@@ -92,12 +92,14 @@ impl Model {
         let same = |message: &Message| {
             message.body == send.body && send.order.is_none_or(|order| order == message.order)
         };
-        let next = Order(own().count() as u64 + 1);
+        let next = OrderNumber(own().count() as u64 + 1);
         match (prior, send.order) {
             (Some(message), _) if same(message) => SendOutcome::Duplicate(message.seq),
             _ if !is_member => SendOutcome::NotAMember,
             _ if self.blocked.contains(&send.sender) => SendOutcome::Blocked,
-            (_, Some(order)) if order == Order(0) || order > next => SendOutcome::OutOfOrder(next),
+            (_, Some(order)) if order == OrderNumber(0) || order > next => {
+                SendOutcome::OutOfOrder(next)
+            }
             (_, Some(order)) if order < next => SendOutcome::Conflict,
             (Some(_), _) => SendOutcome::Conflict,
             (None, _) => SendOutcome::Stored(next),
@@ -111,8 +113,8 @@ impl Model {
         (delivered.unwrap_or_default(), read.unwrap_or_default())
     }
 
-    /// Computes the delivered floor, or the public read floor, directly from its definition.
-    fn floor(&self, conversation: &Conversation, except: &UserId, read_only: bool) -> Seq {
+    /// Computes the delivered watermark, or the public read watermark, directly from its definition.
+    fn watermark(&self, conversation: &Conversation, except: &UserId, read_only: bool) -> Seq {
         let others = conversation.members.iter().filter(|(user, _)| *user != except);
         let positions = others.map(|(user, member)| {
             let own = self.confirmations.iter().filter(|(owner, _, _, read, hidden)| {
@@ -181,8 +183,8 @@ impl Harness {
         self.model.changes.record(before.as_ref(), &applied);
         if let Some(conversation) = &self.machine {
             conversation.assert_invariants();
-            self.compare_floors(conversation);
-            self.assert_floors_monotonic(before.as_ref(), conversation);
+            self.compare_watermarks(conversation);
+            self.assert_watermarks_monotonic(before.as_ref(), conversation);
             self.compare_without_devices(conversation);
         }
     }
@@ -193,7 +195,7 @@ impl Harness {
             let users = (0..USERS.len()).map(user);
             let own =
                 |user| (state.user_progress(&user), state.unread(&user, 0), state.sent_by(&user));
-            (state.floors(), users.map(own).collect::<Vec<_>>())
+            (state.watermarks(), users.map(own).collect::<Vec<_>>())
         };
         let mut state = Some(conversation.clone());
         let removals = (0..USERS.len()).flat_map(|name| conversation.device_removals(&user(name)));
@@ -204,7 +206,9 @@ impl Harness {
             state.assert_invariants();
             assert_eq!(observe(state), observe(conversation));
         }
-        assert!(state.is_some_and(|state| state.cursors.is_empty() && state.producers.is_empty()));
+        assert!(
+            state.is_some_and(|state| state.cursors.is_empty() && state.sender_states.is_empty())
+        );
     }
 
     fn command(&self, step: &Step, direct: bool) -> Command {
@@ -213,11 +217,11 @@ impl Harness {
                 sender: user(*by),
                 device: device_of(*by, *device),
                 receiver: direct.then(|| user(1 - *by % 2)),
-                order: order.map(Order),
+                order: order.map(OrderNumber),
                 predecessor: None,
                 message_id: MessageId::parse(&format!("m{id}")).expect("valid"),
                 body: Body { text: TEXTS[*text].to_owned(), ..Body::default() },
-                fence: Fence::default(),
+                grant_epoch: GrantEpoch::default(),
             }),
             Step::Confirm { user: by, device, seq, read, hidden } => Command::Confirm {
                 user: user(*by),
@@ -357,21 +361,29 @@ impl Harness {
         }
     }
 
-    fn compare_floors(&self, conversation: &Conversation) {
+    fn compare_watermarks(&self, conversation: &Conversation) {
         for name in 0..USERS.len() {
             let user = user(name);
-            let floors = (conversation.delivered_floor(&user), conversation.read_floor(&user));
-            let model = |read| self.model.floor(conversation, &user, read);
-            assert_eq!(floors, (model(false), model(true)), "floors of all but {user}");
+            let watermarks =
+                (conversation.delivered_watermark(&user), conversation.read_watermark(&user));
+            let model = |read| self.model.watermark(conversation, &user, read);
+            assert_eq!(watermarks, (model(false), model(true)), "watermarks of all but {user}");
         }
     }
 
-    /// Asserts that no floor decreases, whatever joins, removals or confirmations occur.
-    fn assert_floors_monotonic(&self, before: Option<&Conversation>, conversation: &Conversation) {
+    /// Asserts that no watermark decreases, whatever joins, removals or confirmations occur.
+    fn assert_watermarks_monotonic(
+        &self,
+        before: Option<&Conversation>,
+        conversation: &Conversation,
+    ) {
         for (user, _) in before.iter().flat_map(|before| &before.members) {
             let before = before.expect("it has members");
-            assert!(before.delivered_floor(user) <= conversation.delivered_floor(user), "{user}");
-            assert!(before.read_floor(user) <= conversation.read_floor(user), "{user}");
+            assert!(
+                before.delivered_watermark(user) <= conversation.delivered_watermark(user),
+                "{user}"
+            );
+            assert!(before.read_watermark(user) <= conversation.read_watermark(user), "{user}");
         }
     }
 }
@@ -396,12 +408,13 @@ fn assert_write_set(
         .cloned()
         .collect();
     assert_eq!(differ, writes.members);
-    let producers = before.map(|conversation| conversation.producers.clone()).unwrap_or_default();
+    let sender_states =
+        before.map(|conversation| conversation.sender_states.clone()).unwrap_or_default();
     let cursors: BTreeMap<_, Cursor> =
         before.map(|conversation| conversation.cursors.clone()).unwrap_or_default();
     for device in (0..10).map(DeviceId) {
-        let same = producers.get(&device) == after.producers.get(&device);
-        assert_eq!(same, writes.producer != Some(device));
+        let same = sender_states.get(&device) == after.sender_states.get(&device);
+        assert_eq!(same, writes.sender_state != Some(device));
         let same = cursors.get(&device) == after.cursors.get(&device);
         assert_eq!(same, writes.cursor != Some(device));
     }

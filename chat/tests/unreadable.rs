@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use chat::{
-    Body, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch, Fence, GroupId,
-    Handshake, HistoryVisibility, MessageId, MlsContent, Outcome, PrefetchedRows, SendMessage, Seq,
-    Timestamp, UnreadableRanges, UserId, apply,
+    Body, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch, GrantEpoch,
+    GroupId, Handshake, HistoryVisibility, MessageId, MlsContent, Outcome, PrefetchedRows,
+    SendMessage, Seq, Timestamp, UnreadableRanges, UserId, apply,
 };
 
 const ANN: (&str, u64) = ("ann", 1);
@@ -55,7 +55,7 @@ impl Group {
                 predecessor: None,
                 message_id: MessageId::parse(&format!("m{number}")).expect("valid"),
                 body: Body { encrypted: is_encrypted.then_some(payload), ..Body::default() },
-                fence: Fence::default(),
+                grant_epoch: GrantEpoch::default(),
             }));
         }
         group
@@ -66,12 +66,17 @@ impl Group {
     }
 
     fn apply(&mut self, command: Command) {
-        let before = self.0.as_ref().map(|state| state.user_records.clone()).unwrap_or_default();
+        let before =
+            self.0.as_ref().map(|state| state.member_histories.clone()).unwrap_or_default();
         let (id, prefetched) = (ConversationId::group(&team()), PrefetchedRows::default());
         let applied = apply(&mut self.0, id, Timestamp(1), command, &prefetched);
         assert!(matches!(applied.outcome, Outcome::Accepted(_)), "{:?}", applied.outcome);
-        let has_changed = before != self.state().user_records;
-        assert_eq!(applied.writes.user_record.is_some(), has_changed, "changed rows are written");
+        let has_changed = before != self.state().member_histories;
+        assert_eq!(
+            applied.writes.member_history.is_some(),
+            has_changed,
+            "changed rows are written"
+        );
         self.state().assert_invariants();
     }
 
@@ -94,11 +99,14 @@ impl Group {
     /// Returns Ann's messages that all others have read, and checks that every report agrees.
     fn read_by_all(&self) -> Vec<u64> {
         let (state, ann) = (self.state(), user("ann"));
-        let (view, floors) = (state.view(state.members.keys()), state.floors());
-        assert_eq!(view.floors(), floors);
+        let (view, watermarks) = (state.view(state.members.keys()), state.watermarks());
+        assert_eq!(view.watermarks(), watermarks);
         let is_read = |seq: &u64| {
-            let (seq, is_read) = (Seq(*seq), floors.is_read(Seq(*seq), &ann));
-            assert_eq!(seq <= floors.read(&ann) && !floors.unreadable(&ann).contains(seq), is_read);
+            let (seq, is_read) = (Seq(*seq), watermarks.is_read(Seq(*seq), &ann));
+            assert_eq!(
+                seq <= watermarks.read(&ann) && !watermarks.unreadable(&ann).contains(seq),
+                is_read
+            );
             assert_eq!(view.read_by(seq), state.read_by(seq));
             let readers = state.read_by(seq).into_iter().filter(|reader| **reader != ann);
             assert_eq!(view.receipt_counts(seq, &ann).1, readers.count() as u64);
@@ -115,7 +123,7 @@ fn unreadable_messages_are_delivered_and_not_unread_but_never_read() {
     group.read(BEN, 7, &[(2, 3), (7, 20)]);
     assert_eq!(group.read_by_all(), [1, 4, 5, 6]);
     assert_eq!(group.state().read_by(Seq(2)), [&user("cat")]);
-    assert_eq!(group.state().delivered_floor(&user("ann")), Seq(7));
+    assert_eq!(group.state().delivered_watermark(&user("ann")), Seq(7));
     assert_eq!(group.state().unread(&user("ben"), 0), 2);
     // Neither another device nor the end of the first one changes that.
     group.read(BEN_TABLET, 9, &[]);

@@ -263,7 +263,7 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     caller(&as_user(&backend.token, "eve")).ok("DELETE /v1/users/me", json!({}));
     assert!(cluster.run_ok(&["audit", "ls"]).to_string().contains("delete user eve and keep"));
 
-    // Only Bob's first device has producers: in the old group and with each of the other users.
+    // Only Bob's first device has sender states: in the old group and with each of the other users.
     // The last of them may be only in the log, because the tables are flushed later.
     cluster.nodes[0].terminate();
     eventually("the node stops", || cluster.nodes[0].has_exited());

@@ -52,7 +52,7 @@ fn every_feature_works_through_nodes_that_hold_none_of_its_shards() {
     let news = gateways.find_name("news", |name| vec![chat::slot_of(name.as_bytes())]);
     let replicas = shard_of(&shards, direct_slot(&ann)).voters.clone();
     for slot in [user(&ann).slot(), user(&ben).slot(), direct_slot(&ann)] {
-        gateways.assert_not_held(&cluster, shard_of(&shards, slot));
+        gateways.assert_not_local(&cluster, shard_of(&shards, slot));
     }
 
     // No other step can run without this one.
@@ -416,7 +416,7 @@ impl Gateways {
         names.find(|name| slots(name).into_iter().all(is_remote)).expect("some shards are remote")
     }
 
-    fn assert_not_held(&self, cluster: &TestCluster<'_>, shard: &ShardInfo) {
+    fn assert_not_local(&self, cluster: &TestCluster<'_>, shard: &ShardInfo) {
         for node in self.nodes {
             let status = fetch_status(cluster.nodes[node as usize - 1].operations);
             let lists =

@@ -1,7 +1,7 @@
 //! The values that an application passes to the client and receives from it.
 
 use chat::{
-    Body, ConversationId, GroupId, MessageId, Order, Seq, Timestamp, UnreadableRanges, UserId,
+    Body, ConversationId, GroupId, MessageId, OrderNumber, Seq, Timestamp, UnreadableRanges, UserId,
 };
 use proto::frame::SendTarget;
 use proto::frames;
@@ -82,7 +82,7 @@ pub struct SendReceipt {
     pub message_id: MessageId,
     /// The message's position among those that this device sent to the conversation, counted
     /// from 1.
-    pub order: Order,
+    pub order: OrderNumber,
 }
 
 impl SendReceipt {

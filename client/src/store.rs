@@ -26,7 +26,7 @@ mod sqlite;
 
 use std::net::SocketAddr;
 
-use chat::{CanonicalId, ConversationId, DeviceId, Order, Seq, UnreadableRanges, UserId};
+use chat::{CanonicalId, ConversationId, DeviceId, OrderNumber, Seq, UnreadableRanges, UserId};
 use proto::frame::SendRequest;
 use proto::frames::{self, Problem};
 
@@ -104,7 +104,7 @@ pub enum Record {
         /// The outbox message.
         ticket: u64,
         /// The order number, or `None` to clear it.
-        order: Option<Order>,
+        order: Option<OrderNumber>,
     },
     /// Sets a conversation's order counter.
     OrderCounter {

@@ -92,7 +92,7 @@ const _: () = assert!(
 pub(crate) fn register_queries(server: &QueryServer) {
     server.register::<records::ReadRecord>();
     server.register::<records::ListUploads>();
-    server.register::<decommission::ListHeldAssets>();
+    server.register::<decommission::ListLocalAssets>();
     server.register::<Batch<records::Locate>>();
     server.register::<Batch<access::IsVisible>>();
     server.register::<Batch<revoke::IsReferenced>>();
@@ -217,7 +217,7 @@ impl AssetService {
     async fn new_available_id(&self) -> AssetId {
         for _ in 0..ID_CHECKS_MAX {
             let id = self.new_id();
-            let barrier = self.deps.shards.router().linearize(id.slot());
+            let barrier = self.deps.shards.router().read_barrier(id.slot());
             if matches!(timeout(ID_CHECK_TIMEOUT, barrier).await, Ok(Ok(()))) {
                 return id;
             }

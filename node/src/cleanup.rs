@@ -83,7 +83,7 @@ impl CleanupWorker {
             if can_start && let Some(user) = queue.pop_due(now, &leader_slots) {
                 match self.pending_account(&user) {
                     // The user is checked again, here or by the shard's next leader.
-                    Err(StoreError::NotHeld { .. }) => queue.insert(user, now + RECHECK_INTERVAL),
+                    Err(StoreError::NotLocal { .. }) => queue.insert(user, now + RECHECK_INTERVAL),
                     // The shard's state machine uses the same tables and stops the process.
                     Err(error) => {
                         tracing::error!(%error, "cannot read an account from the local replica")
@@ -127,7 +127,8 @@ impl CleanupWorker {
     /// Returns the account of `user` if it has pending cleanup.
     fn pending_account(&self, user: &UserId) -> Result<Option<Account>, StoreError> {
         let slot = user.slot();
-        let account = self.shards.held(slot).ok_or(StoreError::NotHeld { slot })?.user(user)?;
+        let account =
+            self.shards.local_shard(slot).ok_or(StoreError::NotLocal { slot })?.user(user)?;
         Ok(account.filter(|account| account.cleanup.is_pending()))
     }
 

@@ -15,7 +15,7 @@ use axum::http::{Request, header};
 use bytes::Bytes;
 use chat::{
     Change, ChangeNumber, ConversationId, Cursor, DeviceId, Digest, EncryptionState, Message,
-    Outcome, Overlay, Refusal, Seq, UserCommand, UserId,
+    MessagePatch, Outcome, Refusal, Seq, UserCommand, UserId,
 };
 use cluster_config::{ClusterConfig, Command, Outcome as ClusterOutcome};
 use futures::future::BoxFuture;
@@ -34,8 +34,8 @@ use crate::auth::issuers::Issuers;
 use crate::auth::tokens::Identity;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
-use crate::delivery::changefeed::EventBuffer;
 use crate::delivery::fanout::{MailboxConfig, SessionRegistry};
+use crate::delivery::remote_events::EventBuffer;
 use crate::node_handle::NodeHandle;
 use crate::peer_server::PeerServer;
 use crate::run::{Error, RunningNode};
@@ -74,9 +74,9 @@ pub struct Environment {
     /// Settings of the sessions' mailboxes, or `None` for the production defaults. Small mailboxes
     /// make sessions catch up from history more often.
     pub mailboxes: Option<MailboxConfig>,
-    /// How long replicas keep events for the changefeed, or `None` for the production default. With
+    /// How long replicas keep events for the remote event stream, or `None` for the production default. With
     /// a short time, a brief partition causes a gap.
-    pub changefeed_retention: Option<Duration>,
+    pub remote_events_retention: Option<Duration>,
     /// The schedule of replica comparisons.
     pub digest_schedule: DigestSchedule,
 }
@@ -122,7 +122,7 @@ impl EmbeddedNode {
             transport,
             outgoing,
             mailboxes,
-            changefeed_retention,
+            remote_events_retention,
             digest_schedule: digests,
         } = environment;
         blobs.remove_abandoned()?;
@@ -133,7 +133,7 @@ impl EmbeddedNode {
         if let Some(mailboxes) = mailboxes {
             node.session_registry = SessionRegistry::new(mailboxes);
         }
-        node.event_buffer = EventBuffer::new(changefeed_retention);
+        node.event_buffer = EventBuffer::new(remote_events_retention);
         node.digests = DigestService::new(raft.clone(), node.id, digests);
         let digests = node.digests.clone();
         let reader = ShardReader::new(Arc::clone(&tables));
@@ -320,15 +320,15 @@ impl NodeView {
         self.reader.changes(id, ChangeNumber(0), limit)
     }
 
-    /// Returns the overlays (edits, deletions, reactions) of a conversation's messages.
+    /// Returns the patches (edits, deletions, reactions) of a conversation's messages.
     ///
     /// # Errors
     /// If the tables cannot be read.
-    pub fn overlays(
+    pub fn patches(
         &self,
         id: ConversationId,
-    ) -> Result<BTreeMap<Seq, Overlay>, store::StoreError> {
-        self.reader.overlays(id, Seq(1), Seq(u64::MAX - 1))
+    ) -> Result<BTreeMap<Seq, MessagePatch>, store::StoreError> {
+        self.reader.patches(id, Seq(1), Seq(u64::MAX - 1))
     }
 
     /// Returns a conversation's end-to-end encryption state, or `None` if it is not encrypted.
@@ -543,7 +543,7 @@ impl ClientGateway {
                 Outcome::Accepted(_) | Outcome::Refused(Refusal::NameTaken) => {}
                 _ => return None,
             }
-            api_state.router.linearize(user.slot()).await.ok()?;
+            api_state.router.read_barrier(user.slot()).await.ok()?;
             let identity = Identity { user: user.clone(), device: DeviceId(device) };
             if api_state.shards.device(&user, identity.device).await.ok()?.is_none() {
                 let command = UserCommand::OpenSession {
@@ -559,7 +559,7 @@ impl ClientGateway {
                     Outcome::Accepted(_) | Outcome::Duplicate(_) => {}
                     _ => return None,
                 }
-                api_state.router.linearize(user.slot()).await.ok()?;
+                api_state.router.read_barrier(user.slot()).await.ok()?;
             }
             api_state.issue_access_token(&identity).ok().map(|access| access.token)
         })

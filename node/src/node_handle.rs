@@ -18,10 +18,10 @@ use crate::cleanup::CleanupHints;
 use crate::control::digest::{DigestSchedule, DigestService, Divergence};
 use crate::control::identity;
 use crate::control::membership;
-use crate::delivery::changefeed::{Changefeed, EventBuffer};
 use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::presence::WatchRegistry;
 use crate::delivery::push::PushHints;
+use crate::delivery::remote_events::{EventBuffer, RemoteEvents};
 use crate::delivery::resume::RecentChanges;
 use crate::delivery::retention::RetentionHints;
 use crate::runtime::clock::{Clock as _, SystemClock};
@@ -67,8 +67,8 @@ pub(crate) struct NodeHandle {
     /// Users that may need a push notification.
     pub(crate) push_hints: PushHints,
     /// How far the events of each shard have reached this node's sessions.
-    pub(crate) changefeed: Changefeed,
-    /// The recent events of this node's replicas, for the changefeeds of other nodes.
+    pub(crate) remote_events: RemoteEvents,
+    /// The recent events of this node's replicas, for the remote event streams of other nodes.
     pub(crate) event_buffer: EventBuffer,
     /// Recently changed conversations, for resuming connections.
     pub(crate) recent_changes: RecentChanges,
@@ -123,7 +123,7 @@ impl NodeHandle {
             retention_hints: RetentionHints::default(),
             applied: watch::Sender::new(()),
             watches: WatchRegistry::default(),
-            changefeed: Changefeed::default(),
+            remote_events: RemoteEvents::default(),
             event_buffer: EventBuffer::default(),
             recent_changes: RecentChanges::default(),
             backups: Arc::new(OnceLock::new()),

@@ -47,7 +47,7 @@ use self::worker::IndexWorker;
 use crate::runtime::blocking::blocking;
 use crate::runtime::clock::Clock;
 use crate::runtime::pool::{FairPool, PoolPermit};
-use crate::shard::query::{HeldShard, Shards};
+use crate::shard::query::{LocalShard, Shards};
 
 pub(crate) use coordinator::{SearchCoordinator, SearchRequest};
 pub(crate) use index::{IndexError, SearchHit};
@@ -189,11 +189,11 @@ impl Search {
     }
 
     /// Returns the shards that this node serves, and schedules a scan if their slots have changed.
-    fn served_shards(&self, shards: &Shards) -> Vec<HeldShard> {
+    fn served_shards(&self, shards: &Shards) -> Vec<LocalShard> {
         // Locked first, so that an older list never replaces a newer one.
         let mut coverage = self.0.coverage.lock();
-        let served = shards.all_held();
-        if coverage.set_served(served.iter().map(HeldShard::slots).collect()) {
+        let served = shards.all_local();
+        if coverage.set_served(served.iter().map(LocalShard::slots).collect()) {
             self.backlog().mark_all_dirty();
         }
         served

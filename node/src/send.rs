@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::{
-    AssetId, Command, ConversationHead, ConversationId, LinkTarget, Outcome, SendMessage, Seq,
+    AssetId, Command, ConversationHead, ConversationId, ListTarget, Outcome, SendMessage, Seq,
     UserCommand, UserId,
 };
 use proto::{Destination, Problem, ProblemCode};
@@ -318,7 +318,7 @@ async fn await_and_add_to_lists(
         && commit.seq == Seq(1)
     {
         lists.remember_direct(id);
-        let peer_link = |user: &UserId| LinkTarget::Peer(user.clone());
+        let peer_link = |user: &UserId| ListTarget::Peer(user.clone());
         let (sender_link, receiver_link) = (peer_link(&receiver), peer_link(&sender));
         lists.add_to_lists(id, &[(sender, sender_link), (receiver, receiver_link)]).await;
     }

@@ -11,7 +11,7 @@
 //! * A *slot* is a hash partition of the key space. Each belongs to one shard (a Raft group).
 //! * A *hint* is an in-memory notification that a shard has applied a message, change or receipt.
 //!   Hints can be dropped or stale; the shard's rows, which [`reads`] queries, are authoritative.
-//! * A conversation's *floors* are the seqs up to which all other members have received and read
+//! * A conversation's *watermarks* are the seqs up to which all other members have received and read
 //!   it. They determine the delivery status of the user's own messages.
 
 mod admission;

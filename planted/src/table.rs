@@ -130,18 +130,18 @@ bugs! {
         "A replica is deleted as soon as the local cluster config shows a move away from its node";
     RemovedReplicaKept, "removed_replica_kept", "node", "placement", "shard moves",
         "A replica is never deleted after its shard has moved away";
-    ReadBeforeSubscribe, "read_before_subscribe", "node", "delivery", "a slow changefeed poll during a connect",
-        "A new connection reads its positions before the changefeed's sources know its user";
-    ChangefeedGapIgnored, "changefeed_gap_ignored", "node", "delivery", "a partition that outlasts the changefeed's buffer",
-        "A node does not notify its sessions of a gap in the changefeed";
+    ReadBeforeSubscribe, "read_before_subscribe", "node", "delivery", "a slow remote event poll during a connect",
+        "A new connection reads its positions before the remote event sources know its user";
+    RemoteEventsGapIgnored, "remote_events_gap_ignored", "node", "delivery", "a partition that outlasts the remote event buffer",
+        "A node does not notify its sessions of a gap in the remote event stream";
     StalledSourceKept, "stalled_source_kept", "node", "delivery", "the source's Raft lane stalls",
-        "A node keeps polling a changefeed source that no longer applies entries";
+        "A node keeps polling a remote event source that no longer applies entries";
     MinIndexIgnored, "min_index_ignored", "node", "reads", "only a lagging replica is reachable",
         "A query to another node does not carry the highest index that its sender has seen";
     RemovalOvertakesRead, "removal_overtakes_read", "node", "authz", "a slow query response, racing removal",
         "A session handles the hints that arrived during a read before it sends the messages read";
     ProfileNeverExpires, "profile_never_expires", "node", "sign-out", "a node and its source in a minority",
-        "A cached profile admits a session until the changefeed says otherwise";
+        "A cached profile admits a session until the remote event stream says otherwise";
     TokenPassesUnreadEvents, "token_passes_unread_events", "node", "resume", "a query times out during a connect",
         "A resume token is issued although the session could not read a shard";
     ReadSettingNotCached, "read_setting_not_cached", "node", "queries", "more nodes than replicas",

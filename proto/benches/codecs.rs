@@ -1,8 +1,8 @@
 //! Benchmarks of the codecs on the hot path: log commands, outcomes and the client JSON protocol.
 
 use chat::{
-    Body, Command, CommitInfo, ConversationId, DeviceId, Fence, MessageId, Order, Outcome,
-    SendMessage, Seq, Timestamp, UserId,
+    Body, Command, CommitInfo, ConversationId, DeviceId, GrantEpoch, MessageId, OrderNumber,
+    Outcome, SendMessage, Seq, Timestamp, UserId,
 };
 
 fn main() {
@@ -22,11 +22,11 @@ fn send_command() -> (ConversationId, Command) {
         sender: alice,
         device: DeviceId(7),
         receiver: Some(bob),
-        order: Some(Order(1)),
+        order: Some(OrderNumber(1)),
         predecessor: None,
         message_id: MessageId::parse("m1").expect("valid message id"),
         body,
-        fence: Fence::default(),
+        grant_epoch: GrantEpoch::default(),
     };
     (id, Command::Send(send))
 }
@@ -53,7 +53,7 @@ fn round_trip_outcome(bencher: divan::Bencher<'_, '_>) {
     let commit_info = CommitInfo {
         seq: Seq(1),
         at: Timestamp(1_700_000_000_000),
-        order: Order(1),
+        order: OrderNumber(1),
         delivered: Seq(0),
         read: Seq(0),
         ..CommitInfo::default()

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use chat::{
     Asset, AssetId, Body, Chain, Change, ChangeKind, ChangeNumber, ConversationId, DeviceId,
-    Digest, EncryptedPayload, Epoch, Fence, GroupId, Handshake, Holder, LinkTarget, Message,
-    MessageId, MlsContent, Order, Overlay, PushId, PushTarget, Reaction, Retention, Role, Seq,
-    Timestamp, UserId,
+    Digest, EncryptedPayload, Epoch, GrantEpoch, GroupId, Handshake, Holder, ListTarget, Message,
+    MessageId, MessagePatch, MlsContent, OrderNumber, PushId, PushTarget, Reaction, Retention,
+    Role, Seq, Timestamp, UserId,
 };
 use proptest::prelude::*;
 
@@ -37,8 +37,8 @@ pub(crate) fn asset_id() -> impl Strategy<Value = AssetId> {
     any::<[u8; 16]>().prop_map(AssetId::new)
 }
 
-pub(crate) fn fence() -> impl Strategy<Value = Fence> {
-    any::<u64>().prop_map(Fence)
+pub(crate) fn grant_epoch() -> impl Strategy<Value = GrantEpoch> {
+    any::<u64>().prop_map(GrantEpoch)
 }
 
 pub(crate) fn holders() -> impl Strategy<Value = std::collections::BTreeSet<Holder>> {
@@ -53,7 +53,7 @@ prop_compose! {
         (name, media_type) in (text(20), text(20)),
         created_at in timestamp(),
         holders in holders(),
-        grants in proptest::collection::btree_map(conversation(), fence(), 0..4),
+        grants in proptest::collection::btree_map(conversation(), grant_epoch(), 0..4),
     ) -> Asset {
         Asset { owner, size, sha256, name, media_type, created_at, holders, grants }
     }
@@ -100,8 +100,8 @@ pub(crate) fn target() -> impl Strategy<Value = PushTarget> {
     ]
 }
 
-pub(crate) fn link_to() -> impl Strategy<Value = LinkTarget> {
-    prop_oneof![user().prop_map(LinkTarget::Peer), group().prop_map(LinkTarget::Group)]
+pub(crate) fn link_to() -> impl Strategy<Value = ListTarget> {
+    prop_oneof![user().prop_map(ListTarget::Peer), group().prop_map(ListTarget::Group)]
 }
 
 fn bytes() -> impl Strategy<Value = Vec<u8>> {
@@ -174,7 +174,7 @@ prop_compose! {
         chain in any::<[u8; 32]>(),
         erased in proptest::option::of(digest()),
     ) -> Message {
-        let (seq, order, chain) = (Seq(seq), Order(order), Chain(chain));
+        let (seq, order, chain) = (Seq(seq), OrderNumber(order), Chain(chain));
         Message { conversation, seq, sender, device, order, message_id, at, body, chain, erased }
     }
 }
@@ -221,17 +221,17 @@ prop_compose! {
 }
 
 prop_compose! {
-    pub(crate) fn overlay()(
+    pub(crate) fn patch()(
         text in proptest::option::of(text(40)),
         edits in proptest::collection::vec(change_number(), 0..4),
         edited_at in timestamp(),
         deleted in proptest::option::of(change_number()),
         reactions in proptest::collection::btree_map(user(), (text(8), change_number()), 0..4),
-    ) -> Overlay {
+    ) -> MessagePatch {
         let reactions = reactions.into_iter();
         let reactions =
             reactions.map(|(user, (text, change))| (user, Reaction { text, change })).collect();
-        Overlay { edit_bytes: edits.len() as u64, text, edits, edited_at, deleted, reactions }
+        MessagePatch { edit_bytes: edits.len() as u64, text, edits, edited_at, deleted, reactions }
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chat::{
-    Change, ChangeKind, ChangeNumber, ConversationId, Message, Overlay, Reaction, Retention, Role,
-    Seq, Timestamp, UserId,
+    Change, ChangeKind, ChangeNumber, ConversationId, Message, MessagePatch, Reaction, Retention,
+    Role, Seq, Timestamp, UserId,
 };
 
 use crate::frames::change_kind::Kind as Wire;
@@ -137,25 +137,25 @@ fn conversation(field: &'static str, bytes: &Bytes) -> Result<ConversationId, De
     convert::conversation(field, bytes)
 }
 
-/// Converts the reactions of an overlay, sorted by user.
-pub(crate) fn reactions_to_wire(overlay: &Overlay) -> Vec<frames::Reaction> {
+/// Converts the reactions of a patch, sorted by user.
+pub(crate) fn reactions_to_wire(patch: &MessagePatch) -> Vec<frames::Reaction> {
     let reaction = |(user, reaction): (&UserId, &Reaction)| frames::Reaction {
         user: user.as_str().to_owned(),
         text: reaction.text.clone(),
         change: reaction.change.0,
     };
-    overlay.reactions.iter().map(reaction).collect()
+    patch.reactions.iter().map(reaction).collect()
 }
 
 impl frames::MessageState {
-    /// Builds the edit, deletion and reaction state of `message` from its overlay.
-    pub fn from_overlay(message: &Message, overlay: &Overlay) -> frames::MessageState {
-        let body_changed = overlay.text.is_some() || message.erased.is_some();
+    /// Builds the edit, deletion and reaction state of `message` from its patch.
+    pub fn from_patch(message: &Message, patch: &MessagePatch) -> frames::MessageState {
+        let body_changed = patch.text.is_some() || message.erased.is_some();
         frames::MessageState {
-            edited_at_ms: overlay.edited_at.0,
-            edits: u32::try_from(overlay.edits.len()).expect("the number of edits is bounded"),
-            deleted: overlay.deleted.is_some(),
-            reactions: reactions_to_wire(overlay),
+            edited_at_ms: patch.edited_at.0,
+            edits: u32::try_from(patch.edits.len()).expect("the number of edits is bounded"),
+            deleted: patch.deleted.is_some(),
+            reactions: reactions_to_wire(patch),
             digest: match body_changed {
                 true => Bytes::copy_from_slice(&message.digest().0),
                 false => Bytes::new(),

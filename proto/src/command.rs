@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use chat::{
-    AssetCommand, AssetId, ConversationId, Fence, KeyBackupCommand, MessageOp, ReportCommand,
+    AssetCommand, AssetId, ConversationId, GrantEpoch, KeyBackupCommand, MessageOp, ReportCommand,
     StorageCommand, UsageReport, UserCommand, UserId,
 };
 use cluster_config::GroupId;
@@ -23,7 +23,7 @@ use prost::Message as _;
 
 use crate::{DecodeError, convert, log, row};
 
-pub use asset::{encode_asset_command, encode_raise_fence, encode_storage_command};
+pub use asset::{encode_asset_command, encode_raise_grant_epoch, encode_storage_command};
 pub use conversation::encode_conversation_command;
 pub use user::encode_user_command;
 
@@ -37,7 +37,7 @@ pub enum Command {
         /// The command to apply.
         command: chat::Command,
     },
-    /// A command for a user record.
+    /// A command for a member history.
     User {
         /// The user.
         user: UserId,
@@ -71,12 +71,12 @@ pub enum Command {
         /// The new figure.
         report: UsageReport,
     },
-    /// Raises the fence of a conversation, which need not exist yet.
-    RaiseFence {
+    /// Raises the grant epoch of a conversation, which need not exist yet.
+    RaiseGrantEpoch {
         /// The conversation.
         conversation: ConversationId,
-        /// The new minimum value of the fence.
-        to: Fence,
+        /// The new minimum value of the grant epoch.
+        to: GrantEpoch,
     },
     /// Claims a user or group id in the slot of its lowercase form; see [`chat::claim_name`].
     ClaimName {
@@ -129,7 +129,9 @@ impl Command {
             Command::ReportUsage { user, conversation, report } => {
                 asset::encode_report_usage(user, *conversation, *report)
             }
-            Command::RaiseFence { conversation, to } => encode_raise_fence(*conversation, *to),
+            Command::RaiseGrantEpoch { conversation, to } => {
+                encode_raise_grant_epoch(*conversation, *to)
+            }
             Command::ClaimName { name, unused } => encode_claim_name(name, unused.as_ref()),
             Command::OutboxDone(up_to) => encode_outbox_done(*up_to),
             Command::TrimFeed { before } => feed::encode_trim(*before),
@@ -152,7 +154,7 @@ impl Command {
             Command::Report(ReportCommand::Delete(_))
             | Command::Storage { .. }
             | Command::ReportUsage { .. }
-            | Command::RaiseFence { .. }
+            | Command::RaiseGrantEpoch { .. }
             | Command::ClaimName { .. }
             | Command::OutboxDone(_)
             | Command::TrimFeed { .. }
@@ -204,7 +206,9 @@ impl Command {
             Command::KeyBackup { .. } => false,
             Command::ClaimName { .. } => true,
             Command::TrimFeed { .. } | Command::Webhook { .. } => false,
-            Command::RaiseFence { .. } | Command::OutboxDone(_) | Command::Split { .. } => false,
+            Command::RaiseGrantEpoch { .. } | Command::OutboxDone(_) | Command::Split { .. } => {
+                false
+            }
         }
     }
 }
@@ -272,7 +276,7 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
             Ok(Command::Report(ReportCommand::Delete(number)))
         }
         log::command::Command::ReportUsage(usage) => asset::report_usage_from_wire(&usage),
-        log::command::Command::RaiseFence(raise) => asset::raise_fence_from_wire(&raise),
+        log::command::Command::RaiseGrantEpoch(raise) => asset::raise_grant_epoch_from_wire(&raise),
         log::command::Command::ClaimName(claim) => Ok(Command::ClaimName {
             name: convert::user("claim_name.name", &claim.name)?,
             unused: (!claim.unused.is_empty())

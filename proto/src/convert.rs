@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
-    AssetId, Body, Chain, ConversationId, DeviceId, Digest, GroupId, LinkTarget, MessageId, Order,
-    Salt, Seq, UserId,
+    AssetId, Body, Chain, ConversationId, DeviceId, Digest, GroupId, ListTarget, MessageId,
+    OrderNumber, Salt, Seq, UserId,
 };
 
-use crate::{DecodeError, frames, sealed};
+use crate::{DecodeError, encrypted, frames};
 
 pub(crate) fn user(field: &'static str, text: &str) -> Result<UserId, DecodeError> {
     UserId::parse(text).map_err(DecodeError::for_field(field))
@@ -67,8 +67,8 @@ pub(crate) fn device(field: &'static str, number: u64) -> Result<DeviceId, Decod
 }
 
 /// Parses an order number. 0 means that the sender does not number its messages.
-pub(crate) fn order(number: u64) -> Option<Order> {
-    (number != 0).then_some(Order(number))
+pub(crate) fn order(number: u64) -> Option<OrderNumber> {
+    (number != 0).then_some(OrderNumber(number))
 }
 
 pub(crate) fn body(
@@ -88,7 +88,7 @@ pub(crate) fn body(
         thread: optional_seq(body.thread),
         custom: custom_field("body.custom", &body.custom)?,
         system: body.system,
-        encrypted: body.sealed.map(sealed::from_wire).transpose()?,
+        encrypted: body.sealed.map(encrypted::from_wire).transpose()?,
         salt: Salt::default(),
     })
 }
@@ -137,24 +137,24 @@ fn optional_seq(number: u64) -> Option<Seq> {
 
 /// Parses the target of a conversation list entry. Exactly one of `peer` and `group_id` must be
 /// non-empty.
-pub(crate) fn link_target(
+pub(crate) fn list_target(
     field: &'static str,
     peer: &str,
     group_id: &str,
-) -> Result<LinkTarget, DecodeError> {
+) -> Result<ListTarget, DecodeError> {
     match (peer, group_id) {
         ("", "") => Err(DecodeError::missing(field)),
-        (peer, "") => user(field, peer).map(LinkTarget::Peer),
-        ("", group_id) => group(field, group_id).map(LinkTarget::Group),
+        (peer, "") => user(field, peer).map(ListTarget::Peer),
+        ("", group_id) => group(field, group_id).map(ListTarget::Group),
         _ => Err(DecodeError::new(field, "only one of peer and group may be set")),
     }
 }
 
-/// Returns the `(peer, group)` fields that [`link_target`] parses.
-pub(crate) fn link_fields(to: &LinkTarget) -> (String, String) {
+/// Returns the `(peer, group)` fields that [`list_target`] parses.
+pub(crate) fn link_fields(to: &ListTarget) -> (String, String) {
     match to {
-        LinkTarget::Peer(peer) => (peer.as_str().to_owned(), String::new()),
-        LinkTarget::Group(group) => (String::new(), group.as_str().to_owned()),
+        ListTarget::Peer(peer) => (peer.as_str().to_owned(), String::new()),
+        ListTarget::Group(group) => (String::new(), group.as_str().to_owned()),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The destination of a message as the client protocols name it: a user or a group.
 
-use chat::{ConversationKind, LinkTarget, UserId};
+use chat::{ConversationKind, ListTarget, UserId};
 
 /// The user or group that a message is addressed to. It is the same for every viewer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,11 +24,11 @@ impl<'a> Destination<'a> {
     }
 }
 
-impl<'a> From<&'a LinkTarget> for Destination<'a> {
-    fn from(to: &'a LinkTarget) -> Destination<'a> {
+impl<'a> From<&'a ListTarget> for Destination<'a> {
+    fn from(to: &'a ListTarget) -> Destination<'a> {
         match to {
-            LinkTarget::Peer(peer) => Destination::Receiver(peer.as_str()),
-            LinkTarget::Group(group) => Destination::Group(group.as_str()),
+            ListTarget::Peer(peer) => Destination::Receiver(peer.as_str()),
+            ListTarget::Group(group) => Destination::Group(group.as_str()),
         }
     }
 }

@@ -52,8 +52,8 @@ keys! {
     Head, head, decode_head = [0x10 (id: ConversationId) 0x00];
     /// A member of a conversation.
     Member, member, decode_member = [0x10 (id: ConversationId) 0x01 (user: &UserId)];
-    /// A device's producer state, which tracks the last message that it sent to the conversation.
-    Producer, producer, decode_producer = [0x10 (id: ConversationId) 0x02 (device: DeviceId)];
+    /// A device's sender state, which tracks the last message that it sent to the conversation.
+    SenderState, sender_state, decode_sender_state = [0x10 (id: ConversationId) 0x02 (device: DeviceId)];
     /// A device's delivery and read position.
     Cursor, cursor, decode_cursor = [0x10 (id: ConversationId) 0x03 (device: DeviceId)];
     /// The blocks between the two users of a direct conversation.
@@ -61,7 +61,7 @@ keys! {
     /// How far the members of a large group have received and read it.
     Receipts, receipts = [0x10 (id: ConversationId) 0x05];
     /// A user's record in a conversation: their ended devices.
-    UserRecord, user_record, decode_user_record = [0x10 (id: ConversationId) 0x07 (user: &UserId)];
+    MemberHistory, member_history, decode_member_history = [0x10 (id: ConversationId) 0x07 (user: &UserId)];
     /// The bytes that a user stores in a conversation.
     Usage, usage = [0x10 (id: ConversationId) 0x09 (user: &UserId)];
 
@@ -93,7 +93,7 @@ keys! {
     /// A device's name and session.
     Device, device, decode_device = [0x40 (user: &UserId) 0x01 (device: DeviceId)];
     /// An entry of a user's conversation list.
-    Link, link, decode_link = [0x40 (user: &UserId) 0x02 (id: ConversationId)];
+    ListEntry, list_entry, decode_list_entry = [0x40 (user: &UserId) 0x02 (id: ConversationId)];
     /// A user's settings.
     Settings, settings, decode_settings = [0x40 (user: &UserId) 0x10];
     /// A push registration.
@@ -116,7 +116,7 @@ keys! {
     /// A change.
     Change, change, decode_change = [0x50 (id: ConversationId) 0x00 (number: ChangeNumber)];
     /// The edits, deletion and reactions of a message.
-    Overlay, overlay, decode_overlay = [0x50 (id: ConversationId) 0x01 (seq: Seq)];
+    MessagePatch, patch, decode_patch = [0x50 (id: ConversationId) 0x01 (seq: Seq)];
     /// The number of a device's change id. It deduplicates retried changes, without a time window.
     ChangeRef, change_ref, decode_change_ref =
         [0x50 (id: ConversationId) 0x02 (change: &MessageId) (device: DeviceId)];
@@ -141,9 +141,9 @@ keys! {
     /// The MLS group info, which a device needs to join an encrypted conversation. It is stored
     /// apart from the state, which every message loads, and from the messages, which can expire.
     GroupInfo, group_info, decode_group_info = [0x90 (id: ConversationId)];
-    /// A conversation's fence, which rules out older asset grants. It can exist before the
+    /// A conversation's grant epoch, which rules out older asset grants. It can exist before the
     /// conversation does, and only messages with attachments read it.
-    Fence, fence, decode_fence = [0xa0 (id: ConversationId)];
+    GrantEpoch, grant_epoch, decode_grant_epoch = [0xa0 (id: ConversationId)];
     /// The claim on all spellings of a lowercase user or group id: the spelling that holds it.
     NameClaim, name_claim, decode_name_claim = [0xa8 (lowercase: &UserId)];
     /// A user's avatar: the bytes of the image, without further encoding.
@@ -166,7 +166,7 @@ keys! {
     LastReport, last_report = REPORTS_SLOT [0xcd];
     /// An empty row for a conversation that a user was in, and that left their list or never fitted
     /// it. These rows are unbounded, and serve to clean up ended devices and deleted users.
-    FormerLink, former_link, decode_former_link = [0xd0 (user: &UserId) (id: ConversationId)];
+    FormerListEntry, former_list_entry, decode_former_list_entry = [0xd0 (user: &UserId) (id: ConversationId)];
     /// An entry of the index of users with pending cleanup. Its value is empty.
     PendingCleanup, pending_cleanup, decode_pending_cleanup = [0xd1 (user: &UserId)];
     /// A conversation's last report of a [`Key::Usage`] to the user's shard.

@@ -17,6 +17,7 @@ pub mod cluster;
 mod command;
 mod convert;
 mod destination;
+mod encrypted;
 mod entry;
 mod error;
 pub mod frame;
@@ -29,14 +30,13 @@ pub mod peer;
 pub mod problem;
 pub mod row;
 pub mod rows;
-mod sealed;
 pub mod spec_json;
 mod unreadable;
 mod wire;
 
 pub use command::{
     Command, decode_command, encode_asset_command, encode_conversation_command, encode_outbox_done,
-    encode_raise_fence, encode_split, encode_storage_command, encode_user_command,
+    encode_raise_grant_epoch, encode_split, encode_storage_command, encode_user_command,
 };
 pub use destination::Destination;
 pub use entry::{decode_entry, encode_entry};

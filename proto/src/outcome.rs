@@ -2,7 +2,7 @@
 //! lane to the node that forwarded the command.
 
 use bytes::Bytes;
-use chat::{ChangeNumber, CommitInfo, Conflict, Order, Outcome, Refusal, Seq, Timestamp};
+use chat::{ChangeNumber, CommitInfo, Conflict, OrderNumber, Outcome, Refusal, Seq, Timestamp};
 use prost::Message as _;
 
 use crate::DecodeError;
@@ -97,7 +97,7 @@ fn accepted_from_wire(accepted: &log::Accepted) -> CommitInfo {
     CommitInfo {
         seq: Seq(accepted.seq),
         at: Timestamp(accepted.at_ms),
-        order: Order(accepted.order),
+        order: OrderNumber(accepted.order),
         delivered: Seq(accepted.delivered),
         read: Seq(accepted.read),
         change: ChangeNumber(accepted.change),
@@ -115,7 +115,7 @@ mod tests {
         let commit_info = CommitInfo {
             seq: Seq(7),
             at: Timestamp(1_700_000_000_000),
-            order: Order(3),
+            order: OrderNumber(3),
             delivered: Seq(6),
             read: Seq(5),
             change: ChangeNumber(9),

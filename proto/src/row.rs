@@ -19,19 +19,18 @@ mod usage;
 mod user;
 
 pub use asset::{
-    UploadMetadata, decode_asset, decode_fence, decode_storage_charge, decode_storage_usage,
-    decode_upload, encode_asset, encode_fence, encode_storage_charge, encode_storage_usage,
+    UploadMetadata, decode_asset, decode_grant_epoch, decode_storage_charge, decode_storage_usage,
+    decode_upload, encode_asset, encode_grant_epoch, encode_storage_charge, encode_storage_usage,
     encode_upload,
 };
 pub use change::{
-    decode_change, decode_change_ref, decode_overlay, encode_change, encode_change_ref,
-    encode_overlay,
+    decode_change, decode_change_ref, decode_patch, encode_change, encode_change_ref, encode_patch,
 };
 pub use conversation::{
     GroupInfo, decode_channel_member, decode_cursor, decode_group_info, decode_head, decode_member,
-    decode_member_progress, decode_producer, decode_retention, decode_user_record,
+    decode_member_history, decode_member_progress, decode_retention, decode_sender_state,
     encode_channel_member, encode_cursor, encode_group_info, encode_head, encode_member,
-    encode_member_progress, encode_producer, encode_retention, encode_user_record,
+    encode_member_history, encode_member_progress, encode_retention, encode_sender_state,
 };
 pub use feed::{FeedRow, decode_feed, decode_webhooks, encode_feed, encode_webhooks};
 pub use group::{

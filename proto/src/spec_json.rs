@@ -7,11 +7,11 @@
 //! buffer, in the specification's field order.
 
 mod change;
+mod encrypted;
 mod inbound;
 mod item;
 mod outbound;
 mod presence;
-mod sealed;
 mod time;
 mod writer;
 

@@ -100,7 +100,7 @@ pub(crate) fn body(out: &mut Vec<u8>, body: &chat::Body) {
     string(out, 13, crate::convert::custom_text(body.custom.as_ref()));
     boolean(out, 14, body.system);
     if let Some(sealed) = &body.encrypted {
-        nested(out, 20, |out| crate::sealed::write(out, sealed));
+        nested(out, 20, |out| crate::encrypted::write(out, sealed));
     }
 }
 

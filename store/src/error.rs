@@ -110,7 +110,7 @@ pub enum StoreError {
     /// The reader is limited to some slots, and the key is in another. The row may well exist on
     /// another node.
     #[error("slot {slot} is not served by this node's replica")]
-    NotHeld {
+    NotLocal {
         /// The slot of the key.
         slot: u16,
     },
@@ -176,7 +176,7 @@ impl StoreError {
     /// is not held are not fatal.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
-        !matches!(self, Self::Full { .. } | Self::Closed | Self::NotHeld { .. })
+        !matches!(self, Self::Full { .. } | Self::Closed | Self::NotLocal { .. })
     }
 
     /// Returns whether the failed operation definitely had no effect.

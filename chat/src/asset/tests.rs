@@ -31,17 +31,17 @@ fn created_asset() -> Option<Asset> {
 }
 
 fn grant(by: &str, number: u16) -> AssetCommand {
-    grant_with_fence(0, by, number)
+    grant_in_epoch(0, by, number)
 }
 
-/// A grant whose proposer saw the given fence.
-fn grant_with_fence(fence: u64, by: &str, number: u16) -> AssetCommand {
+/// A grant whose proposer saw the given grant epoch.
+fn grant_in_epoch(grant_epoch: u64, by: &str, number: u16) -> AssetCommand {
     let conversation = conversation(number);
-    AssetCommand::Grant { conversation, by: user(by), fence: Fence(fence) }
+    AssetCommand::Grant { conversation, by: user(by), grant_epoch: GrantEpoch(grant_epoch) }
 }
 
 fn revoke(number: u16, below: u64) -> AssetCommand {
-    AssetCommand::Revoke { conversation: conversation(number), below: Fence(below) }
+    AssetCommand::Revoke { conversation: conversation(number), below: GrantEpoch(below) }
 }
 
 #[test]
@@ -99,11 +99,11 @@ fn granted_or_recent_asset_is_not_deleted() {
 fn renewed_grant_is_not_revoked() {
     let mut asset = created_asset();
     apply_asset(&mut asset, Timestamp(8), &grant("alice", 1));
-    apply_asset(&mut asset, Timestamp(8), &grant_with_fence(3, "alice", 2));
-    assert!(apply_asset(&mut asset, Timestamp(8), &grant_with_fence(1, "alice", 1)).changed);
+    apply_asset(&mut asset, Timestamp(8), &grant_in_epoch(3, "alice", 2));
+    assert!(apply_asset(&mut asset, Timestamp(8), &grant_in_epoch(1, "alice", 1)).changed);
     assert!(
         !apply_asset(&mut asset, Timestamp(8), &grant("alice", 1)).changed,
-        "a grant's fence only increases"
+        "a grant's epoch only increases"
     );
     for (number, below) in [(1, 1), (2, 3), (9, 9)] {
         let applied = apply_asset(&mut asset, Timestamp(9), &revoke(number, below));
@@ -115,11 +115,11 @@ fn renewed_grant_is_not_revoked() {
         "revoking is idempotent"
     );
     assert!(apply_asset(&mut asset, Timestamp(9), &revoke(2, 4)).changed);
-    let late = apply_asset(&mut asset, Timestamp(9), &grant_with_fence(4, "bob", 2));
+    let late = apply_asset(&mut asset, Timestamp(9), &grant_in_epoch(4, "bob", 2));
     assert_eq!(late.outcome, Outcome::Refused(Refusal::AssetNotAccessible));
     let delete = AssetCommand::Delete { created_before: Timestamp(8) };
     assert!(apply_asset(&mut asset.clone(), Timestamp(9), &delete).changed);
-    assert!(apply_asset(&mut asset, Timestamp(9), &grant_with_fence(4, "alice", 2)).changed);
+    assert!(apply_asset(&mut asset, Timestamp(9), &grant_in_epoch(4, "alice", 2)).changed);
     let outcome = apply_asset(&mut asset, Timestamp(9), &delete).outcome;
     assert_eq!(outcome, Outcome::Refused(Refusal::NotAllowed), "the asset was granted again");
 }

@@ -20,8 +20,8 @@ use super::blocks::check_not_blocked;
 use super::{Conversation, ConversationKind, Role, outcome_only, refused};
 use crate::chain::Digest;
 use crate::change::{
-    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp,
-    MessageWithOverlay, Overlay, Reaction,
+    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp, MessagePatch,
+    MessageWithPatch, Reaction,
 };
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
@@ -98,10 +98,9 @@ pub(super) fn apply_op(
 /// The result of deleting `target` again, or `None` if it is not deleted.
 pub(super) fn earlier_deletion(
     conversation: &Conversation,
-    target: &MessageWithOverlay,
+    target: &MessageWithPatch,
 ) -> Option<ApplyResult> {
-    let (seq, at, change) =
-        (target.message.seq, conversation.head.last_at, target.overlay.deleted?);
+    let (seq, at, change) = (target.message.seq, conversation.head.last_at, target.patch.deleted?);
     Some(outcome_only(Outcome::Duplicate(CommitInfo { seq, at, change, ..CommitInfo::default() })))
 }
 
@@ -119,7 +118,7 @@ fn duplicate_or_conflict(
     command: &ChangeMessage,
     prior: &ChangeDedupRecord,
     digest: Digest,
-    target: Option<&MessageWithOverlay>,
+    target: Option<&MessageWithPatch>,
 ) -> Outcome {
     let text = target.and_then(|target| text_digest(&command.op, &target.message));
     if prior.digest != digest || (text.is_some() && text != prior.text_digest) {
@@ -133,7 +132,7 @@ fn find_target<'a>(
     conversation: &Conversation,
     command: &ChangeMessage,
     prefetched: &'a PrefetchedRows,
-) -> Result<&'a MessageWithOverlay, Refusal> {
+) -> Result<&'a MessageWithPatch, Refusal> {
     conversation.check_member(&command.by)?;
     if command.op != MessageOp::Delete {
         check_not_blocked(conversation, &command.by, prefetched)?;
@@ -147,10 +146,10 @@ fn find_target<'a>(
 fn check_op(
     conversation: &Conversation,
     command: &ChangeMessage,
-    target: &MessageWithOverlay,
+    target: &MessageWithPatch,
 ) -> Result<(), Refusal> {
-    let overlay = &target.overlay;
-    if overlay.deleted.is_some() {
+    let patch = &target.patch;
+    if patch.deleted.is_some() {
         return Err(Refusal::MessageDeleted);
     }
     if command.op != MessageOp::Delete && conversation.is_closed_for(&command.by) {
@@ -165,15 +164,15 @@ fn check_op(
         {
             Err(Refusal::NotAllowed)
         }
-        MessageOp::Edit(_) if overlay.edits.len() >= EDITS_MAX => {
+        MessageOp::Edit(_) if patch.edits.len() >= EDITS_MAX => {
             Err(Refusal::TooManyEdits { limit: EDITS_MAX as u64 })
         }
         MessageOp::Edit(_) => conversation.check_may_post(&command.by),
         MessageOp::Delete if own || may_delete(conversation, &command.by) => Ok(()),
         MessageOp::Delete => Err(Refusal::NotAllowed),
         MessageOp::React(reaction) => {
-            let is_new = !reaction.is_empty() && !overlay.reactions.contains_key(&command.by);
-            match is_new && overlay.reactions.len() >= REACTIONS_MAX {
+            let is_new = !reaction.is_empty() && !patch.reactions.contains_key(&command.by);
+            match is_new && patch.reactions.len() >= REACTIONS_MAX {
                 true => Err(Refusal::TooManyReactions { limit: REACTIONS_MAX as u64 }),
                 false => Ok(()),
             }
@@ -186,7 +185,7 @@ fn check_op(
 fn check_encrypted_op(
     conversation: &Conversation,
     command: &ChangeMessage,
-    target: &MessageWithOverlay,
+    target: &MessageWithPatch,
 ) -> Result<(), Refusal> {
     match &command.op {
         _ if conversation.head.encryption.is_none() => Ok(()),
@@ -208,7 +207,7 @@ pub(super) fn accept(
     id: ConversationId,
     at: Timestamp,
     (by, op): (&UserId, &MessageOp),
-    target: &MessageWithOverlay,
+    target: &MessageWithPatch,
     digest: Option<Digest>,
 ) -> ApplyResult {
     let seq = target.message.seq;
@@ -218,12 +217,12 @@ pub(super) fn accept(
         MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
     };
     let change = append_change(conversation, id, at, by, kind);
-    let mut overlay = target.overlay.clone();
+    let mut patch = target.patch.clone();
     let erased_edits = match op {
-        MessageOp::Delete => overlay.edits.clone(),
+        MessageOp::Delete => patch.edits.clone(),
         MessageOp::Edit(_) | MessageOp::React(_) => Vec::new(),
     };
-    update_overlay(&mut overlay, &change);
+    update_patch(&mut patch, &change);
     let text = text_digest(op, &target.message);
     let dedup = digest.map(|digest| ChangeDedupRecord {
         number: change.number,
@@ -234,8 +233,8 @@ pub(super) fn accept(
     let writes = ChangeWriteSet {
         change: Arc::clone(&change),
         dedup,
-        erased_message: overlay.deleted.map(|_| Arc::new(erase(&target.message))),
-        overlay: Some(overlay),
+        erased_message: patch.deleted.map(|_| Arc::new(erase(&target.message))),
+        patch: Some(patch),
         erased_edits,
     };
     ApplyResult {
@@ -246,36 +245,36 @@ pub(super) fn accept(
     }
 }
 
-fn update_overlay(overlay: &mut Overlay, change: &Change) {
+fn update_patch(patch: &mut MessagePatch, change: &Change) {
     match &change.kind {
         ChangeKind::Edited { text, .. } => {
-            overlay.text.clone_from(text);
-            overlay.edits.push(change.number);
-            overlay.edit_bytes += text.as_ref().map_or(0, String::len) as u64;
-            overlay.edited_at = change.at;
+            patch.text.clone_from(text);
+            patch.edits.push(change.number);
+            patch.edit_bytes += text.as_ref().map_or(0, String::len) as u64;
+            patch.edited_at = change.at;
         }
         ChangeKind::Deleted { .. } => {
-            overlay.text = None;
-            overlay.edit_bytes = 0;
-            overlay.reactions.clear();
-            overlay.deleted = Some(change.number);
+            patch.text = None;
+            patch.edit_bytes = 0;
+            patch.reactions.clear();
+            patch.deleted = Some(change.number);
         }
         ChangeKind::Reacted { reaction, .. } if reaction.is_empty() => {
-            overlay.reactions.remove(&change.by);
+            patch.reactions.remove(&change.by);
         }
         ChangeKind::Reacted { reaction, .. } => {
             let reaction = Reaction { text: reaction.clone(), change: change.number };
-            overlay.reactions.insert(change.by.clone(), reaction);
+            patch.reactions.insert(change.by.clone(), reaction);
         }
         ChangeKind::Renamed { .. }
         | ChangeKind::RoleSet { .. }
         | ChangeKind::Added { .. }
         | ChangeKind::Removed { .. }
         | ChangeKind::RetentionSet { .. } => {
-            unreachable!("only message changes update an overlay")
+            unreachable!("only message changes update a patch")
         }
     }
-    assert!(overlay.edits.len() <= EDITS_MAX && overlay.reactions.len() <= REACTIONS_MAX);
+    assert!(patch.edits.len() <= EDITS_MAX && patch.reactions.len() <= REACTIONS_MAX);
 }
 
 /// The message without its content and salt. The other fields that the hash chain covers stay,

@@ -304,7 +304,7 @@ fn end_membership(
     applied.writes.head = true;
     applied.writes.members.insert(user.clone());
     applied.writes.departures.insert(user.clone(), departure);
-    applied.outbox.push(OutboxOp::Unlink { user: user.clone(), conversation: id });
+    applied.outbox.push(OutboxOp::RemoveFromList { user: user.clone(), conversation: id });
     let removed = vec![user.clone()];
     applied.event = Some(Event::ChannelMembers { added: Vec::new(), removed, promotion });
     applied
@@ -327,7 +327,7 @@ pub(super) fn purge_members(
     // The retention index lists the channel until its last member row is gone.
     applied.writes.retention = !members.is_empty();
     for user in members {
-        applied.outbox.push(OutboxOp::Unlink { user: user.clone(), conversation: id });
+        applied.outbox.push(OutboxOp::RemoveFromList { user: user.clone(), conversation: id });
         applied.writes.channel_members.insert(user, None);
     }
     applied

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::progress::{Progress, UserProgress};
 use super::{
-    Conversation, ConversationKind, Cursor, Producer, UserUnreadable, changes, channel, head_info,
-    outcome_only, refused,
+    Conversation, ConversationKind, Cursor, SenderState, UserUnreadable, changes, channel,
+    head_info, outcome_only, refused,
 };
-use crate::change::{MessageOp, MessageWithOverlay};
+use crate::change::{MessageOp, MessageWithPatch};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, WriteSet};
 use crate::id::{DeviceId, UserId};
@@ -54,8 +54,8 @@ pub enum CleanupCommand {
         /// At most [`CHANNEL_BATCH_MAX`](crate::limits::CHANNEL_BATCH_MAX) former members.
         members: BTreeSet<UserId>,
     },
-    /// Deletes the [`Cursor`] and [`Producer`] rows of a device without a session, after merging
-    /// their positions and message count into its user's [`UserRecord`].
+    /// Deletes the [`Cursor`] and [`SenderState`] rows of a device without a session, after merging
+    /// their positions and message count into its user's [`MemberHistory`].
     ///
     /// Refused ([`Refusal::NotAllowed`]) if the rows differ from those given, so that a delayed
     /// command cannot remove what a later session with the same device id has written.
@@ -66,8 +66,8 @@ pub enum CleanupCommand {
         device: DeviceId,
         /// Its cursor as the proposer read it.
         cursor: Option<Cursor>,
-        /// Its producer as the proposer read it.
-        producer: Option<Producer>,
+        /// Its sender state as the proposer read it.
+        sender_state: Option<SenderState>,
     },
 }
 
@@ -87,7 +87,7 @@ impl CleanupCommand {
 /// A conversation's state for one user that belongs to no current device: mainly the merged cursors
 /// and message counts of their ended (signed-out) devices. It stays after the user has left.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct UserRecord {
+pub struct MemberHistory {
     /// The highest delivered and read positions of the ended devices.
     pub progress: UserProgress,
     /// The number of messages that the ended devices sent.
@@ -103,32 +103,37 @@ pub struct UserRecord {
 impl Conversation {
     /// Returns the number of messages that `user` has ever sent here, from any device.
     pub fn sent_by(&self, user: &UserId) -> u64 {
-        let own = self.producers.values().filter(|producer| producer.user == *user);
-        let ended = self.user_records.get(user).map_or(0, |record| record.sent);
-        ended + own.map(|producer| producer.last_order.0).sum::<u64>()
+        let own = self.sender_states.values().filter(|sender_state| sender_state.user == *user);
+        let ended = self.member_histories.get(user).map_or(0, |record| record.sent);
+        ended + own.map(|sender_state| sender_state.last_order.0).sum::<u64>()
     }
 
     /// Returns whether this is a direct conversation that was closed because `user` was deleted.
     pub fn is_closed_for(&self, user: &UserId) -> bool {
-        self.user_records.get(user).is_some_and(|record| record.user_deleted)
+        self.member_histories.get(user).is_some_and(|record| record.user_deleted)
     }
 
-    /// Returns the command that removes each device of `user` that has a cursor or a producer.
+    /// Returns the command that removes each device of `user` that has a cursor or a sender state.
     pub fn device_removals(&self, user: &UserId) -> Vec<(DeviceId, CleanupCommand)> {
-        let devices = self.cursors.keys().chain(self.producers.keys()).copied();
+        let devices = self.cursors.keys().chain(self.sender_states.keys()).copied();
         let removal = |device| match self.device_rows(user, device) {
             (None, None) => None,
-            (cursor, producer) => {
-                let (user, cursor, producer) = (user.clone(), cursor.cloned(), producer.cloned());
-                Some((device, CleanupCommand::RemoveDevice { user, device, cursor, producer }))
+            (cursor, sender_state) => {
+                let (user, cursor, sender_state) =
+                    (user.clone(), cursor.cloned(), sender_state.cloned());
+                Some((device, CleanupCommand::RemoveDevice { user, device, cursor, sender_state }))
             }
         };
         devices.collect::<BTreeSet<_>>().into_iter().filter_map(removal).collect()
     }
 
-    fn device_rows(&self, user: &UserId, device: DeviceId) -> (Option<&Cursor>, Option<&Producer>) {
+    fn device_rows(
+        &self,
+        user: &UserId,
+        device: DeviceId,
+    ) -> (Option<&Cursor>, Option<&SenderState>) {
         let cursor = self.cursors.get(&device).filter(|cursor| cursor.user == *user);
-        (cursor, self.producers.get(&device).filter(|producer| producer.user == *user))
+        (cursor, self.sender_states.get(&device).filter(|sender_state| sender_state.user == *user))
     }
 }
 
@@ -152,9 +157,9 @@ pub(super) fn apply(
             refused(Refusal::BeyondEnd { last: Seq(conversation.head.last_change.0) })
         }
         (CleanupCommand::EraseReaction { user, seq, change }, Some(target)) => {
-            // An expiry earlier in the batch may have dropped the overlay.
+            // An expiry earlier in the batch may have dropped the patch.
             let is_current =
-                seq > conversation.head.expired && target.overlay.reactions.contains_key(&user);
+                seq > conversation.head.expired && target.patch.reactions.contains_key(&user);
             let removal = MessageOp::React(String::new());
             let mut applied = match is_current {
                 true => changes::accept(conversation, id, at, (&user, &removal), target, None),
@@ -170,13 +175,13 @@ pub(super) fn apply(
         (CleanupCommand::PurgeMembers { members }, _) => {
             channel::purge_members(conversation, id, members, prefetched)
         }
-        (CleanupCommand::RemoveDevice { user, device, cursor, producer }, _) => {
+        (CleanupCommand::RemoveDevice { user, device, cursor, sender_state }, _) => {
             match conversation.device_rows(&user, device) {
                 (None, None) => no_op(conversation),
-                rows if rows != (cursor.as_ref(), producer.as_ref()) => {
+                rows if rows != (cursor.as_ref(), sender_state.as_ref()) => {
                     refused(Refusal::NotAllowed)
                 }
-                _ => remove_device(conversation, user, device, (cursor, producer)),
+                _ => remove_device(conversation, user, device, (cursor, sender_state)),
             }
         }
     }
@@ -186,7 +191,7 @@ fn delete_message(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
-    target: &MessageWithOverlay,
+    target: &MessageWithPatch,
 ) -> ApplyResult {
     let message = &target.message;
     if message.seq <= conversation.head.expired {
@@ -210,44 +215,44 @@ fn close_direct(conversation: &mut Conversation, user: UserId) -> ApplyResult {
     if conversation.is_closed_for(&user) {
         return no_op(conversation);
     }
-    conversation.user_records.entry(user.clone()).or_default().user_deleted = true;
-    user_record_changed(conversation, user, WriteSet::default())
+    conversation.member_histories.entry(user.clone()).or_default().user_deleted = true;
+    member_history_changed(conversation, user, WriteSet::default())
 }
 
 fn remove_device(
     conversation: &mut Conversation,
     user: UserId,
     device: DeviceId,
-    (cursor, producer): (Option<Cursor>, Option<Producer>),
+    (cursor, sender_state): (Option<Cursor>, Option<SenderState>),
 ) -> ApplyResult {
-    let before = (conversation.user_progress(&user), conversation.floors());
+    let before = (conversation.user_progress(&user), conversation.watermarks());
     let mut writes = WriteSet::default();
-    let record = conversation.user_records.entry(user.clone()).or_default();
+    let record = conversation.member_histories.entry(user.clone()).or_default();
     if let Some(cursor) = cursor {
         record.progress.include(&cursor);
         conversation.cursors.remove(&device);
         writes.cursor = Some(device);
     }
-    if let Some(producer) = producer {
-        record.sent += producer.last_order.0;
+    if let Some(sender_state) = sender_state {
+        record.sent += sender_state.last_order.0;
         record.sent_up_to = conversation.head.last_seq;
-        conversation.producers.remove(&device);
-        writes.producer = Some(device);
+        conversation.sender_states.remove(&device);
+        writes.sender_state = Some(device);
     }
-    let applied = user_record_changed(conversation, user.clone(), writes);
-    let after = (conversation.user_progress(&user), conversation.floors());
+    let applied = member_history_changed(conversation, user.clone(), writes);
+    let after = (conversation.user_progress(&user), conversation.watermarks());
     assert_eq!(before, after, "removing a device changes no receipt");
     applied
 }
 
-fn user_record_changed(
+fn member_history_changed(
     conversation: &mut Conversation,
     user: UserId,
     writes: WriteSet,
 ) -> ApplyResult {
-    let Conversation { members, cursors, user_records, .. } = &*conversation;
-    conversation.progress = Progress::compute(members, cursors, user_records);
-    ApplyResult { writes: WriteSet { user_record: Some(user), ..writes }, ..no_op(conversation) }
+    let Conversation { members, cursors, member_histories, .. } = &*conversation;
+    conversation.progress = Progress::compute(members, cursors, member_histories);
+    ApplyResult { writes: WriteSet { member_history: Some(user), ..writes }, ..no_op(conversation) }
 }
 
 fn no_op(conversation: &Conversation) -> ApplyResult {

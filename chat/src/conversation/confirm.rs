@@ -151,11 +151,11 @@ pub(super) fn confirm(
     let monotonic = monotonic && before.public_read <= after.public_read;
     assert!(monotonic || overwritten, "a cursor only moves forward");
     let has_new_ranges = unreadable::record(conversation, user, (seq, read), ranges);
-    let user_record = has_new_ranges.then(|| user.clone());
+    let member_history = has_new_ranges.then(|| user.clone());
     conversation.cursors.insert(device, after.clone());
     let (progress_before, progress_after) =
         conversation.progress.cursor_moved(&conversation.members, &after);
-    let floors = conversation.floors();
+    let watermarks = conversation.watermarks();
     let user = user.clone();
     ApplyResult {
         outcome,
@@ -166,9 +166,9 @@ pub(super) fn confirm(
             after,
             progress_before,
             progress_after,
-            floors,
+            watermarks,
         }),
-        writes: WriteSet { cursor: Some(device), user_record, ..WriteSet::default() },
+        writes: WriteSet { cursor: Some(device), member_history, ..WriteSet::default() },
         outbox: Vec::new(),
     }
 }

@@ -18,7 +18,7 @@ use super::{
 use crate::CustomData;
 use crate::change::{Change, ChangeKind, ChangeWriteSet};
 use crate::command::PrefetchedRows;
-use crate::event::{ApplyResult, Event, LinkTarget, MemberDeparture, OutboxOp, WriteSet};
+use crate::event::{ApplyResult, Event, ListTarget, MemberDeparture, OutboxOp, WriteSet};
 use crate::id::{GroupId, UserId};
 use crate::limits::{CHANNEL_BATCH_MAX, MEMBERS_MAX};
 use crate::number::{ChangeNumber, Seq, Timestamp};
@@ -67,8 +67,9 @@ pub(super) fn create_group(
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
     let outbox = link_ops(id, new.group, &member_ids);
     let outcome = Outcome::Accepted(head_info(&head));
-    let (producers, cursors, user_records) = Default::default();
-    *state = Some(Conversation::from_parts(head, members, producers, cursors, user_records));
+    let (sender_states, cursors, member_histories) = Default::default();
+    *state =
+        Some(Conversation::from_parts(head, members, sender_states, cursors, member_histories));
     ApplyResult {
         outcome,
         event: Some(Event::GroupCreated),
@@ -191,7 +192,7 @@ pub(super) fn remove_member(
     let members = promoted.iter().chain([user]).cloned().collect();
     assert!(!conversation.is_member(user), "a removed user is not a member");
     let kind = ChangeKind::Removed { member: user.clone(), promoted };
-    let outbox = vec![OutboxOp::Unlink { user: user.clone(), conversation: id }];
+    let outbox = vec![OutboxOp::RemoveFromList { user: user.clone(), conversation: id }];
     let change = append_change(conversation, id, at, by, kind);
     encryption::require_rekey(&mut conversation.head);
     let (progress, joined_at) = (conversation.user_progress(user), member.joined_at);
@@ -200,8 +201,8 @@ pub(super) fn remove_member(
     let stored = Departure::after_removal(by == user, change.number);
     let mut applied = group_changed(Arc::clone(&change), members, outbox);
     applied.writes.departures.insert(user.clone(), stored);
-    let (user, floors) = (user.clone(), conversation.floors());
-    let departure = MemberDeparture { change, user, delivered, read, floors };
+    let (user, watermarks) = (user.clone(), conversation.watermarks());
+    let departure = MemberDeparture { change, user, delivered, read, watermarks };
     ApplyResult { event: Some(Event::MemberLeft(Box::new(departure))), ..applied }
 }
 
@@ -221,7 +222,7 @@ pub(super) fn delete_group(
     if let ConversationKind::Group { name, .. } = &mut conversation.head.kind {
         name.clear();
     }
-    let unlink = |user: &UserId| OutboxOp::Unlink { user: user.clone(), conversation: id };
+    let unlink = |user: &UserId| OutboxOp::RemoveFromList { user: user.clone(), conversation: id };
     let is_channel = conversation.head.is_channel();
     ApplyResult {
         outcome: Outcome::Accepted(head_info(&conversation.head)),
@@ -306,7 +307,7 @@ pub(super) fn group_changed(
     let writes = ChangeWriteSet {
         change: Arc::clone(&change),
         dedup: None,
-        overlay: None,
+        patch: None,
         erased_message: None,
         erased_edits: Vec::new(),
     };
@@ -371,10 +372,10 @@ fn link_ops(
     group: &GroupId,
     users: &BTreeSet<UserId>,
 ) -> Vec<OutboxOp> {
-    let link = |user: &UserId| OutboxOp::Link {
+    let link = |user: &UserId| OutboxOp::AddToList {
         user: user.clone(),
         conversation,
-        to: LinkTarget::Group(group.clone()),
+        to: ListTarget::Group(group.clone()),
     };
     users.iter().map(link).collect()
 }

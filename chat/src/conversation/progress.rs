@@ -1,8 +1,8 @@
 //! Aggregated delivery and read progress: each user's furthest position over their devices, and the
-//! minimum over the other members (the floor), from which receipts are computed.
+//! minimum over the other members (the watermark), from which receipts are computed.
 //!
-//! This state is derived from members and cursors and maintained incrementally. Each floor tracks
-//! the two members who are furthest behind. A confirmation can change the floor only if it comes
+//! This state is derived from members and cursors and maintained incrementally. Each watermark tracks
+//! the two members who are furthest behind. A confirmation can change the watermark only if it comes
 //! from one of them, and then the next member at the same position takes over. All confirmations of
 //! one message therefore cost a few scans of the member list in total, in any order.
 //!
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::unreadable::{self, UnreadableByMember};
-use super::{Cursor, Member, UserRecord};
+use super::{Cursor, Member, MemberHistory};
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
 use crate::unreadable::UnreadableRanges;
@@ -46,14 +46,14 @@ impl UserProgress {
 /// The minimum delivery and read positions over all members, with any one member optionally
 /// excluded. Small enough to be included in events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReceiptFloors {
+pub struct ReceiptWatermarks {
     pub(super) delivered: LowestTwo,
     pub(super) read: LowestTwo,
     pub(super) last_seq: Seq,
     pub(super) unreadable: Arc<UnreadableByMember>,
 }
 
-impl ReceiptFloors {
+impl ReceiptWatermarks {
     /// Returns the seq up to which all members other than `except` have received everything, or the
     /// last seq if there are no other members.
     pub fn delivered(&self, except: &UserId) -> Seq {
@@ -67,14 +67,14 @@ impl ReceiptFloors {
         self.read.min_excluding(except).unwrap_or(self.last_seq).min(self.last_seq)
     }
 
-    /// Returns the messages up to the [read floor](Self::read) that a member other than `except`
+    /// Returns the messages up to the [read watermark](Self::read) that a member other than `except`
     /// could not decrypt.
     pub fn unreadable(&self, except: &UserId) -> UnreadableRanges {
-        let floor = self.read(except);
+        let watermark = self.read(except);
         let others = self.unreadable.iter().filter(|(user, _)| *user != except);
         UnreadableRanges::covering(others.flat_map(|(_, member)| {
             let from = member.joined_at.next();
-            member.ranges.iter().map(move |(first, last)| (first.max(from), last.min(floor)))
+            member.ranges.iter().map(move |(first, last)| (first.max(from), last.min(watermark)))
         }))
     }
 
@@ -90,17 +90,18 @@ impl ReceiptFloors {
         self.unreadable.get(user).is_some_and(|member| member.ranges.contains(seq))
     }
 
-    /// Returns the delivered and read floors with no member excluded. They equal
-    /// [`ReceiptFloors::delivered`] and [`ReceiptFloors::read`] for all but the members who are
-    /// [furthest behind](ReceiptFloors::furthest_behind).
+    /// Returns the delivered and read watermarks with no member excluded. They equal
+    /// [`ReceiptWatermarks::delivered`] and [`ReceiptWatermarks::read`] for all but the members who are
+    /// [furthest behind](ReceiptWatermarks::furthest_behind).
     pub fn overall(&self) -> (Seq, Seq) {
-        let floor = |two: &LowestTwo| two.lowest.as_ref().map_or(self.last_seq, |(seq, _)| *seq);
-        (floor(&self.delivered).min(self.last_seq), floor(&self.read).min(self.last_seq))
+        let watermark =
+            |two: &LowestTwo| two.lowest.as_ref().map_or(self.last_seq, |(seq, _)| *seq);
+        (watermark(&self.delivered).min(self.last_seq), watermark(&self.read).min(self.last_seq))
     }
 
     /// Returns the member furthest behind in delivery and the one furthest behind in reading, which
-    /// may be the same user. Only their floors can be higher than the [overall
-    /// ones](ReceiptFloors::overall).
+    /// may be the same user. Only their watermarks can be higher than the [overall
+    /// ones](ReceiptWatermarks::overall).
     pub fn furthest_behind(&self) -> impl Iterator<Item = &UserId> {
         [&self.delivered.lowest, &self.read.lowest].into_iter().flatten().map(|(_, user)| user)
     }
@@ -177,7 +178,7 @@ pub(super) struct Progress {
     read: LowestTwo,
     /// The public unreadable ranges of every user who has any, including former members.
     unreadable_by_user: BTreeMap<UserId, UnreadableRanges>,
-    /// Those of the current members, which every [`ReceiptFloors`] shares.
+    /// Those of the current members, which every [`ReceiptWatermarks`] shares.
     unreadable: Arc<UnreadableByMember>,
 }
 
@@ -186,19 +187,19 @@ impl Progress {
     pub(super) fn compute(
         members: &BTreeMap<UserId, Member>,
         cursors: &BTreeMap<DeviceId, Cursor>,
-        user_records: &BTreeMap<UserId, UserRecord>,
+        member_histories: &BTreeMap<UserId, MemberHistory>,
     ) -> Self {
-        let users = user_records.iter().map(|(user, ended)| (user.clone(), ended.progress));
+        let users = member_histories.iter().map(|(user, ended)| (user.clone(), ended.progress));
         let mut progress = Self { users: users.collect(), ..Self::default() };
         for cursor in cursors.values() {
             progress.users.entry(cursor.user.clone()).or_default().include(cursor);
         }
-        for (user, ended) in user_records {
+        for (user, ended) in member_histories {
             if !ended.unreadable.public.is_empty() {
                 progress.unreadable_by_user.insert(user.clone(), ended.unreadable.public.clone());
             }
         }
-        progress.recompute_floors(members);
+        progress.recompute_watermarks(members);
         progress
     }
 
@@ -210,8 +211,8 @@ impl Progress {
         self.users.get(user).copied().unwrap_or_default()
     }
 
-    pub(super) fn floors(&self, last_seq: Seq) -> ReceiptFloors {
-        ReceiptFloors {
+    pub(super) fn watermarks(&self, last_seq: Seq) -> ReceiptWatermarks {
+        ReceiptWatermarks {
             delivered: self.delivered.clone(),
             read: self.read.clone(),
             last_seq,
@@ -219,9 +220,9 @@ impl Progress {
         }
     }
 
-    /// Recomputes the floors after a member joined or left.
+    /// Recomputes the watermarks after a member joined or left.
     pub(super) fn members_changed(&mut self, members: &BTreeMap<UserId, Member>) {
-        self.recompute_floors(members);
+        self.recompute_watermarks(members);
     }
 
     /// Replaces a user's public unreadable ranges, which are not empty.
@@ -256,7 +257,7 @@ impl Progress {
         (before, after)
     }
 
-    fn recompute_floors(&mut self, members: &BTreeMap<UserId, Member>) {
+    fn recompute_watermarks(&mut self, members: &BTreeMap<UserId, Member>) {
         self.unreadable = Arc::new(unreadable::by_member(&self.unreadable_by_user, members));
         self.delivered = LowestTwo::from_members(
             members,
@@ -269,7 +270,7 @@ impl Progress {
     }
 }
 
-/// Returns a function that gives a member's position for the floor: the selected field of their
+/// Returns a function that gives a member's position for the watermark: the selected field of their
 /// progress, but at least the seq at which they joined.
 fn effective_position(
     users: &BTreeMap<UserId, UserProgress>,

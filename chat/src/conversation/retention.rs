@@ -145,7 +145,7 @@ pub(super) fn set(
     let writes = ChangeWriteSet {
         change: Arc::clone(&change),
         dedup: None,
-        overlay: None,
+        patch: None,
         erased_message: None,
         erased_edits: Vec::new(),
     };
@@ -200,11 +200,11 @@ pub(super) fn expire(
     let expired = ExpiryWriteSet {
         up_to,
         messages: intact.map(|stored| Arc::new(erase(&stored.message))).collect(),
-        removed_overlays: prefetched.expiring.iter().map(|stored| stored.message.seq).collect(),
+        removed_patches: prefetched.expiring.iter().map(|stored| stored.message.seq).collect(),
         erased_edits: prefetched
             .expiring
             .iter()
-            .flat_map(|one| one.overlay.edits.iter().copied())
+            .flat_map(|one| one.patch.edits.iter().copied())
             .collect(),
     };
     ApplyResult {

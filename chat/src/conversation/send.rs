@@ -15,7 +15,7 @@
 //!    The sender need not be able to see it: only its seq is stored, which reveals nothing.
 //! 6. An unencrypted conversation refuses encrypted messages. An encrypted one refuses plaintext
 //!    and stale epochs (see the `encryption` module).
-//! 7. A message that relies on an asset grant older than the conversation's fence is refused,
+//! 7. A message that relies on an asset grant older than the conversation's grant epoch is refused,
 //!    because the asset may have been deleted.
 //! 8. A send that names a predecessor is refused unless that is its device's last message. This
 //!    fences out a delayed attempt once the device has stored anything else.
@@ -27,15 +27,15 @@ use std::sync::Arc;
 
 use super::blocks::check_not_blocked;
 use super::{
-    Conversation, ConversationHead, ConversationKind, Member, Producer, Role, encryption,
+    Conversation, ConversationHead, ConversationKind, Member, Role, SenderState, encryption,
     outcome_only, refused,
 };
 use crate::command::{PrefetchedRows, SendDedupRecord, SendMessage};
-use crate::event::{ApplyResult, Event, LinkTarget, OutboxOp, WriteSet};
+use crate::event::{ApplyResult, Event, ListTarget, OutboxOp, WriteSet};
 use crate::fingerprint::Fingerprint;
 use crate::id::UserId;
 use crate::message::{Body, Message};
-use crate::number::{ChangeNumber, Order, Seq, Timestamp};
+use crate::number::{ChangeNumber, OrderNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
 
@@ -77,7 +77,7 @@ fn check_send(
     conversation: &Conversation,
     command: &SendMessage,
     prefetched: &PrefetchedRows,
-) -> Result<Order, Outcome> {
+) -> Result<OrderNumber, Outcome> {
     if !planted::bug(planted::Bug::MembershipNotChecked) {
         conversation.check_member(&command.sender).map_err(Outcome::Refused)?;
     }
@@ -95,12 +95,12 @@ fn check_send(
         return Err(Outcome::Refused(Refusal::UserDeleted));
     }
     check_not_blocked(conversation, &command.sender, prefetched).map_err(Outcome::Refused)?;
-    let (last, last_message) = match conversation.producers.get(&command.device) {
-        Some(producer) if producer.user != command.sender => {
+    let (last, last_message) = match conversation.sender_states.get(&command.device) {
+        Some(sender_state) if sender_state.user != command.sender => {
             return Err(Outcome::Refused(Refusal::NoSuchDevice));
         }
-        Some(producer) => (producer.last_order, producer.last_message),
-        None => (Order(0), Fingerprint::NONE),
+        Some(sender_state) => (sender_state.last_order, sender_state.last_message),
+        None => (OrderNumber(0), Fingerprint::NONE),
     };
     let order = check_order(last, command.order)?;
     if prefetched.prior_send.is_some() {
@@ -127,19 +127,19 @@ fn check_predecessor(last: Fingerprint, command: &SendMessage) -> Result<(), Ref
 }
 
 fn check_grants(command: &SendMessage, prefetched: &PrefetchedRows) -> Result<(), Refusal> {
-    match command.body.references_assets() && command.fence < prefetched.fence {
+    match command.body.references_assets() && command.grant_epoch < prefetched.grant_epoch {
         true => Err(Refusal::StaleGrant),
         false => Ok(()),
     }
 }
 
-fn check_order(last: Order, order: Option<Order>) -> Result<Order, Outcome> {
+fn check_order(last: OrderNumber, order: Option<OrderNumber>) -> Result<OrderNumber, Outcome> {
     let expected = last.next();
     match order {
         None => Ok(expected),
         Some(order) if order == expected => Ok(order),
         // Orders start at 1, so 0 is invalid rather than reused.
-        Some(order) if order == Order(0) || order > expected => {
+        Some(order) if order == OrderNumber(0) || order > expected => {
             Err(Outcome::Refused(Refusal::OutOfOrder { expected }))
         }
         Some(_) => Err(Outcome::Conflict(Conflict::OrderUsed)),
@@ -168,7 +168,7 @@ fn send_first_direct(
     if prefetched.blocks.has_blocked(receiver, &command.sender) {
         return refused(Refusal::Blocked);
     }
-    let order = match check_order(Order(0), command.order) {
+    let order = match check_order(OrderNumber(0), command.order) {
         Ok(order) => order,
         Err(outcome) => return outcome_only(outcome),
     };
@@ -208,9 +208,9 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
     let mut conversation = Conversation {
         head,
         members,
-        producers: BTreeMap::new(),
+        sender_states: BTreeMap::new(),
         cursors: BTreeMap::new(),
-        user_records: BTreeMap::new(),
+        member_histories: BTreeMap::new(),
         usage: BTreeMap::new(),
         progress: Default::default(),
     };
@@ -221,10 +221,10 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
 /// Returns the outbox operations that add the conversation to both users' lists, or to one list for
 /// a conversation with oneself.
 fn link_ops(conversation: ConversationId, one: &UserId, other: &UserId) -> Vec<OutboxOp> {
-    let link = |user: &UserId, peer: &UserId| OutboxOp::Link {
+    let link = |user: &UserId, peer: &UserId| OutboxOp::AddToList {
         user: user.clone(),
         conversation,
-        to: LinkTarget::Peer(peer.clone()),
+        to: ListTarget::Peer(peer.clone()),
     };
     let mut outbox = vec![link(one, other)];
     if one != other {
@@ -239,7 +239,7 @@ fn accept(
     id: ConversationId,
     at: Timestamp,
     command: SendMessage,
-    order: Order,
+    order: OrderNumber,
 ) -> ApplyResult {
     let mut message = Message {
         conversation: id,
@@ -276,7 +276,7 @@ fn accept(
         encryption::advance_epoch(&mut conversation.head);
     }
     let members = activate_sender(conversation, &message);
-    advance_producer(conversation, &message);
+    advance_sender_state(conversation, &message);
     // Without other members, the message counts as delivered and read immediately.
     let is_alone = conversation.members.len() == 1;
     let reached = if is_alone { conversation.head.last_receipt_seq() } else { Seq(0) };
@@ -293,7 +293,7 @@ fn accept(
             head: true,
             message: Some(message),
             dedup: Some(dedup),
-            producer: Some(command.device),
+            sender_state: Some(command.device),
             members,
             ..WriteSet::default()
         },
@@ -302,21 +302,21 @@ fn accept(
 }
 
 /// Records `message` as the last one of its device.
-fn advance_producer(conversation: &mut Conversation, message: &Message) {
+fn advance_sender_state(conversation: &mut Conversation, message: &Message) {
     let order = message.order;
     let last_message = Fingerprint::from_id(&message.message_id);
-    match conversation.producers.get_mut(&message.device) {
-        Some(producer) => {
-            assert_eq!(order, producer.last_order.next(), "orders have no gaps");
-            producer.last_order = order;
-            producer.last_message = last_message;
+    match conversation.sender_states.get_mut(&message.device) {
+        Some(sender_state) => {
+            assert_eq!(order, sender_state.last_order.next(), "orders have no gaps");
+            sender_state.last_order = order;
+            sender_state.last_message = last_message;
         }
         None => {
-            assert_eq!(order, Order(1), "a producer starts at order 1");
+            assert_eq!(order, OrderNumber(1), "a sender state starts at order 1");
             let user = message.sender.clone();
-            conversation.producers.insert(
+            conversation.sender_states.insert(
                 message.device,
-                Producer { user, last_order: order, last_message, usage: Default::default() },
+                SenderState { user, last_order: order, last_message, usage: Default::default() },
             );
         }
     }

@@ -65,7 +65,7 @@ pub(super) fn record(
     let Some(visible_from) = conversation.visible_from(user) else { return false };
     let (last_invisible, last_seq) = (Seq(visible_from.0 - 1), conversation.head.last_seq);
     let read_before = conversation.user_progress(user).read.max(last_invisible);
-    let stored = conversation.user_records.get(user);
+    let stored = conversation.member_histories.get(user);
     let before = stored.map(|row| row.unreadable.clone()).unwrap_or_default();
     let mut after = before.clone();
     after.hidden = after.hidden.union(&confirmed.between(read_before, seq));
@@ -78,6 +78,6 @@ pub(super) fn record(
     if after == before {
         return false;
     }
-    conversation.user_records.entry(user.clone()).or_default().unreadable = after;
+    conversation.member_histories.entry(user.clone()).or_default().unreadable = after;
     true
 }

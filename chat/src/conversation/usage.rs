@@ -2,14 +2,14 @@
 //!
 //! The count is exact. It is reported to the user's shard through the outbox, but only once it has
 //! changed by at least [`USAGE_STEP_BYTES_MIN`], so most messages cause no report. A message writes
-//! no extra row either: it saves the count in its device's [`Producer`](super::Producer), which is
+//! no extra row either: it saves the count in its device's [`SenderState`](super::SenderState), which is
 //! rewritten anyway. Every other command saves it in the user's usage row. Loading takes the newest
 //! copy.
 
 use serde::{Deserialize, Serialize};
 
 use super::Conversation;
-use crate::change::{ChangeKind, MessageWithOverlay};
+use crate::change::{ChangeKind, MessageWithPatch};
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, OutboxOp};
 use crate::id::UserId;
@@ -54,7 +54,7 @@ impl Usage {
 }
 
 impl Conversation {
-    /// Loads a stored copy of a user's usage, from a usage row or a producer. The newest copy stays.
+    /// Loads a stored copy of a user's usage, from a usage row or a sender state. The newest copy stays.
     pub fn load_usage(&mut self, user: &UserId, stored: Usage) {
         let newest = self.usage.get(user).map_or(Timestamp(0), |usage| usage.current.changed_at);
         if stored.current.changed_at > newest {
@@ -94,12 +94,12 @@ pub(super) fn update_usage(
     };
     if let Some(message) = &writes.message {
         let usage = adjust(&message.sender, ROW_OVERHEAD_BYTES + content_bytes(&message.body), 0);
-        let producer = conversation.producers.get_mut(&message.device);
-        producer.expect("a message has a producer").usage = usage;
+        let sender_state = conversation.sender_states.get_mut(&message.device);
+        sender_state.expect("a message has a sender state").usage = usage;
         return;
     }
-    // The producer of a removed device may have held the newest copy.
-    writes.usage.extend(writes.user_record.clone());
+    // The sender state of a removed device may have held the newest copy.
+    writes.usage.extend(writes.member_history.clone());
     let mut adjust_row = |user: &UserId, charge: u64, refund: u64| {
         if charge != refund {
             adjust(user, charge, refund);
@@ -151,8 +151,8 @@ fn content_bytes(body: &Body) -> u64 {
 }
 
 /// The bytes that deleting or expiring a message frees. Its rows stay, and so do those of reactions.
-fn erasable_bytes(stored: &MessageWithOverlay) -> u64 {
-    content_bytes(&stored.message.body) + stored.overlay.edit_bytes
+fn erasable_bytes(stored: &MessageWithPatch) -> u64 {
+    content_bytes(&stored.message.body) + stored.patch.edit_bytes
 }
 
 /// A deletion is free: there is at most one per message, and it must never raise the usage.

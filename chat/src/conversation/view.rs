@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::progress::{LowestTwo, ReceiptFloors, UserProgress};
+use super::progress::{LowestTwo, ReceiptWatermarks, UserProgress};
 use super::{ChannelMember, Conversation, ConversationHead, Member, UnreadableByMember};
 use crate::id::UserId;
 use crate::number::Seq;
@@ -45,9 +45,9 @@ pub struct ReceiptSummary {
     /// Each member's public read position, but at least their entry in `visible_after`.
     pub read: SeqHistogram,
     /// The members who are furthest behind in delivery.
-    pub delivered_floor: LowestTwo,
+    pub delivered_watermark: LowestTwo,
     /// The members who are furthest behind in reading.
-    pub read_floor: LowestTwo,
+    pub read_watermark: LowestTwo,
     /// The messages below members' public read positions that they could not decrypt.
     pub unreadable: Arc<UnreadableByMember>,
 }
@@ -89,14 +89,14 @@ impl Conversation {
             delivered.push(progress.delivered.max(last_invisible));
             read.push(progress.public_read.max(last_invisible));
         }
-        let floors = self.floors();
+        let watermarks = self.watermarks();
         ReceiptSummary {
             visible_after: SeqHistogram::from_positions(visible_after),
             delivered: SeqHistogram::from_positions(delivered),
             read: SeqHistogram::from_positions(read),
-            delivered_floor: floors.delivered,
-            read_floor: floors.read,
-            unreadable: floors.unreadable,
+            delivered_watermark: watermarks.delivered,
+            read_watermark: watermarks.read,
+            unreadable: watermarks.unreadable,
         }
     }
 
@@ -148,10 +148,10 @@ impl ConversationView {
     }
 
     /// Returns how far all members have received and read.
-    pub fn floors(&self) -> ReceiptFloors {
-        ReceiptFloors {
-            delivered: self.receipts.delivered_floor.clone(),
-            read: self.receipts.read_floor.clone(),
+    pub fn watermarks(&self) -> ReceiptWatermarks {
+        ReceiptWatermarks {
+            delivered: self.receipts.delivered_watermark.clone(),
+            read: self.receipts.read_watermark.clone(),
             last_seq: self.head.last_receipt_seq(),
             unreadable: Arc::clone(&self.receipts.unreadable),
         }
@@ -164,9 +164,9 @@ impl ConversationView {
 
     /// Like [`Conversation::read_by`], among the users for whom the view was read.
     pub fn read_by(&self, seq: Seq) -> Vec<&UserId> {
-        let (mut readers, floors) =
-            (self.members_at_or_past(seq, |progress| progress.public_read), self.floors());
-        readers.retain(|user| !floors.is_unreadable_for(seq, user));
+        let (mut readers, watermarks) =
+            (self.members_at_or_past(seq, |progress| progress.public_read), self.watermarks());
+        readers.retain(|user| !watermarks.is_unreadable_for(seq, user));
         readers
     }
 

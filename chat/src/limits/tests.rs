@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::{CONVERSATIONS_MAX, ENCRYPTED_MEMBERS_MAX, MEMBERS_MAX};
 use crate::{
     Body, ChangeNumber, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch,
-    Fence, GroupId, Handshake, HistoryVisibility, LinkTarget, MessageId, MlsContent, Outcome,
+    GrantEpoch, GroupId, Handshake, HistoryVisibility, ListTarget, MessageId, MlsContent, Outcome,
     PrefetchedRows, Refusal, SendMessage, Timestamp, UserCommand, UserId, apply, apply_user,
 };
 
@@ -66,7 +66,7 @@ fn encrypt() -> Command {
         predecessor: None,
         message_id: MessageId::parse("m1").expect("valid"),
         body: Body { encrypted: Some(Arc::new(payload)), ..Body::default() },
-        fence: Fence::default(),
+        grant_epoch: GrantEpoch::default(),
     })
 }
 
@@ -112,9 +112,9 @@ fn encrypted_group_has_lower_member_limit() {
 #[test]
 fn conversation_limit_is_enforced_and_unlink_frees_capacity() {
     let id = |number: usize| ConversationId::group(&group(&format!("g{number}")));
-    let link = |number: usize| UserCommand::Link {
+    let link = |number: usize| UserCommand::AddToList {
         conversation: id(number),
-        to: LinkTarget::Group(group(&format!("g{number}"))),
+        to: ListTarget::Group(group(&format!("g{number}"))),
         joined: ChangeNumber(0),
     };
     let mut alice = None;
@@ -129,7 +129,7 @@ fn conversation_limit_is_enforced_and_unlink_frees_capacity() {
     let limit = CONVERSATIONS_MAX as u64;
     let refused = Outcome::Refused(Refusal::TooManyConversations { limit });
     assert_eq!(run(&link(CONVERSATIONS_MAX)), refused);
-    run(&UserCommand::Unlink { conversation: id(0), left: ChangeNumber(0) });
+    run(&UserCommand::RemoveFromList { conversation: id(0), left: ChangeNumber(0) });
     assert!(matches!(run(&link(CONVERSATIONS_MAX)), Outcome::Accepted(_)));
 }
 

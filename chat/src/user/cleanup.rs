@@ -90,8 +90,8 @@ pub(super) fn apply_to_deleted(
         UserCommand::Delete { erase } if user.cleanup.erase || !erase => return no_op(at),
         UserCommand::Delete { .. } => user.cleanup.erase = true,
         // A conversation admitted the user while they were being deleted.
-        UserCommand::Link { .. } => {}
-        UserCommand::Unlink { conversation, left } => {
+        UserCommand::AddToList { .. } => {}
+        UserCommand::RemoveFromList { conversation, left } => {
             return super::unlink(user, at, *conversation, *left);
         }
         UserCommand::SetMuted { conversation, muted: false, last_seq } => {

@@ -1,6 +1,6 @@
 //! A user's block list, and the mute flag of their conversation list entries.
 
-use super::{User, UserApplyResult, UserWriteSet, accepted, link_changed, no_op, refused};
+use super::{User, UserApplyResult, UserWriteSet, accepted, list_entry_changed, no_op, refused};
 use crate::id::UserId;
 use crate::limits::BLOCKS_MAX;
 use crate::number::{Seq, Timestamp};
@@ -61,7 +61,7 @@ pub(super) fn set_muted(
     if std::mem::replace(&mut link.muted, muted) == muted {
         return no_op(at);
     }
-    let mut writes = link_changed(id);
+    let mut writes = list_entry_changed(id);
     for (push, registration) in user.pushes.iter_mut().filter(|_| !muted) {
         let notified = registration.notified_seqs.entry(id).or_default();
         *notified = last_seq.max(*notified);

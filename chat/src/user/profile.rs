@@ -8,7 +8,7 @@ use super::{AccountOrigin, User, UserApplyResult, UserEvent, UserWriteSet};
 use super::{accepted, no_op, refused};
 use crate::chain::Digest;
 use crate::custom::CustomData;
-use crate::number::{Order, Timestamp};
+use crate::number::{OrderNumber, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 
 /// The fields of an account to set. A field that is `None` keeps its value.
@@ -73,7 +73,7 @@ pub(super) fn create(
     if let Some(user) = state {
         update(user, at, fields);
         created.outcome =
-            Outcome::Accepted(CommitInfo { at, order: Order(1), ..CommitInfo::default() });
+            Outcome::Accepted(CommitInfo { at, order: OrderNumber(1), ..CommitInfo::default() });
     }
     created
 }

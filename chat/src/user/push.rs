@@ -16,7 +16,7 @@ use crate::id::DeviceId;
 use crate::limits::{
     DEAD_LETTERS_MAX, NOTIFICATIONS_OUTSTANDING_MAX, NOTIFICATIONS_RETAINED, REGISTRATIONS_MAX,
 };
-use crate::number::{Order, Seq, Timestamp};
+use crate::number::{OrderNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration};
 use crate::slot::ConversationId;
@@ -158,7 +158,7 @@ fn notify(
     let push = user.pushes.get_mut(&id).expect("the caller checked that it exists");
     let capacity = NOTIFICATIONS_OUTSTANDING_MAX.saturating_sub(push.outstanding());
     if after != push.last || items.len() as u64 > capacity {
-        return refused(Refusal::OutOfOrder { expected: Order(push.last) });
+        return refused(Refusal::OutOfOrder { expected: OrderNumber(push.last) });
     }
     let mut writes = PushWriteSet::default();
     for (conversation, seq) in items {
@@ -215,7 +215,7 @@ fn mark_pushed(
         return no_op(at);
     }
     if push.done != after || up_to <= after || up_to > push.last {
-        return refused(Refusal::OutOfOrder { expected: Order(push.done) });
+        return refused(Refusal::OutOfOrder { expected: OrderNumber(push.done) });
     }
     push.done = up_to;
     let writes = PushWriteSet { registrations: [id].into(), ..PushWriteSet::default() };
@@ -233,7 +233,7 @@ fn give_up(
         return no_op(at);
     }
     if push.done + 1 != number || number > push.last {
-        return refused(Refusal::OutOfOrder { expected: Order(push.done) });
+        return refused(Refusal::OutOfOrder { expected: OrderNumber(push.done) });
     }
     let notification = push.notifications[&number];
     let letter = DeadLetter { notification, at, attempts, reason: reason.to_owned() };
@@ -273,7 +273,7 @@ fn retry_dead_letter(
     number: u64,
 ) -> UserApplyResult {
     if push.outstanding() >= NOTIFICATIONS_OUTSTANDING_MAX {
-        return refused(Refusal::OutOfOrder { expected: Order(push.last) });
+        return refused(Refusal::OutOfOrder { expected: OrderNumber(push.last) });
     }
     let Some(letter) = push.dead_letters.remove(&number) else {
         return refused(Refusal::NoSuchRegistration);
@@ -306,6 +306,6 @@ fn accepted_with_number(
 ) -> UserApplyResult {
     let mut applied = accepted(at, event, UserWriteSet { push: writes, ..UserWriteSet::default() });
     applied.outcome =
-        Outcome::Accepted(CommitInfo { at, order: Order(number), ..CommitInfo::default() });
+        Outcome::Accepted(CommitInfo { at, order: OrderNumber(number), ..CommitInfo::default() });
     applied
 }

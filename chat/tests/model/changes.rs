@@ -1,12 +1,12 @@
 //! The reference model of the change log: a plain list of all changes. Each query scans it, and
-//! overlays are rebuilt from it every time.
+//! patches are rebuilt from it every time.
 
 use std::sync::Arc;
 
 use chat::{
     ApplyResult, Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeNumber,
     ChangeWriteSet, Conversation, ConversationKind, DeviceId, HistoryVisibility, Message,
-    MessageId, MessageOp, MessageWithOverlay, Outcome, Overlay, Reaction, Refusal, Role, Seq,
+    MessageId, MessageOp, MessagePatch, MessageWithPatch, Outcome, Reaction, Refusal, Role, Seq,
 };
 use proptest::prelude::*;
 
@@ -74,39 +74,39 @@ impl ChangeModel {
         self.dedup_records.iter().find(same).map(|(_, _, dedup)| *dedup)
     }
 
-    pub(crate) fn target(&self, messages: &[Message], seq: Seq) -> Option<MessageWithOverlay> {
+    pub(crate) fn target(&self, messages: &[Message], seq: Seq) -> Option<MessageWithPatch> {
         let message = messages.iter().find(|message| message.seq == seq)?;
-        Some(MessageWithOverlay { message: Arc::new(message.clone()), overlay: self.overlay(seq) })
+        Some(MessageWithPatch { message: Arc::new(message.clone()), patch: self.patch(seq) })
     }
 
-    /// Builds a message's overlay by applying all its changes in order.
-    fn overlay(&self, seq: Seq) -> Overlay {
-        let mut overlay = Overlay::default();
+    /// Builds a message's patch by applying all its changes in order.
+    fn patch(&self, seq: Seq) -> MessagePatch {
+        let mut patch = MessagePatch::default();
         for change in self.all.iter().filter(|change| change.kind.seq() == Some(seq)) {
             match &change.kind {
                 ChangeKind::Edited { text, .. } => {
-                    overlay.text.clone_from(text);
-                    overlay.edits.push(change.number);
-                    overlay.edit_bytes += text.as_ref().map_or(0, String::len) as u64;
-                    overlay.edited_at = change.at;
+                    patch.text.clone_from(text);
+                    patch.edits.push(change.number);
+                    patch.edit_bytes += text.as_ref().map_or(0, String::len) as u64;
+                    patch.edited_at = change.at;
                 }
                 ChangeKind::Deleted { .. } => {
-                    overlay.text = None;
-                    overlay.edit_bytes = 0;
-                    overlay.reactions.clear();
-                    overlay.deleted = Some(change.number);
+                    patch.text = None;
+                    patch.edit_bytes = 0;
+                    patch.reactions.clear();
+                    patch.deleted = Some(change.number);
                 }
                 ChangeKind::Reacted { reaction, .. } => {
-                    overlay.reactions.remove(&change.by);
+                    patch.reactions.remove(&change.by);
                     if !reaction.is_empty() {
                         let reaction = Reaction { text: reaction.clone(), change: change.number };
-                        overlay.reactions.insert(change.by.clone(), reaction);
+                        patch.reactions.insert(change.by.clone(), reaction);
                     }
                 }
                 other => unreachable!("not a message change: {other:?}"),
             }
         }
-        overlay
+        patch
     }
 
     fn predict(
@@ -146,7 +146,7 @@ impl ChangeModel {
         let own = message.sender == request.by;
         let is_admin = conversation.peer_of(&request.by).is_none()
             && conversation.members[&request.by].role >= Role::Admin;
-        match (self.overlay(request.seq).deleted, &request.op) {
+        match (self.patch(request.seq).deleted, &request.op) {
             (Some(number), MessageOp::Delete) => ChangeOutcome::Duplicate(number),
             (Some(_), _) => ChangeOutcome::Refused(Refusal::MessageDeleted),
             (None, MessageOp::Edit(_)) if !own => ChangeOutcome::Refused(Refusal::NotAllowed),
@@ -181,7 +181,7 @@ impl ChangeModel {
         }
     }
 
-    /// Records the change that any command produced, checking its number, time and overlay.
+    /// Records the change that any command produced, checking its number, time and patch.
     pub(crate) fn record(&mut self, before: Option<&Conversation>, applied: &ApplyResult) {
         let Some(writes) = &applied.writes.change else { return };
         let change = &writes.change;
@@ -190,18 +190,14 @@ impl ChangeModel {
         let last_seq = before.expect("a change needs an existing conversation").head.last_seq;
         assert_eq!(change.after, last_seq, "the change follows the last message");
         self.all.push(Change::clone(change));
-        self.assert_overlay(writes);
+        self.assert_patch(writes);
     }
 
-    fn assert_overlay(&self, writes: &ChangeWriteSet) {
+    fn assert_patch(&self, writes: &ChangeWriteSet) {
         let Some(seq) = writes.change.kind.seq() else { return };
-        assert_eq!(
-            writes.overlay,
-            Some(self.overlay(seq)),
-            "the overlay reflects all changes in order"
-        );
+        assert_eq!(writes.patch, Some(self.patch(seq)), "the patch reflects all changes in order");
         let erased_edits: Vec<_> = match writes.change.kind {
-            ChangeKind::Deleted { .. } => self.overlay(seq).edits,
+            ChangeKind::Deleted { .. } => self.patch(seq).edits,
             _ => Vec::new(),
         };
         assert_eq!(writes.erased_edits, erased_edits, "a deletion erases every edit");

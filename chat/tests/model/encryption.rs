@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use chat::{
     Body, ChangeKind, ChangeNumber, Command, Conversation, ConversationId, EncryptedPayload, Epoch,
-    Fence, GroupId, Handshake, HistoryVisibility, MessageId, MlsContent, Outcome, PrefetchedRows,
-    Role, SendMessage, Timestamp, UserId, apply,
+    GrantEpoch, GroupId, Handshake, HistoryVisibility, MessageId, MlsContent, Outcome,
+    PrefetchedRows, Role, SendMessage, Timestamp, UserId, apply,
 };
 use proptest::prelude::*;
 
@@ -141,7 +141,7 @@ fn command(model: &Model, number: usize, step: &Step) -> Command {
         predecessor: None,
         message_id: MessageId::parse(&format!("m{number}")).expect("valid"),
         body,
-        fence: Fence::default(),
+        grant_epoch: GrantEpoch::default(),
     })
 }
 

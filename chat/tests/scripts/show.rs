@@ -1,8 +1,8 @@
 //! Formats command results for the golden scripts: one line per part, omitting empty parts.
 
 use chat::{
-    ApplyResult, Change, ChangeKind, ChangeWriteSet, CommitInfo, Conversation, Event, LinkTarget,
-    OutboxOp, Outcome, Overlay, UserApplyResult, UserEvent, UserId, WriteSet,
+    ApplyResult, Change, ChangeKind, ChangeWriteSet, CommitInfo, Conversation, Event, ListTarget,
+    MessagePatch, OutboxOp, Outcome, UserApplyResult, UserEvent, UserId, WriteSet,
 };
 use std::collections::BTreeSet;
 
@@ -49,7 +49,7 @@ pub(crate) fn conversation(state: &Conversation) -> Vec<String> {
     }
     for (user, member) in &state.members {
         let progress = state.user_progress(user);
-        let (delivered, read) = (state.delivered_floor(user), state.read_floor(user));
+        let (delivered, read) = (state.delivered_watermark(user), state.read_watermark(user));
         lines.push(format!(
             "  {user}: {:?}, visible from {}, delivered {}, read {}; \
              others: delivered {delivered}, read {read}",
@@ -153,16 +153,16 @@ fn change(change: &Change) -> String {
     format!("change {number}: {by} {description}")
 }
 
-/// Formats a message's overlay.
-pub(crate) fn overlay(overlay: Option<&Overlay>) -> Vec<String> {
-    let Some(overlay) = overlay else { return vec!["no overlay".to_owned()] };
+/// Formats a message's patch.
+pub(crate) fn patch(patch: Option<&MessagePatch>) -> Vec<String> {
+    let Some(patch) = patch else { return vec!["no patch".to_owned()] };
     let mut lines = Vec::new();
-    lines.extend(overlay.deleted.map(|number| format!("deleted by change {number}")));
-    lines.extend(overlay.text.as_ref().map(|text| format!("edited text {text:?}")));
-    for (user, reaction) in &overlay.reactions {
+    lines.extend(patch.deleted.map(|number| format!("deleted by change {number}")));
+    lines.extend(patch.text.as_ref().map(|text| format!("edited text {text:?}")));
+    for (user, reaction) in &patch.reactions {
         lines.push(format!("{user} reacts {:?} since change {}", reaction.text, reaction.change));
     }
-    let numbers: Vec<_> = overlay.change_numbers().iter().map(ToString::to_string).collect();
+    let numbers: Vec<_> = patch.change_numbers().iter().map(ToString::to_string).collect();
     lines.push(format!("changes: {}", numbers.join(", ")));
     lines
 }
@@ -186,7 +186,7 @@ fn user_event(event: &UserEvent) -> String {
         }
         UserEvent::Deleted { ended } => format!("  event: deleted, {} sessions ended", ended.len()),
         UserEvent::CleanupPending => "  event: cleanup pending".to_owned(),
-        UserEvent::Linked { to, .. } => format!("  event: linked to {}", link_target(to)),
+        UserEvent::Linked { to, .. } => format!("  event: linked to {}", list_target(to)),
         UserEvent::Unlinked { .. } => "  event: unlinked".to_owned(),
         UserEvent::PushAdded { push } => format!("  event: push registration {} added", push.0),
         UserEvent::PushRemoved { push } => format!("  event: push registration {} removed", push.0),
@@ -201,7 +201,7 @@ fn rows(writes: &WriteSet) -> Option<String> {
     rows.extend(writes.retention.then(|| "retention".to_owned()));
     if let Some(expired) = &writes.expired {
         rows.extend(expired.messages.iter().map(|one| format!("message {} erased", one.seq)));
-        rows.extend(expired.removed_overlays.iter().map(|seq| format!("overlay {seq} removed")));
+        rows.extend(expired.removed_patches.iter().map(|seq| format!("patch {seq} removed")));
         rows.extend(expired.erased_edits.iter().map(|number| format!("change {number} erased")));
     }
     rows.extend(writes.members.iter().map(|user| format!("member {user}")));
@@ -209,9 +209,9 @@ fn rows(writes: &WriteSet) -> Option<String> {
     rows.extend(writes.departures.keys().map(|user| format!("departure {user}")));
     let revoked = writes.revoked_invitations.as_ref();
     rows.extend(revoked.map(|(inviter, all)| format!("{} revoked of {inviter}", all.len())));
-    rows.extend(writes.producer.map(|device| format!("producer {}", device.0)));
+    rows.extend(writes.sender_state.map(|device| format!("sender state {}", device.0)));
     rows.extend(writes.cursor.map(|device| format!("cursor {}", device.0)));
-    rows.extend(writes.user_record.as_ref().map(|user| format!("record of {user}")));
+    rows.extend(writes.member_history.as_ref().map(|user| format!("record of {user}")));
     rows.extend(writes.erased_reaction.map(|number| format!("change {number} erased")));
     (!rows.is_empty()).then(|| format!("  rows: {}", rows.join(", ")))
 }
@@ -220,7 +220,7 @@ fn change_rows(writes: &ChangeWriteSet) -> Vec<String> {
     let mut rows = vec![format!("change {}", writes.change.number)];
     rows.extend(writes.dedup.map(|_| "dedup".to_owned()));
     let seq = writes.change.kind.seq().unwrap_or_default();
-    rows.extend(writes.overlay.as_ref().map(|_| format!("overlay {seq}")));
+    rows.extend(writes.patch.as_ref().map(|_| format!("patch {seq}")));
     rows.extend(writes.erased_message.as_ref().map(|_| format!("message {seq} erased")));
     rows.extend(writes.erased_edits.iter().map(|number| format!("change {number} erased")));
     rows
@@ -228,20 +228,22 @@ fn change_rows(writes: &ChangeWriteSet) -> Vec<String> {
 
 fn outbox_op(op: &OutboxOp) -> String {
     match op {
-        OutboxOp::Link { user, to, .. } => format!("  outbox: {user} links {}", link_target(to)),
+        OutboxOp::AddToList { user, to, .. } => {
+            format!("  outbox: {user} links {}", list_target(to))
+        }
         OutboxOp::ListBlock { user, other, entry, .. } => {
             format!("  outbox: {user} lists {other} as blocked={}", entry.blocked)
         }
         OutboxOp::ReportUsage { user, report, .. } => {
             format!("  outbox: {user} stores {} bytes", report.bytes)
         }
-        OutboxOp::Unlink { user, .. } => format!("  outbox: {user} unlinks"),
+        OutboxOp::RemoveFromList { user, .. } => format!("  outbox: {user} unlinks"),
     }
 }
 
-fn link_target(to: &LinkTarget) -> String {
+fn list_target(to: &ListTarget) -> String {
     match to {
-        LinkTarget::Peer(user) => format!("user {user}"),
-        LinkTarget::Group(group) => format!("group {group}"),
+        ListTarget::Peer(user) => format!("user {user}"),
+        ListTarget::Group(group) => format!("group {group}"),
     }
 }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use chat::{
     ApplyResult, Body, ChangeDedupRecord, ChangeMessage, ChangeNumber, CleanupCommand, Command,
-    Conversation, ConversationId, DeviceId, Digest, EncryptedPayload, Epoch, Fence, GroupId,
-    Handshake, HistoryVisibility, LinkTarget, Message, MessageId, MessageOp, MessageWithOverlay,
-    MlsContent, Order, Overlay, PrefetchedRows, PushCommand, PushId, Retention, Role,
-    SendDedupRecord, SendMessage, Seq, Timestamp, User, UserCommand, UserId, apply, apply_user,
+    Conversation, ConversationId, DeviceId, Digest, EncryptedPayload, Epoch, GrantEpoch, GroupId,
+    Handshake, HistoryVisibility, ListTarget, Message, MessageId, MessageOp, MessagePatch,
+    MessageWithPatch, MlsContent, OrderNumber, PrefetchedRows, PushCommand, PushId, Retention,
+    Role, SendDedupRecord, SendMessage, Seq, Timestamp, User, UserCommand, UserId, apply,
+    apply_user,
 };
 
 use super::show;
@@ -24,7 +25,7 @@ pub(crate) struct World {
     send_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), SendDedupRecord>,
     change_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), ChangeDedupRecord>,
     messages: BTreeMap<(ConversationId, Seq), Arc<Message>>,
-    overlays: BTreeMap<(ConversationId, Seq), Overlay>,
+    patches: BTreeMap<(ConversationId, Seq), MessagePatch>,
     blocks: BTreeMap<ConversationId, chat::Blocks>,
     departures: BTreeMap<(ConversationId, UserId), chat::Departure>,
     revoked_invitations: BTreeMap<(ConversationId, UserId), BTreeSet<chat::InvitationId>>,
@@ -149,7 +150,7 @@ impl World {
         let (receiver, id) = destination(&sender, words);
         words.expect("as");
         let message_id = MessageId::parse(&words.word()).expect("a valid message id");
-        let order = words.skip_if("order").then(|| Order(number(&words.word())));
+        let order = words.skip_if("order").then(|| OrderNumber(number(&words.word())));
         let reply_to = words.skip_if("reply-to").then(|| Seq(number(&words.word())));
         let thread = words.skip_if("thread").then(|| Seq(number(&words.word())));
         let mentions =
@@ -167,7 +168,7 @@ impl World {
             mentions,
             ..Body::default()
         };
-        let fence = Fence::default();
+        let grant_epoch = GrantEpoch::default();
         let send = SendMessage {
             sender,
             device,
@@ -176,7 +177,7 @@ impl World {
             predecessor: None,
             message_id,
             body,
-            fence,
+            grant_epoch,
         };
         self.apply(id, Command::Send(send))
     }
@@ -209,7 +210,7 @@ impl World {
         };
         let encrypted = Some(Arc::new(EncryptedPayload { epoch, content, silent: false }));
         let (order, body) = (None, Body { text, encrypted, ..Body::default() });
-        let fence = Fence::default();
+        let grant_epoch = GrantEpoch::default();
         let send = SendMessage {
             sender,
             device,
@@ -218,7 +219,7 @@ impl World {
             predecessor: None,
             message_id,
             body,
-            fence,
+            grant_epoch,
         };
         self.apply(id, Command::Send(send))
     }
@@ -266,8 +267,8 @@ impl World {
             _ => {
                 let (state, is_stale) = (&self.conversations[&id], words.skip_if("stale"));
                 let cursor = state.cursors.get(&device).cloned();
-                let producer = state.producers.get(&device).filter(|_| !is_stale).cloned();
-                CleanupCommand::RemoveDevice { user, device, cursor, producer }
+                let sender_state = state.sender_states.get(&device).filter(|_| !is_stale).cloned();
+                CleanupCommand::RemoveDevice { user, device, cursor, sender_state }
             }
         };
         self.apply(id, Command::Cleanup(command))
@@ -361,9 +362,9 @@ impl World {
                 let key = (id, change.device, change.change_id.clone());
                 prefetched.prior_change = self.change_dedup.get(&key).copied();
                 let key = (id, change.seq);
-                let overlay = self.overlays.get(&key).cloned().unwrap_or_default();
+                let patch = self.patches.get(&key).cloned().unwrap_or_default();
                 let message = self.messages.get(&key).cloned();
-                prefetched.target = message.map(|message| MessageWithOverlay { message, overlay });
+                prefetched.target = message.map(|message| MessageWithPatch { message, patch });
             }
             Command::Cleanup(command) => {
                 let seq = command.target().unwrap_or_default();
@@ -379,23 +380,23 @@ impl World {
         prefetched
     }
 
-    /// Returns the messages after `from` and up to `up_to`, with their overlays.
+    /// Returns the messages after `from` and up to `up_to`, with their patches.
     fn messages_in_range(
         &self,
         id: ConversationId,
         from: Seq,
         up_to: Seq,
-    ) -> Vec<MessageWithOverlay> {
+    ) -> Vec<MessageWithPatch> {
         let found = self
             .messages
             .iter()
             .filter(|((conversation, seq), _)| *conversation == id && *seq > from && *seq <= up_to);
-        let with_overlay =
-            |((id, seq), message): (&(ConversationId, Seq), &Arc<Message>)| MessageWithOverlay {
+        let with_patch =
+            |((id, seq), message): (&(ConversationId, Seq), &Arc<Message>)| MessageWithPatch {
                 message: Arc::clone(message),
-                overlay: self.overlays.get(&(*id, *seq)).cloned().unwrap_or_default(),
+                patch: self.patches.get(&(*id, *seq)).cloned().unwrap_or_default(),
             };
-        found.map(with_overlay).collect()
+        found.map(with_patch).collect()
     }
 
     fn persist(&mut self, id: ConversationId, command: &Command, applied: &ApplyResult) {
@@ -409,8 +410,8 @@ impl World {
                 self.change_dedup.insert((id, change.device, change.change_id.clone()), dedup);
             }
             let seq = writes.change.kind.seq().unwrap_or_default();
-            if let Some(overlay) = &writes.overlay {
-                self.overlays.insert((id, seq), overlay.clone());
+            if let Some(patch) = &writes.patch {
+                self.patches.insert((id, seq), patch.clone());
             }
             if let Some(erased) = &writes.erased_message {
                 let before = self.messages.insert((id, seq), Arc::clone(erased));
@@ -423,8 +424,8 @@ impl World {
             let digest = before.expect("an expired message was stored before").digest();
             assert_eq!(erased.digest(), digest, "erasing preserves the digest");
         }
-        for seq in applied.writes.expired.iter().flat_map(|expired| &expired.removed_overlays) {
-            self.overlays.remove(&(id, *seq));
+        for seq in applied.writes.expired.iter().flat_map(|expired| &expired.removed_patches) {
+            self.patches.remove(&(id, *seq));
         }
         if let (Some(message), Some(dedup)) = (&applied.writes.message, applied.writes.dedup) {
             let key = (id, message.device, message.message_id.clone());
@@ -466,11 +467,11 @@ impl World {
                 let peer = user(&words.word());
                 let conversation = ConversationId::direct(id, &peer);
                 let joined = change_after("joined", words);
-                UserCommand::Link { conversation, to: LinkTarget::Peer(peer), joined }
+                UserCommand::AddToList { conversation, to: ListTarget::Peer(peer), joined }
             }
             "unlinks" => {
                 let conversation = ConversationId::direct(id, &user(&words.word()));
-                UserCommand::Unlink { conversation, left: change_after("left", words) }
+                UserCommand::RemoveFromList { conversation, left: change_after("left", words) }
             }
             "mutes" | "unmutes" => UserCommand::SetMuted {
                 conversation: ConversationId::direct(id, &user(&words.word())),
@@ -529,12 +530,12 @@ impl World {
         lines
     }
 
-    /// Formats a conversation, given as a group id or as `alice,bob`, or a message's overlay, given
+    /// Formats a conversation, given as a group id or as `alice,bob`, or a message's patch, given
     /// as `team#1`.
     fn show(&self, name: &str) -> Vec<String> {
         if let Some((name, seq)) = name.split_once('#') {
             let key = (self.parse_conversation(name), Seq(number(seq)));
-            return show::overlay(self.overlays.get(&key));
+            return show::patch(self.patches.get(&key));
         }
         match self.conversations.get(&self.parse_conversation(name)) {
             Some(conversation) => show::conversation(conversation),

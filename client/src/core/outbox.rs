@@ -24,7 +24,7 @@ mod queue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use chat::{CanonicalId, ConversationId, Fingerprint, Order, Seq, Timestamp};
+use chat::{CanonicalId, ConversationId, Fingerprint, OrderNumber, Seq, Timestamp};
 use proto::ProblemCode;
 use proto::frame::SendRequest;
 use proto::frames::{Problem, Stored};
@@ -207,7 +207,7 @@ impl Outbox {
             seq: Seq(stored.seq),
             at: Timestamp(stored.at_ms),
             message_id: send.request.message_id,
-            order: Order(stored.order),
+            order: OrderNumber(stored.order),
         };
         Some(Completion::Sent(ticket, Ok(receipt)))
     }

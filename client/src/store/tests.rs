@@ -70,7 +70,7 @@ fn reacted(seq: u64, reaction: &str) -> Kind {
 
 fn receipt(seq: u64, id: &str, order: u64) -> Box<SendReceipt> {
     let (conversation, message_id) = (direct_with("ben"), MessageId::parse(id).expect("valid"));
-    let (seq, at, order) = (Seq(seq), Timestamp(seq * 1000), Order(order));
+    let (seq, at, order) = (Seq(seq), Timestamp(seq * 1000), OrderNumber(order));
     Box::new(SendReceipt { conversation, seq, at, message_id, order })
 }
 
@@ -107,8 +107,8 @@ fn outbox_persists_with_order_numbers_until_sent_or_refused() {
             store,
             &[
                 Record::OrderCounter { conversation, next: Some(3), highest: 0 },
-                Record::OrderAssigned { ticket: 5, order: Some(Order(1)) },
-                Record::OrderAssigned { ticket: 6, order: Some(Order(2)) },
+                Record::OrderAssigned { ticket: 5, order: Some(OrderNumber(1)) },
+                Record::OrderAssigned { ticket: 6, order: Some(OrderNumber(2)) },
             ],
         );
         let stored = store.load(&anna()).expect("permitted");
@@ -503,7 +503,8 @@ mod file {
             let request = request(&format!("m{ticket}"));
             commit_durably(&mut store, &[Record::Queued { ticket, conversation, request }]);
         }
-        let twice = [1, 2].map(|ticket| Record::OrderAssigned { ticket, order: Some(Order(1)) });
+        let twice =
+            [1, 2].map(|ticket| Record::OrderAssigned { ticket, order: Some(OrderNumber(1)) });
         assert!(matches!(store.commit(&twice, CommitMode::Buffered), Err(StoreError::Corrupt(_))));
         let pending = store.pending().expect("read succeeds");
         assert!(

@@ -199,7 +199,7 @@ impl AdminState {
         if is_known(&self.meta.config()) {
             return Ok(());
         }
-        self.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
+        self.meta.read_barrier().await.map_err(|error| problems::from_route(&error))?;
         if is_known(&self.meta.config()) {
             Ok(())
         } else {

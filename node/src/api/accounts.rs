@@ -27,7 +27,7 @@ use super::sessions::last_seen;
 use crate::auth::passwords::{self, PASSWORD_BYTES_MAX};
 use crate::auth::rate_limits::{AttemptOrigin, address_digest};
 use crate::auth::tokens::{AccessToken, Identity, RefreshToken, TokenError};
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 
 /// Create an account.
 ///
@@ -291,7 +291,7 @@ impl ApiState {
         identity: &Identity,
     ) -> Result<Option<chat::Digest>, Problem> {
         self.router
-            .linearize(identity.user.slot())
+            .read_barrier(identity.user.slot())
             .await
             .map_err(|error| problems::from_route(&error))?;
         let device = self.shards.device(&identity.user, identity.device).await?;
@@ -350,7 +350,7 @@ impl Query for ReadLastSeen {
         self.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let Some(session) = shard.device(&self.user, self.device)? else { return Ok(None) };
         let account = shard.user(&self.user)?;
         let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();

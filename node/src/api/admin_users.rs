@@ -14,7 +14,8 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use chat::limits::{ID_BYTES_MAX, NAME_BYTES_MAX};
 use chat::{
-    AccountState, AccountUpdate, CustomData, Order, Outcome, Refusal, SLOTS, UserCommand, UserId,
+    AccountState, AccountUpdate, CustomData, OrderNumber, Outcome, Refusal, SLOTS, UserCommand,
+    UserId,
 };
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
@@ -31,7 +32,7 @@ use super::proposals::require_accepted;
 use super::users::ReadAccounts;
 use crate::auth::tokens::{Identity, RefreshToken};
 use crate::shard::history::batch::read_keys;
-use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency, Shards};
 use crate::shard::state::ShardReader;
 
 /// Users per page if the request does not say.
@@ -106,7 +107,9 @@ pub(super) async fn put(
     };
     let proposed = state.propose_to_user(&user, &command).await?;
     let is_new = match &proposed.outcome {
-        Outcome::Accepted(info) => info.order == Order(1) || proposed.retried && before.is_none(),
+        Outcome::Accepted(info) => {
+            info.order == OrderNumber(1) || proposed.retried && before.is_none()
+        }
         Outcome::Refused(Refusal::NameTaken | Refusal::UserDeleted) => {
             return taken("a group, or an account that is not the application's, has this id");
         }
@@ -185,7 +188,7 @@ impl Query for UserSearch {
         self.slots.start
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let end = self.slots.end.min(shard.slots().end);
         let mut search = self.clone();
         for slot in shard.occupied_slots(self.slots.start..end) {
@@ -218,11 +221,15 @@ impl UserSearch {
     async fn visit_all_shards(&mut self, shards: &Shards) -> Result<(), Problem> {
         let mut start = 0;
         while start < SLOTS {
-            shards.router().linearize(start).await.map_err(|error| problems::from_route(&error))?;
+            shards
+                .router()
+                .read_barrier(start)
+                .await
+                .map_err(|error| problems::from_route(&error))?;
             let shard_end = shards.router().shard_end(start);
             while start < shard_end {
-                let is_held = shards.held(start).is_some();
-                let step = if is_held { SLOTS_PER_LOCAL_STEP } else { SLOTS_PER_REMOTE_STEP };
+                let is_local = shards.local_shard(start).is_some();
+                let step = if is_local { SLOTS_PER_LOCAL_STEP } else { SLOTS_PER_REMOTE_STEP };
                 self.slots = start..shard_end.min(start + step);
                 let (found, end) = shards.query(self.clone()).await?;
                 if end <= start {
@@ -397,7 +404,10 @@ fn parse_name(field: &str, name: &str) -> Result<String, Problem> {
 impl ApiState {
     /// Reads an account linearizably.
     pub(super) async fn current_account(&self, user: &UserId) -> Result<Option<Account>, Problem> {
-        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+        self.router
+            .read_barrier(user.slot())
+            .await
+            .map_err(|error| problems::from_route(&error))?;
         self.shards.user(user).await
     }
 
@@ -447,7 +457,7 @@ mod tests {
         let (fake, state) = fake_node();
         let create = |number: u64| fake.create_user(&format!("user-{number:02}"), number + 1).user;
         let users: Vec<UserId> = (0..60).map(create).collect();
-        let shard = |group, slots| fake.held_shard(group, slots);
+        let shard = |group, slots| fake.new_local_shard(group, slots);
         // The router knows of neither boundary, as after a recent split.
         let placement = Arc::new(RwLock::new(TestPlacement {
             held: vec![shard(1, 0..5000)],

@@ -26,7 +26,7 @@ use super::caller::Caller;
 use super::extract::{ApiQuery, PathParam, read_body};
 use super::problems::ApiError;
 use super::proposals::require_accepted;
-use crate::shard::query::{HeldShard, Query, QueryError};
+use crate::shard::query::{LocalShard, Query, QueryError};
 
 /// Set your avatar.
 ///
@@ -160,7 +160,7 @@ impl Query for ReadAvatar {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         Ok(shard.avatar(&self.0)?)
     }
 }

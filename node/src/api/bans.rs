@@ -21,7 +21,7 @@ use super::problems::ApiError;
 use super::proposals::require_applied;
 use crate::auth::tokens::Identity;
 use crate::shard::history::{self, Consistency};
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 
 /// Ban a user from a group.
 ///
@@ -167,7 +167,7 @@ impl Query for ReadBans {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         require_group_admin(shard, &self.user, self.id)?;
         Ok(shard.bans(self.id, self.after.as_ref(), self.limit)?)
     }

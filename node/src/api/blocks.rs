@@ -81,7 +81,10 @@ pub(super) async fn list(
 
 impl ApiState {
     async fn blocked_users(&self, user: &UserId) -> Result<Vec<UserId>, Problem> {
-        self.router.linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+        self.router
+            .read_barrier(user.slot())
+            .await
+            .map_err(|error| problems::from_route(&error))?;
         self.shards.blocked_users(user).await
     }
 

@@ -6,7 +6,7 @@ use api_types::conversations::{self as api, ConversationCursorQuery, Conversatio
 use api_types::reads::{ConsistencyQuery, LimitQuery};
 use axum::Json;
 use axum::extract::State;
-use chat::{ConversationKind, LinkTarget, Timestamp, UserId};
+use chat::{ConversationKind, ListTarget, Timestamp, UserId};
 use proto::spec_json::MessageView;
 use proto::{Destination, Problem};
 
@@ -61,8 +61,8 @@ pub(super) async fn list(
 
 fn unavailable_entry(entry: &ListEntry) -> api::UnavailableConversation {
     let (user_id, group_id) = match &entry.to {
-        LinkTarget::Peer(peer) => (Some(peer.into()), None),
-        LinkTarget::Group(group) => (None, Some(group.into())),
+        ListTarget::Peer(peer) => (Some(peer.into()), None),
+        ListTarget::Group(group) => (None, Some(group.into())),
     };
     api::UnavailableConversation {
         conversation_id: entry.id.into(),
@@ -96,11 +96,11 @@ fn list_entry(user: &UserId, summary: ConversationSummary, muted: bool) -> api::
         }
     };
     let is_group = kind != api::ConversationKind::Direct;
-    let last_message = last_message.map(|LastMessage { message, overlay, status }| {
+    let last_message = last_message.map(|LastMessage { message, patch, status }| {
         let to = Destination::for_sender(&head.kind, &message.sender);
-        message_response(MessageView { message: &message, overlay: overlay.as_ref(), to, status })
+        message_response(MessageView { message: &message, patch: patch.as_ref(), to, status })
     });
-    let unreadable = view.floors().unreadable(user);
+    let unreadable = view.watermarks().unreadable(user);
     api::Conversation {
         conversation_id: id.into(),
         kind,

@@ -27,7 +27,7 @@ use super::messages::parse_consistency;
 use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::shard::history;
-use crate::shard::query::{HeldShard, Query, QueryError};
+use crate::shard::query::{LocalShard, Query, QueryError};
 
 /// Upload this device's MLS key package.
 ///
@@ -142,7 +142,7 @@ impl Query for ReadEncryptionState {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
         history::visible_history(shard, &self.user, self.id)?.ok_or_else(not_found)?;
         let group = shard.group_info(self.id)?;

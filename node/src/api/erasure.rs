@@ -130,7 +130,7 @@ pub(super) async fn delete_message(
     let CanonicalId { conversation, seq } = id;
     state
         .router
-        .linearize(conversation.slot())
+        .read_barrier(conversation.slot())
         .await
         .map_err(|error| problems::from_route(&error))?;
     let head = state.shards.head(conversation).await?;

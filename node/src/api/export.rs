@@ -132,7 +132,7 @@ impl Export {
             for message in &page.messages {
                 let view = MessageView {
                     message,
-                    overlay: page.overlays.get(&message.seq),
+                    patch: page.patches.get(&message.seq),
                     to: Destination::for_sender(&kind, &message.sender),
                     status: statuses.status_of(message),
                 };

@@ -31,7 +31,7 @@ use super::proposals::Roster;
 use super::users::ReadAccounts;
 use crate::send::Permission;
 use crate::shard::history::batch::{KeyRead, read_keys};
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 use crate::shard::state::ShardReader;
 
 /// Create a group or a channel.
@@ -491,7 +491,7 @@ impl Query for ReadGroup {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let head = shard.head(self.id)?.filter(|head| !head.deleted);
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         let custom = shard.group_custom(self.id)?;

@@ -69,7 +69,7 @@ pub(super) async fn show(
     State(state): State<Arc<ApiState>>,
     _backend: Backend,
 ) -> Result<Json<Hook>, ApiError> {
-    state.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
+    state.meta.read_barrier().await.map_err(|error| problems::from_route(&error))?;
     let missing = || Problem::new(ProblemCode::NotFound, "no before-send hook is set");
     Ok(Json(without_secret(state.meta.config().before_send_hook.clone().ok_or_else(missing)?)))
 }

@@ -30,7 +30,7 @@ use super::problems::{self, ApiError};
 use super::proposals::{Roster, require_accepted};
 use crate::auth::tokens::{INVITATION_TTL_SECONDS_MAX as TTL_SECONDS_MAX, Invitation, TokenError};
 use crate::shard::history::Consistency;
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 
 /// Default lifetime of an invitation: long enough for a recipient who reads mail once a week.
 pub(crate) const TTL_SECONDS_DEFAULT: u64 = 7 * DAY_SECONDS;
@@ -220,7 +220,7 @@ impl ApiState {
 
 /// Checks that `user` is an owner or admin of the group, and returns the group's head.
 pub(super) fn require_group_admin(
-    shard: &HeldShard,
+    shard: &LocalShard,
     user: &UserId,
     id: ConversationId,
 ) -> Result<ConversationHead, QueryError> {
@@ -250,7 +250,7 @@ impl Query for AuthorizeInvitation {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         Ok(require_group_admin(shard, &self.user, self.id)?.invitation_epoch())
     }
 }
@@ -273,7 +273,7 @@ impl Query for PreviewInvitation {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let not_found = || Problem::from_code(ProblemCode::NoSuchConversation);
         let group = shard.conversation(self.id)?.ok_or_else(not_found)?;
         let rows = PrefetchedRows {

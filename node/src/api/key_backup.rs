@@ -25,7 +25,7 @@ use super::caller::Caller;
 use super::extract::{ApiJson, ApiQuery, invalid_field};
 use super::problems::ApiError;
 use crate::shard::proposals::propose_to_key_backup;
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 use crate::shard::state::BackupEntryPage;
 
 const _: () = assert!(
@@ -219,7 +219,7 @@ impl Query for ReadKeyBackup {
         self.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         Ok(shard.key_backup(&self.user)?.current)
     }
 }
@@ -242,7 +242,7 @@ impl Query for ReadBackupEntries {
         self.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let user = &self.user;
         let state = shard.key_backup(user)?;
         let backup = state.current.ok_or_else(|| Problem::from(Refusal::NoKeyBackup))?;

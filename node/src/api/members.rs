@@ -16,7 +16,7 @@ use super::caller::Caller;
 use super::extract::{self, ApiQuery, PathParam};
 use super::invitations::require_group_admin;
 use super::problems::ApiError;
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 
 /// Page size if the caller gives none, as [`MemberLimitQuery`] documents.
 const LIMIT_DEFAULT: u32 = 100;
@@ -85,7 +85,7 @@ impl Query for ReadMemberPage {
     }
 
     /// Checks access last, so that a removed caller sees nobody who joined after the removal.
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let head = shard.head(self.id)?.filter(|head| !head.deleted);
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         let after = self.after.as_ref();

@@ -9,7 +9,9 @@ use api_types::scalars;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use chat::{CanonicalId, Change, ChangeNumber, ConversationView, Message, Overlay, Seq, UserId};
+use chat::{
+    CanonicalId, Change, ChangeNumber, ConversationView, Message, MessagePatch, Seq, UserId,
+};
 use proto::spec_json::{self, MessageDetail, MessageView, NextPage};
 use proto::{Destination, Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -23,7 +25,7 @@ use crate::shard::history::{
     self, Consistency, DeliveryStatuses, HistoryQuery, HistoryScope, LIMIT_DEFAULT, LIMIT_MAX,
     LIMIT_MIN, MessageRange, MessageRef, PagePosition,
 };
-use crate::shard::query::{HeldShard, Query, QueryError};
+use crate::shard::query::{LocalShard, Query, QueryError};
 
 const _: () = assert!(LIMIT_MAX == 100 && LIMIT_DEFAULT == 50, "update `LimitQuery`");
 
@@ -131,7 +133,7 @@ async fn history_response(
     let items = page.kind.iter().flat_map(|kind| {
         page.messages.iter().map(|message| MessageView {
             message,
-            overlay: page.overlays.get(&message.seq),
+            patch: page.patches.get(&message.seq),
             to: Destination::for_sender(kind, &message.sender),
             status: statuses.status_of(message),
         })
@@ -162,7 +164,7 @@ pub(super) async fn show(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Response, ApiError> {
     let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
-    let StoredMessage { message, overlay, conversation, trail } =
+    let StoredMessage { message, patch, conversation, trail } =
         state.read_message(&caller.user, id, parse_consistency(&consistency)).await?;
     let to = Destination::for_sender(&conversation.head.kind, &message.sender);
     let lists_receipts = matches!(to, Destination::Group(_)) && !conversation.head.is_channel();
@@ -171,7 +173,7 @@ pub(super) async fn show(
         (delivered_to, without_sender(conversation.read_by(message.seq), &message))
     });
     let status = DeliveryStatuses::new(Some(conversation.clone())).status_of(&message);
-    let view = MessageView { message: &message, overlay: overlay.as_ref(), to, status };
+    let view = MessageView { message: &message, patch: patch.as_ref(), to, status };
     let detail = MessageDetail { view, trail: Some(&trail), receipts };
     Ok(json_response(spec_json::message_detail(&detail)))
 }
@@ -194,7 +196,7 @@ impl ApiState {
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredMessage {
     message: Message,
-    overlay: Option<Overlay>,
+    patch: Option<MessagePatch>,
     /// The conversation's view for all members, or for a channel's owners and admins.
     conversation: ConversationView,
     /// The changes to the message, in order.
@@ -218,7 +220,7 @@ impl Query for ReadMessage {
         self.id.conversation.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let CanonicalId { conversation: id, seq } = self.id;
         let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
         let readable = history::visible_history(shard, &self.user, id)?.ok_or_else(not_found)?;
@@ -228,13 +230,13 @@ impl Query for ReadMessage {
         }
         let message = shard.messages(id, MessageRange::single(seq))?.pop().ok_or_else(not_found)?;
         let conversation = shard.view_of_all_members(id)?.ok_or_else(not_found)?;
-        let overlay = readable.overlays(shard, std::slice::from_ref(&message))?.remove(&seq);
-        let numbers = overlay.iter().flat_map(Overlay::change_numbers);
+        let patch = readable.patches(shard, std::slice::from_ref(&message))?.remove(&seq);
+        let numbers = patch.iter().flat_map(MessagePatch::change_numbers);
         let mut trail = Vec::new();
         for number in numbers {
             trail.extend(shard.changes(id, ChangeNumber(number.0 - 1), 1)?);
         }
-        Ok(StoredMessage { message, overlay, conversation, trail })
+        Ok(StoredMessage { message, patch, conversation, trail })
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api_types::scalars;
 use axum::extract::State;
 use axum::http::StatusCode;
-use chat::{ConversationId, ConversationKind, LinkTarget, Outcome, Refusal, UserCommand, UserId};
+use chat::{ConversationId, ConversationKind, ListTarget, Outcome, Refusal, UserCommand, UserId};
 use proto::{Problem, ProblemCode};
 
 use super::ApiState;
@@ -71,9 +71,9 @@ impl ApiState {
         if outcome == Outcome::Refused(Refusal::NoSuchConversation) {
             // A member can learn of a conversation before it is on their list.
             let to = match &*visible.kind {
-                ConversationKind::Group { group, .. } => LinkTarget::Group(group.clone()),
+                ConversationKind::Group { group, .. } => ListTarget::Group(group.clone()),
                 ConversationKind::Direct { low, high } => {
-                    LinkTarget::Peer(if low == user { high } else { low }.clone())
+                    ListTarget::Peer(if low == user { high } else { low }.clone())
                 }
             };
             self.lists.add_to_lists(id, &[(user.clone(), to)]).await;

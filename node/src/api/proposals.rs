@@ -10,7 +10,7 @@ use super::{ApiState, problems};
 use crate::shard::history::may_see_membership;
 pub(crate) use crate::shard::proposals::require_accepted;
 use crate::shard::proposals::{ProposalResult, propose};
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 use crate::shard::router::RouteError;
 
 impl ApiState {
@@ -100,7 +100,7 @@ impl Query for ReadRoster {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let Some(head) = shard.head(self.id)? else { return Ok(None) };
         let mut members = BTreeMap::new();
         for user in &self.users {

@@ -83,7 +83,7 @@ pub(super) async fn list(
     Caller(caller): Caller,
 ) -> Result<Json<PushRegistrationList>, ApiError> {
     let slot = caller.user.slot();
-    state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
+    state.router.read_barrier(slot).await.map_err(|error| problems::from_route(&error))?;
     let pushes = state.shards.push_registrations(&caller.user).await?;
     let registrations = pushes.iter().map(|(id, push)| registration_response(*id, push)).collect();
     let key = state.push_key.current().map(|key| key.public_key_base64());
@@ -147,7 +147,7 @@ pub(super) async fn replay(
     }
     state.propose_push_command(&caller, push, PushCommand::Replay { from }).await?;
     let slot = caller.user.slot();
-    state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
+    state.router.read_barrier(slot).await.map_err(|error| problems::from_route(&error))?;
     let pushes = state.shards.push_registrations(&caller.user).await?;
     let push =
         pushes.get(&push).ok_or_else(|| Problem::from_code(ProblemCode::NoSuchRegistration))?;

@@ -23,7 +23,7 @@ use super::problems::ApiError;
 use crate::shard::history::scan::{PAGE_BYTES_MAX, PageSize, escape_bytes};
 use crate::shard::history::{self, MessageRange};
 use crate::shard::proposals::{ProposalResult, commit_info, propose};
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 use crate::shard::rpc::encoded_len;
 
 /// A report with its number and time.
@@ -194,7 +194,7 @@ impl Query for FindOpenReport {
         REPORTS_SLOT
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         Ok(shard.open_reports(&self.reporter)?.get(&self.message).copied())
     }
 }
@@ -216,7 +216,7 @@ impl Query for ReadReports {
         REPORTS_SLOT
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let mut reports = shard.reports(self.after, self.limit + 1)?;
         let (count, mut size) = (reports.len(), PageSize::new(PAGE_BYTES_MAX));
         reports.truncate(self.limit);
@@ -244,7 +244,7 @@ impl Query for ReadReportedMessage {
         self.id.conversation.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let CanonicalId { conversation, seq } = self.id;
         let not_found = || Problem::from(Refusal::NoSuchMessage).with_field("canonicalId");
         let visible = history::visible_history(shard, &self.reporter, conversation)?;
@@ -258,7 +258,7 @@ impl Query for ReadReportedMessage {
         if message.erased.is_some() {
             return Err(Problem::from_code(ProblemCode::MessageDeleted).into());
         }
-        let mut overlays = visible.overlays(shard, std::slice::from_ref(&message))?;
-        Ok((message, overlays.remove(&seq).and_then(|overlay| overlay.text)))
+        let mut patches = visible.patches(shard, std::slice::from_ref(&message))?;
+        Ok((message, patches.remove(&seq).and_then(|patch| patch.text)))
     }
 }

@@ -54,7 +54,7 @@ pub(super) async fn search_all(
     let mut recency = Recency::Monotonic;
     if request.consistency != Consistency::Local {
         recency = Recency::Linearizable;
-        let barrier = state.shards.router().linearize(caller.user.slot()).await;
+        let barrier = state.shards.router().read_barrier(caller.user.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))?;
     }
     let _permit = search.local.admit(&caller.user)?;
@@ -167,7 +167,7 @@ impl ApiState {
 }
 
 fn match_response(found: &SearchMatch) -> Message {
-    let SearchMatch { kind, message, overlay, status } = found;
+    let SearchMatch { kind, message, patch, status } = found;
     let to = Destination::for_sender(kind, &message.sender);
-    message_response(MessageView { message, overlay: overlay.as_ref(), to, status: *status })
+    message_response(MessageView { message, patch: patch.as_ref(), to, status: *status })
 }

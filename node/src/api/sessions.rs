@@ -21,7 +21,7 @@ use super::extract::{ApiJson, PathParam, invalid_field};
 use super::problems::ApiError;
 use super::proposals::require_accepted;
 use crate::auth::rate_limits::AttemptOrigin;
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 
 /// List your sessions.
 #[utoipa::path(
@@ -72,7 +72,7 @@ impl Query for ReadSessions {
         self.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let account = shard.user(&self.user)?;
         let seen = account.map(|account| account.devices_last_seen).unwrap_or_default();
         let mut devices = shard.devices(&self.user)?;

@@ -26,7 +26,7 @@ pub(super) async fn show(
     Caller(caller): Caller,
 ) -> Result<Json<UserSettings>, ApiError> {
     let slot = caller.user.slot();
-    state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
+    state.router.read_barrier(slot).await.map_err(|error| problems::from_route(&error))?;
     let settings = state.shards.settings(&caller.user).await?;
     Ok(Json(UserSettings { hide_read: settings.hide_read, hide_presence: settings.hide_presence }))
 }
@@ -70,7 +70,7 @@ pub(super) async fn storage(
     Caller(caller): Caller,
 ) -> Result<Json<StorageUsage>, ApiError> {
     let slot = caller.user.slot();
-    state.router.linearize(slot).await.map_err(|error| problems::from_route(&error))?;
+    state.router.read_barrier(slot).await.map_err(|error| problems::from_route(&error))?;
     let usage = state.shards.storage(&caller.user).await?;
     Ok(Json(StorageUsage {
         used_bytes: usage.total(),

@@ -27,7 +27,7 @@ use super::problems::ApiError;
 use super::users::ReadAccounts;
 use crate::search::{name_matches, name_prefixes};
 use crate::shard::history::batch::read_available;
-use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency, Shards};
 
 const LIMIT_DEFAULT: u32 = 20;
 const LIMIT_MAX: u32 = 50;
@@ -229,7 +229,7 @@ impl Query for ScanAccounts {
         self.slots.start
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let end = self.slots.end.min(shard.slots().end);
         let (mut found, mut accounts_left) = (Candidates::default(), self.accounts_left);
         for slot in shard.occupied_slots(self.slots.start..end) {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use chat::{Asset, AssetCommand, AssetId, Attachment, ConversationId, Fence, Refusal, UserId};
+use chat::{Asset, AssetCommand, AssetId, Attachment, ConversationId, GrantEpoch, Refusal, UserId};
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use store::StoreError;
@@ -43,17 +43,17 @@ impl KeyRead for IsVisible {
 /// The assets that were granted to a conversation for one message.
 #[derive(Debug, Default)]
 pub(crate) struct GrantedAssets {
-    /// The conversation's fence; every grant is at or above it. The message carries this fence and
+    /// The conversation's grant epoch; every grant is at or above it. The message carries this grant epoch and
     /// is refused once one of the grants may have been revoked.
-    pub(crate) fence: Fence,
+    pub(crate) grant_epoch: GrantEpoch,
     attachments: Vec<Attachment>,
 }
 
 impl GrantedAssets {
-    /// Sets the fence of `message` and, unless it is encrypted, describes its assets in the order
+    /// Sets the grant epoch of `message` and, unless it is encrypted, describes its assets in the order
     /// of their URIs.
     pub(crate) fn apply_to(&self, message: &mut chat::SendMessage) {
-        message.fence = self.fence;
+        message.grant_epoch = self.grant_epoch;
         if message.body.encrypted.is_none() {
             let describe = |id| self.attachments.iter().find(|file| file.asset == id).cloned();
             message.body.attachments = message.body.assets().filter_map(describe).collect();
@@ -158,35 +158,35 @@ impl AssetService {
         assets: &BTreeSet<AssetId>,
         to: ConversationId,
     ) -> Result<GrantedAssets, Problem> {
-        // Any replica will do: if the fence has been raised since, the conversation refuses the
+        // Any replica will do: if the grant epoch has been raised since, the conversation refuses the
         // message.
-        let fence = self.deps.shards.fence(to).await?;
+        let grant_epoch = self.deps.shards.grant_epoch(to).await?;
         let mut attachments = Vec::new();
         for id in assets {
             // A grant outlives its messages, so only the owner may skip the access check.
             let asset = match self.deps.shards.asset(*id).await? {
-                Some(asset) if asset.owner == *user && is_granted(&asset, to, fence) => asset,
+                Some(asset) if asset.owner == *user && is_granted(&asset, to, grant_epoch) => asset,
                 _ => self
                     .authorize_read(user, *id, Consistency::Linearizable)
                     .await
                     .map_err(mask_not_found)?,
             };
-            if !is_granted(&asset, to, fence) {
-                self.propose_grant(user, *id, (to, fence)).await?;
+            if !is_granted(&asset, to, grant_epoch) {
+                self.propose_grant(user, *id, (to, grant_epoch)).await?;
             }
             let Asset { name, media_type, size, .. } = asset;
             attachments.push(Attachment { asset: *id, name, media_type, size });
         }
-        Ok(GrantedAssets { fence, attachments })
+        Ok(GrantedAssets { grant_epoch, attachments })
     }
 
     async fn propose_grant(
         &self,
         user: &UserId,
         id: AssetId,
-        (to, fence): (ConversationId, Fence),
+        (to, grant_epoch): (ConversationId, GrantEpoch),
     ) -> Result<(), Problem> {
-        let command = AssetCommand::Grant { conversation: to, by: user.clone(), fence };
+        let command = AssetCommand::Grant { conversation: to, by: user.clone(), grant_epoch };
         let command = proto::encode_asset_command(id, &command);
         let proposed = propose(self.deps.shards.router(), id.slot(), command).await?;
         if proposed.outcome == chat::Outcome::Refused(Refusal::NoSuchAsset) {
@@ -196,9 +196,9 @@ impl AssetService {
     }
 }
 
-/// Returns whether the asset has a grant to conversation `to` at or above `fence`.
-fn is_granted(asset: &Asset, to: ConversationId, fence: Fence) -> bool {
-    asset.grants.get(&to).is_some_and(|granted| *granted >= fence)
+/// Returns whether the asset has a grant to conversation `to` at or above `grant_epoch`.
+fn is_granted(asset: &Asset, to: ConversationId, grant_epoch: GrantEpoch) -> bool {
+    asset.grants.get(&to).is_some_and(|granted| *granted >= grant_epoch)
 }
 
 /// Gives a sender the same error for a missing asset as for one they may not read.

@@ -71,7 +71,8 @@ impl AssetService {
     /// A copy that the record does not list would be found by neither a repair nor a decommission
     /// once its shard has moved on.
     fn is_recorded_holder(&self, id: AssetId) -> bool {
-        let record = self.deps.shards.held(id.slot()).and_then(|shard| shard.asset(id).ok()?);
+        let record =
+            self.deps.shards.local_shard(id.slot()).and_then(|shard| shard.asset(id).ok()?);
         record.is_some_and(|asset| asset.holders.contains(&Holder(self.deps.node)))
     }
 

@@ -10,20 +10,20 @@ use super::AssetService;
 use super::copies::ConfirmedCopies;
 use super::local::{ChunkError, READ_CHUNK_TIMEOUT, ReadChunk};
 use super::sweep::SLOTS_PER_STEP;
-use crate::shard::query::{HeldShard, Query, QueryError};
+use crate::shard::query::{LocalShard, Query, QueryError};
 
-/// A page of [`ListHeldAssets`] ends with the slot in which it reaches this many assets. The caller's
+/// A page of [`ListLocalAssets`] ends with the slot in which it reaches this many assets. The caller's
 /// timeout must allow for checking a whole page.
 const ASSETS_PER_PAGE: usize = 64;
 
 /// Lists the assets whose records name `node` as a holder, in a few slots from `first_slot`.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ListHeldAssets {
+pub(super) struct ListLocalAssets {
     node: u64,
     first_slot: u16,
 }
 
-impl Query for ListHeldAssets {
+impl Query for ListLocalAssets {
     const NAME: &'static str = "list_held_assets";
     const IS_BACKGROUND: bool = true;
     /// The assets, and the first slot that was not read.
@@ -33,7 +33,7 @@ impl Query for ListHeldAssets {
         self.first_slot
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let end = self.first_slot.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
         let mut ids = Vec::new();
         for slot in shard.occupied_slots(self.first_slot..end) {
@@ -58,7 +58,7 @@ impl AssetService {
     pub(crate) async fn depends_on_node(&self, node: u64, next_slot: &mut u16) -> bool {
         while *next_slot < SLOTS {
             yield_now().await;
-            let query = ListHeldAssets { node, first_slot: *next_slot };
+            let query = ListLocalAssets { node, first_slot: *next_slot };
             let Ok((ids, end)) = self.deps.shards.query(query).await else { return true };
             let confirmed = self.confirmed_copies(&ids).await;
             for id in ids {

@@ -10,7 +10,7 @@ use store::StoreError;
 
 use super::AssetService;
 use crate::shard::history::batch::{KeyRead, read_each};
-use crate::shard::query::{HeldShard, Query, QueryError, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency};
 use crate::shard::state::ShardReader;
 
 /// Maximum number of ids in one answer to [`ListUploads`]: 1 MiB.
@@ -28,7 +28,7 @@ impl Query for ReadRecord {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<Asset>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<Asset>, QueryError> {
         Ok(shard.asset(self.0)?)
     }
 }
@@ -82,7 +82,7 @@ impl Query for ListUploads {
         self.owner.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Vec<AssetId>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Vec<AssetId>, QueryError> {
         let mut charges = shard.asset_charges_in_slot(self.owner.slot())?;
         charges.retain(|(user, id, _)| *user == self.owner && Some(*id) > self.after);
         let mut ids: Vec<AssetId> = charges.into_iter().map(|(_, id, _)| id).collect();

@@ -6,14 +6,14 @@
 //! each conversation the asset was granted to. A crash needs no recovery, because the next round
 //! finds what this one missed.
 //!
-//! Invariant: no message that relies on a revoked grant can be accepted. The conversation's fence
+//! Invariant: no message that relies on a revoked grant can be accepted. The conversation's grant epoch
 //! is first raised above the grant. Messages accepted before that are found by a second lookup, and
 //! later ones rely on a newer grant, which is not revoked.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chat::{AssetCommand, AssetId, ConversationId, Fence, Seq};
+use chat::{AssetCommand, AssetId, ConversationId, GrantEpoch, Seq};
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
@@ -33,8 +33,8 @@ const LOOKUPS_PER_BATCH: usize = 128;
 /// Pause between batches of lookups. Limits a round to about 10,000 lookups per second.
 const LOOKUP_PAUSE: Duration = Duration::from_millis(10);
 
-/// The assets granted to each conversation, with the fence of each grant.
-type GrantsByConversation = BTreeMap<ConversationId, BTreeMap<AssetId, Fence>>;
+/// The assets granted to each conversation, with the grant epoch of each grant.
+type GrantsByConversation = BTreeMap<ConversationId, BTreeMap<AssetId, GrantEpoch>>;
 
 /// A grant of an asset. It is checked in the conversation's shard.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -107,13 +107,13 @@ impl AssetService {
         if !self.deps.cluster.is_leader(slot) {
             return 0;
         }
-        let assets = self.read_held_slot(slot, |shard| shard.assets_in_slot(slot));
+        let assets = self.read_local_slot(slot, |shard| shard.assets_in_slot(slot));
         let mut count = 0;
         for (id, asset) in assets.into_iter().filter(|(_, asset)| self.is_expired(asset.created_at))
         {
             count += asset.grants.len();
-            for (conversation, fence) in asset.grants {
-                grants.entry(conversation).or_default().insert(id, fence);
+            for (conversation, grant_epoch) in asset.grants {
+                grants.entry(conversation).or_default().insert(id, grant_epoch);
             }
         }
         count
@@ -123,18 +123,18 @@ impl AssetService {
     async fn revoke_unreferenced(
         &self,
         id: ConversationId,
-        grants: BTreeMap<AssetId, Fence>,
+        grants: BTreeMap<AssetId, GrantEpoch>,
     ) -> Result<(), Problem> {
         let Some(newest) = grants.values().max().copied() else { return Ok(()) };
-        let fence = newest.next();
-        if self.deps.shards.fence(id).await? < fence {
-            let raise = proto::encode_raise_fence(id, fence);
+        let grant_epoch = newest.next();
+        if self.deps.shards.grant_epoch(id).await? < grant_epoch {
+            let raise = proto::encode_raise_grant_epoch(id, grant_epoch);
             require_accepted(&propose(self.deps.shards.router(), id.slot(), raise).await?.outcome)?;
         }
         let mut unreferenced =
             self.unreferenced(Recency::Linearizable, [(id, grants)].into()).await;
         for asset in unreferenced.remove(&id).unwrap_or_default().into_keys() {
-            let revoke = AssetCommand::Revoke { conversation: id, below: fence };
+            let revoke = AssetCommand::Revoke { conversation: id, below: grant_epoch };
             let revoke = proto::encode_asset_command(asset, &revoke);
             // Refused only if the asset is already deleted.
             propose(self.deps.shards.router(), asset.slot(), revoke).await?;
@@ -159,8 +159,8 @@ impl AssetService {
             for (&Grant { conversation, asset }, answer) in batch.iter().zip(answers) {
                 unanswered += usize::from(answer.is_err());
                 if matches!(answer, Ok(false)) {
-                    let fence = grants[&conversation][&asset];
-                    unreferenced.entry(conversation).or_default().insert(asset, fence);
+                    let grant_epoch = grants[&conversation][&asset];
+                    unreferenced.entry(conversation).or_default().insert(asset, grant_epoch);
                 }
             }
             sleep(LOOKUP_PAUSE).await;

@@ -23,7 +23,7 @@ use super::{AssetService, CHUNK_BYTES};
 use crate::runtime::clock::Entropy;
 use crate::shard::history::batch::read_each;
 use crate::shard::proposals::propose;
-use crate::shard::query::{HeldShard, Recency};
+use crate::shard::query::{LocalShard, Recency};
 
 /// Slots visited between two pauses: a few milliseconds of reads.
 pub(super) const SLOTS_PER_STEP: u16 = 64;
@@ -123,23 +123,23 @@ impl AssetService {
 
     /// Returns those of `slots` that this node holds and that may contain rows.
     pub(super) fn occupied_slots(&self, slots: Range<u16>) -> Vec<u16> {
-        let in_shard = |shard: &HeldShard| {
+        let in_shard = |shard: &LocalShard| {
             let held = shard.slots();
             shard.occupied_slots(slots.start.max(held.start)..slots.end.min(held.end))
         };
-        self.deps.shards.all_held().iter().flat_map(in_shard).collect()
+        self.deps.shards.all_local().iter().flat_map(in_shard).collect()
     }
 
     /// Returns the work that `read` finds in this node's replica of `slot`. If the node cannot read
     /// the slot, its work is left to the next round or to the shard's new replicas.
-    pub(super) fn read_held_slot<T>(
+    pub(super) fn read_local_slot<T>(
         &self,
         slot: u16,
-        read: impl FnOnce(&HeldShard) -> Result<Vec<T>, StoreError>,
+        read: impl FnOnce(&LocalShard) -> Result<Vec<T>, StoreError>,
     ) -> Vec<T> {
-        match self.deps.shards.held(slot).map(|shard| read(&shard)) {
+        match self.deps.shards.local_shard(slot).map(|shard| read(&shard)) {
             Some(Ok(found)) => return found,
-            None | Some(Err(StoreError::NotHeld { .. })) => {}
+            None | Some(Err(StoreError::NotLocal { .. })) => {}
             // The shard's state machine uses the same tables and stops the process on its next
             // write.
             Some(Err(error)) => tracing::error!(%error, slot, "cannot list the assets of a slot"),
@@ -148,7 +148,7 @@ impl AssetService {
     }
 
     async fn sweep_slot(&self, slot: u16, state: &SweepState) {
-        let assets = self.read_held_slot(slot, |shard| shard.assets_in_slot(slot));
+        let assets = self.read_local_slot(slot, |shard| shard.assets_in_slot(slot));
         let is_leader = self.deps.cluster.is_leader(slot);
         for (id, asset) in assets {
             if is_leader && asset.grants.is_empty() && self.is_expired(asset.created_at) {
@@ -197,7 +197,7 @@ impl AssetService {
     /// Releases the quota that this slot's users hold for assets that were deleted or never
     /// created.
     async fn release_stale_quota(&self, slot: u16) {
-        let mut charges = self.read_held_slot(slot, |shard| shard.asset_charges_in_slot(slot));
+        let mut charges = self.read_local_slot(slot, |shard| shard.asset_charges_in_slot(slot));
         charges.retain(|(_, _, charge)| self.is_expired(charge.at));
         let owners: BTreeMap<AssetId, UserId> =
             charges.into_iter().map(|(user, id, _)| (id, user)).collect();

@@ -77,7 +77,7 @@ impl AssetService {
     async fn check_upload_allowed(&self, request: &UploadRequest) -> Result<(), Problem> {
         let (owner, size, limit) = (&request.owner, request.size.unwrap_or(0), request.quota_bytes);
         self.check_size(size)?;
-        let barrier = self.deps.shards.router().linearize(owner.slot()).await;
+        let barrier = self.deps.shards.router().read_barrier(owner.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))?;
         let storage = self.deps.shards.storage(owner).await?;
         if storage.total().saturating_add(size) > limit {

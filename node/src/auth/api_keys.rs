@@ -93,7 +93,7 @@ impl ApiKeys {
             return Ok(Some(found));
         }
         let started_at = Instant::now();
-        let caught_up = history::catch_up(|| self.meta.linearize()).await;
+        let caught_up = history::catch_up(|| self.meta.read_barrier()).await;
         caught_up.map_err(|error| problems::from_route(&error))?;
         let mut last_barrier = self.last_barrier.lock();
         *last_barrier = Some(started_at).max(*last_barrier);

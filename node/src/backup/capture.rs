@@ -141,7 +141,7 @@ impl BackupCapture {
         }
         let (writer, assets) =
             self.capture_assets(user_chunks, now_ms(), writer, &mut limiter).await?;
-        let viewed = self.linearized_meta_group().await?.view().await;
+        let viewed = self.meta_group_after_barrier().await?.view().await;
         let (state, rows) = viewed.map_err(|error| Error::Unavailable(error.to_string()))?;
         self.check_shards()?;
         let source = RowSource::Local(PageReader::new(rows, None));
@@ -213,10 +213,10 @@ impl BackupCapture {
 
     /// Returns the metadata group once its local replica has applied everything acknowledged before
     /// the call.
-    async fn linearized_meta_group(&self) -> Result<Group, Error> {
+    async fn meta_group_after_barrier(&self) -> Result<Group, Error> {
         let stopped = || Error::Unavailable("the metadata group is not running".to_owned());
         let group = self.raft.group(GroupId::META).ok_or_else(stopped)?;
-        linearize(&group).await?;
+        read_barrier(&group).await?;
         Ok(group)
     }
 
@@ -405,8 +405,8 @@ fn is_user_row(key: &Key) -> bool {
     match key {
         Key::User(_)
         | Key::Device(..)
-        | Key::Link(..)
-        | Key::FormerLink(..)
+        | Key::ListEntry(..)
+        | Key::FormerListEntry(..)
         | Key::PendingCleanup(_)
         | Key::BlockListEntry(..)
         | Key::Settings(_)
@@ -435,20 +435,20 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Report(_)
         | Key::OpenReports(_)
         | Key::LastReport
-        | Key::Producer(..)
+        | Key::SenderState(..)
         | Key::Usage(..)
         | Key::Cursor(..)
-        | Key::UserRecord(..)
+        | Key::MemberHistory(..)
         | Key::Message(..)
         | Key::MessageRef(..)
         | Key::Attachment(..)
         | Key::Change(..)
-        | Key::Overlay(..)
+        | Key::MessagePatch(..)
         | Key::ChangeRef(..)
         | Key::Retention(_)
         | Key::GroupInfo(_)
         | Key::GroupCustom(_)
-        | Key::Fence(_)
+        | Key::GrantEpoch(_)
         | Key::Applied(_)
         | Key::Outbox(..)
         | Key::Feed(..)
@@ -494,7 +494,7 @@ fn finish_section(
 
 /// Waits until the local replica has applied everything acknowledged before the call, retrying
 /// across elections.
-async fn linearize(group: &Group) -> Result<(), Error> {
+async fn read_barrier(group: &Group) -> Result<(), Error> {
     let mut last_error = None;
     for _ in 0..ATTEMPTS_MAX {
         match group.ensure_linearizable().await {

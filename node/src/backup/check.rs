@@ -12,7 +12,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use chat::{
     Chain, ChangeNumber, ConversationHead, ConversationId, ConversationKind, ConversationListEntry,
-    LinkTarget, Seq, UserId,
+    ListTarget, Seq, UserId,
 };
 use proto::keys::{self, Key};
 use proto::{DecodeError, row};
@@ -57,7 +57,7 @@ struct ConversationProgress {
 struct StateChecker<'a> {
     tables: &'a dyn Tables,
     /// Whether the tables have the rows of a slot. References into other slots are not checked.
-    is_held: &'a dyn Fn(u16) -> bool,
+    is_local: &'a dyn Fn(u16) -> bool,
     report: CheckReport,
     slot: u16,
     conversations: BTreeMap<ConversationId, ConversationProgress>,
@@ -71,8 +71,8 @@ struct StateChecker<'a> {
 /// # Errors
 /// If the tables cannot be read or written.
 pub(super) fn check_and_reconcile(tables: &dyn Tables) -> Result<CheckReport, StoreError> {
-    let all_held = |_: u16| true;
-    let mut checker = StateChecker::new(tables, &all_held);
+    let all_local = |_: u16| true;
+    let mut checker = StateChecker::new(tables, &all_local);
     checker.check_slots(0, chat::SLOTS, true)?;
     tables.write(std::mem::take(&mut checker.fixes))?;
     tables.flush()?;
@@ -80,27 +80,27 @@ pub(super) fn check_and_reconcile(tables: &dyn Tables) -> Result<CheckReport, St
 }
 
 /// Checks the rows of one slot without writing anything. The report is empty unless the slot
-/// `is_held` both before and after, because a replica that arrives or leaves is incomplete.
+/// `is_local` both before and after, because a replica that arrives or leaves is incomplete.
 ///
 /// # Errors
 /// If the tables cannot be read.
 pub(super) fn check_slot(
     tables: &dyn Tables,
     slot: u16,
-    is_held: &dyn Fn(u16) -> bool,
+    is_local: &dyn Fn(u16) -> bool,
 ) -> Result<CheckReport, StoreError> {
-    let mut checker = StateChecker::new(tables, is_held);
-    if is_held(slot) {
+    let mut checker = StateChecker::new(tables, is_local);
+    if is_local(slot) {
         checker.check_slots(slot, slot + 1, false)?;
     }
-    Ok(if is_held(slot) { checker.report } else { CheckReport::default() })
+    Ok(if is_local(slot) { checker.report } else { CheckReport::default() })
 }
 
 impl<'a> StateChecker<'a> {
-    fn new(tables: &'a dyn Tables, is_held: &'a dyn Fn(u16) -> bool) -> Self {
+    fn new(tables: &'a dyn Tables, is_local: &'a dyn Fn(u16) -> bool) -> Self {
         let (report, conversations, fixes) =
             (CheckReport::default(), BTreeMap::new(), Batch::new());
-        Self { tables, is_held, report, slot: 0, conversations, user: None, fixes }
+        Self { tables, is_local, report, slot: 0, conversations, user: None, fixes }
     }
 
     /// Checks the slots `from..to` in one consistent view. Full batches of reconciled rows are
@@ -149,16 +149,16 @@ impl StateChecker<'_> {
     ) -> Result<Result<(), DecodeError>, StoreError> {
         Ok(match parsed {
             Key::Head(_)
-            | Key::Producer(..)
+            | Key::SenderState(..)
             | Key::Usage(..)
             | Key::ChannelUsage(..)
             | Key::Cursor(..)
-            | Key::UserRecord(..)
+            | Key::MemberHistory(..)
             | Key::Message(..)
             | Key::MessageRef(..)
             | Key::Attachment(..)
             | Key::Change(..)
-            | Key::Overlay(..)
+            | Key::MessagePatch(..)
             | Key::ChangeRef(..)
             | Key::Retention(_)
             | Key::GroupCustom(_)
@@ -203,7 +203,7 @@ impl StateChecker<'_> {
 
     fn check_member(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
         self.require_conversation(id, "a member");
-        if self.tables.get(&keys::user(user))?.is_none() && (self.is_held)(user.slot()) {
+        if self.tables.get(&keys::user(user))?.is_none() && (self.is_local)(user.slot()) {
             self.add_problem(format_args!("conversation {id} has a member without an account"));
         }
         self.ensure_listed(id, user)
@@ -251,16 +251,16 @@ impl StateChecker<'_> {
                 row::decode_usage(value)?;
                 self.require_conversation(id, "a usage entry");
             }
-            Key::Producer(id, _) => {
-                row::decode_producer(value)?;
-                self.require_conversation(id, "a producer");
+            Key::SenderState(id, _) => {
+                row::decode_sender_state(value)?;
+                self.require_conversation(id, "a sender state");
             }
             Key::Cursor(id, _) => {
                 let cursor = row::decode_cursor(value)?;
                 self.require_seq_exists(id, cursor.delivered, "a cursor");
             }
-            Key::UserRecord(id, _) => {
-                let delivered = row::decode_user_record(value)?.progress.delivered;
+            Key::MemberHistory(id, _) => {
+                let delivered = row::decode_member_history(value)?.progress.delivered;
                 self.require_seq_exists(id, delivered, "a user record");
             }
             Key::MessageRef(id, ..) => {
@@ -268,9 +268,9 @@ impl StateChecker<'_> {
                 self.require_seq_exists(id, message_seq, "a message id index entry");
             }
             Key::Attachment(id, _, seq) => self.require_seq_exists(id, seq, "an attachment"),
-            Key::Overlay(id, seq) => {
-                row::decode_overlay(value)?;
-                self.require_seq_exists(id, seq, "a message overlay");
+            Key::MessagePatch(id, seq) => {
+                row::decode_patch(value)?;
+                self.require_seq_exists(id, seq, "a message patch");
             }
             Key::ChangeRef(id, ..) => {
                 row::decode_change_ref(value)?;
@@ -300,7 +300,7 @@ impl StateChecker<'_> {
                 self.report.users += 1;
                 self.user = Some(user);
             }
-            Key::Link(user, _) => {
+            Key::ListEntry(user, _) => {
                 row::decode_list_entry(value)?;
                 self.require_account(&user, "a conversation list entry");
             }
@@ -312,8 +312,8 @@ impl StateChecker<'_> {
                 row::decode_asset(value)?;
                 self.report.assets += 1;
             }
-            // A fence may exist before its conversation does.
-            Key::Fence(_) => drop(row::decode_fence(value)?),
+            // A grant epoch may exist before its conversation does.
+            Key::GrantEpoch(_) => drop(row::decode_grant_epoch(value)?),
             Key::NameClaim(_) => drop(row::decode_name_claim(value)?),
             Key::Webhooks => drop(row::decode_webhooks(value)?),
             Key::UsageReport(..) => drop(row::decode_usage_report(value)?),
@@ -325,7 +325,7 @@ impl StateChecker<'_> {
             // The value is the image itself.
             Key::Avatar(_) => {}
             // These rows have no value.
-            Key::FormerLink(..) | Key::PendingCleanup(_) => {}
+            Key::FormerListEntry(..) | Key::PendingCleanup(_) => {}
             Key::PushUser(_) => drop(row::decode_push_user(value)?),
             Key::PushRegistration(user, _) => {
                 row::decode_push_registration(value)?;
@@ -466,9 +466,9 @@ impl StateChecker<'_> {
             return Ok(());
         };
         let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
-        let (to, at) = (LinkTarget::Group(group.clone()), head.created_at);
+        let (to, at) = (ListTarget::Group(group.clone()), head.created_at);
         let link = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
-        let key = keys::link(user, id);
+        let key = keys::list_entry(user, id);
         if !head.deleted && self.tables.get(&key)?.is_none() {
             self.queue_fix(&key, row::encode_list_entry(&link));
         }

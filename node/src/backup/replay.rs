@@ -301,7 +301,7 @@ impl ReplayBounds {
             }
             Command::Conversation { .. }
             | Command::Report(_)
-            | Command::RaiseFence { .. }
+            | Command::RaiseGrantEpoch { .. }
             | Command::TrimFeed { .. }
             | Command::Webhook { .. }
             | Command::OutboxDone(_) => {

@@ -28,7 +28,7 @@ use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::blocking::blocking;
 use crate::runtime::clock::Entropy;
 use crate::shard::peers::PeerClient;
-use crate::shard::query::{HeldShard, QueryError, QueryServer, Recency, ShardRequest, Shards};
+use crate::shard::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequest, Shards};
 use crate::shard::remote_shards::RemoteShards;
 use crate::shard::rpc::{PeerRequest, RpcHandlers};
 
@@ -239,7 +239,7 @@ impl ShardReplicas {
     ) -> Result<(AppliedPosition, RowSource), Error> {
         let request = OpenView { slot: slots.start, pass };
         let this = self.clone();
-        let answer = move |shard: HeldShard| this.clone().open_local_view(pass, shard);
+        let answer = move |shard: LocalShard| this.clone().open_local_view(pass, shard);
         let (view, status) = Box::pin(self.call_with_retries(group, &request, answer)).await?;
         let (node, next) = (NodeId(status.node), ReadPage { view, page: 0 });
         let source = if node == self.deps.node {
@@ -256,13 +256,13 @@ impl ShardReplicas {
     ///
     /// # Errors
     /// As [`ShardReplicas::open_view`].
-    pub(super) async fn linearized_position(
+    pub(super) async fn position_after_barrier(
         &self,
         group: GroupId,
         slots: Range<u16>,
     ) -> Result<AppliedPosition, Error> {
         let (request, this) = (GetStatus { slot: slots.start }, self.clone());
-        let answer = move |shard: HeldShard| ready(this.local_status(&shard));
+        let answer = move |shard: LocalShard| ready(this.local_status(&shard));
         let status = Box::pin(self.call_with_retries(group, &request, answer)).await?;
         status.position_in(group, &slots)
     }
@@ -272,7 +272,7 @@ impl ShardReplicas {
     pub(super) async fn remote_statuses(&self, config: &ClusterConfig) -> Vec<ReplicaStatus> {
         let mut requests = Vec::new();
         for shard in config.shards.values() {
-            if self.deps.shards.held(shard.slots.start).is_none() {
+            if self.deps.shards.local_shard(shard.slots.start).is_none() {
                 requests.push(self.recent_status(shard.slots.start));
             }
         }
@@ -280,7 +280,7 @@ impl ShardReplicas {
     }
 
     async fn recent_status(&self, slot: u16) -> Option<ReplicaStatus> {
-        let answer = |shard: HeldShard| ready(self.local_status(&shard));
+        let answer = |shard: LocalShard| ready(self.local_status(&shard));
         self.deps.shards.call(Recency::Monotonic, &GetStatus { slot }, answer).await.ok()
     }
 
@@ -301,7 +301,7 @@ impl ShardReplicas {
         let mut reason = "no replica is reachable".to_owned();
         for _ in 0..ATTEMPTS_MAX {
             let mut nodes = self.deps.remote.candidates(group);
-            if self.held_group(group).is_some() {
+            if self.local_group(group).is_some() {
                 nodes.insert(0, self.deps.node);
             }
             let mut is_purged = !nodes.is_empty();
@@ -338,7 +338,7 @@ impl ShardReplicas {
         &self,
         group: GroupId,
         request: &R,
-        answer: impl Fn(HeldShard) -> F + Clone,
+        answer: impl Fn(LocalShard) -> F + Clone,
     ) -> Result<R::Output, Error>
     where
         F: Future<Output = Result<R::Output, QueryError>>,
@@ -358,11 +358,11 @@ impl ShardReplicas {
         }
     }
 
-    fn held_group(&self, group: GroupId) -> Option<HeldShard> {
-        self.deps.shards.all_held().into_iter().find(|shard| shard.group() == group)
+    fn local_group(&self, group: GroupId) -> Option<LocalShard> {
+        self.deps.shards.all_local().into_iter().find(|shard| shard.group() == group)
     }
 
-    fn local_status(&self, shard: &HeldShard) -> Result<ReplicaStatus, QueryError> {
+    fn local_status(&self, shard: &LocalShard) -> Result<ReplicaStatus, QueryError> {
         let group = self.deps.raft.group(shard.group()).ok_or_else(unavailable)?;
         Ok(ReplicaStatus {
             node: self.deps.node.0,
@@ -376,7 +376,7 @@ impl ShardReplicas {
     async fn open_local_view(
         self,
         pass: Pass,
-        shard: HeldShard,
+        shard: LocalShard,
     ) -> Result<(u64, ReplicaStatus), QueryError> {
         let group = self.deps.raft.group(shard.group()).ok_or_else(unavailable)?;
         let (state, rows) = group.view().await.map_err(|_| unavailable())?;
@@ -415,7 +415,7 @@ impl ShardReplicas {
     /// Reads only applied entries, because later ones may still be overwritten.
     async fn read_local_log(self, request: ReadLog) -> Result<Payloads<Bytes>, String> {
         let (group, Range { start, end }) = (GroupId(request.group), request.indexes);
-        let shard = self.held_group(group).ok_or_else(|| "it has no replica".to_owned())?;
+        let shard = self.local_group(group).ok_or_else(|| "it has no replica".to_owned())?;
         let end = end.min(shard.applied_index() + 1);
         if start >= end {
             return Err(format!("it has not applied entry {start}"));

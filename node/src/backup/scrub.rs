@@ -136,7 +136,7 @@ pub(super) async fn scrub_slot(
     let location = format!("slot {slot}");
     let check = || {
         let (tables, cluster) = (Arc::clone(tables), cluster.clone());
-        blocking(move || check_slot(&*tables, slot, &|slot| cluster.is_held(slot)))
+        blocking(move || check_slot(&*tables, slot, &|slot| cluster.is_local(slot)))
     };
     let mut result = check().await;
     if has_problems(&result) {

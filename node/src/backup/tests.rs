@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::{
     Body, Chain, ChangeNumber, ConversationHead, ConversationId, ConversationKind, Cursor, Device,
-    DeviceId, Digest, GroupId, HistoryVisibility, LinkTarget, Member, Message, MessageId, Order,
-    Role, Seq, Timestamp, UserId,
+    DeviceId, Digest, GroupId, HistoryVisibility, ListTarget, Member, Message, MessageId,
+    OrderNumber, Role, Seq, Timestamp, UserId,
 };
 use proto::keys;
 use proto::row::{self, Account};
@@ -39,7 +39,7 @@ fn valid_tables() -> Arc<MemoryTables> {
             seq: Seq(seq),
             sender: user("anna"),
             device: DEVICE,
-            order: Order(seq),
+            order: OrderNumber(seq),
             message_id: MessageId::parse(&format!("m{seq}")).expect("valid"),
             at: Timestamp(seq),
             body: Body { text: format!("text {seq}"), ..Body::default() },
@@ -351,8 +351,8 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
     put(&*tables, keys::member(id, &user("ben")), row::encode_member(&member));
     let report = run_check(&*tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
-    let link = tables.get(&keys::link(&user("ben"), id)).expect("readable").expect("present");
-    assert_eq!(row::decode_list_entry(&link).expect("valid").to, LinkTarget::Group(group));
+    let link = tables.get(&keys::list_entry(&user("ben"), id)).expect("readable").expect("present");
+    assert_eq!(row::decode_list_entry(&link).expect("valid").to, ListTarget::Group(group));
     assert_eq!(run_check(&*tables).reconciled, 0, "once");
 }
 
@@ -374,5 +374,5 @@ fn channel_members_are_counted_and_listed() {
     put(&*tables, keys::channel_member(id, &ben), row::encode_channel_member(&stored));
     let report = run_check(&*tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
-    assert!(tables.get(&keys::link(&ben, id)).expect("readable").is_some());
+    assert!(tables.get(&keys::list_entry(&ben, id)).expect("readable").is_some());
 }

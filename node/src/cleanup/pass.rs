@@ -21,7 +21,7 @@ use super::CleanupWorker;
 use crate::shard::history::{self, Participation, SentMessages};
 use crate::shard::problems;
 use crate::shard::proposals::{propose, propose_to_key_backup, propose_to_user, require_accepted};
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer};
 
 /// How long the rows of an ended device stay, so that its commands in flight are applied first. Nodes
 /// accept a session for up to 5 s after its end, and then try to route a command for up to 5 s.
@@ -60,7 +60,7 @@ impl Query for FindReactions {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let page = shard.changes(self.id, self.after, CHANGES_PER_PAGE)?;
         let reactions = page.iter().filter_map(|change| match &change.kind {
             ChangeKind::Reacted { seq, reaction }
@@ -131,19 +131,20 @@ impl CleanupWorker {
     fn read_user_rows<T>(
         &self,
         user: &UserId,
-        read: impl FnOnce(&HeldShard) -> Result<T, StoreError>,
+        read: impl FnOnce(&LocalShard) -> Result<T, StoreError>,
     ) -> Result<T, Problem> {
-        let shard = self.shards.held(user.slot()).ok_or(StoreError::NotHeld { slot: user.slot() });
+        let shard =
+            self.shards.local_shard(user.slot()).ok_or(StoreError::NotLocal { slot: user.slot() });
         shard.and_then(|shard| read(&shard)).map_err(|error| problems::from_store(&error))
     }
 
-    async fn linearize(&self, user: &UserId) -> Result<(), Problem> {
-        let barrier = self.shards.router().linearize(user.slot()).await;
+    async fn read_barrier(&self, user: &UserId) -> Result<(), Problem> {
+        let barrier = self.shards.router().read_barrier(user.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))
     }
 
     async fn current_account(&self, user: &UserId) -> Result<Account, Problem> {
-        self.linearize(user).await?;
+        self.read_barrier(user).await?;
         let account = self.read_user_rows(user, |shard| shard.user(user))?;
         account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))
     }
@@ -291,7 +292,7 @@ impl CleanupWorker {
         // Check again after a read barrier: on a stale replica, a new device would look ended. Read
         // the sessions before the list of ended devices, so that a device whose session ends in
         // between is found in one of them.
-        self.linearize(user).await?;
+        self.read_barrier(user).await?;
         self.retain_sessionless(user, &mut removals)?;
         let account = self.read_user_rows(user, |shard| shard.user(user))?;
         let ended = account.map(|account| account.cleanup.ended).unwrap_or_default();

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::blocking::blocking;
 use crate::runtime::byte_rate::ByteRateLimiter;
-use crate::shard::local_shards::{HeldShard, LocalShards};
+use crate::shard::local_shards::{LocalShard, LocalShards};
 use crate::shard::meta::MetaClient;
 use crate::shard::state::SizeScan;
 use tracker::{ReplicaProgress, SizeTracker};
@@ -40,7 +40,7 @@ pub(crate) struct SizeReporter {
 
 /// A shard during one term in which this node leads it.
 struct LedShard {
-    replica: HeldShard,
+    replica: LocalShard,
     term: u64,
     tracker: SizeTracker,
     /// The scan in progress, and where the replica was when it began.
@@ -105,7 +105,7 @@ impl SizeReporter {
         let (scan, bytes) = match stepped {
             Ok(stepped) => stepped,
             // The shard was split or has moved away.
-            Err(StoreError::NotHeld { .. }) => return 0,
+            Err(StoreError::NotLocal { .. }) => return 0,
             Err(error) => {
                 let group = shard.replica.group();
                 tracing::warn!(%group, %error, "cannot measure the size of a shard; will retry");
@@ -167,6 +167,6 @@ impl LedShard {
     }
 }
 
-fn progress(replica: &HeldShard) -> ReplicaProgress {
+fn progress(replica: &LocalShard) -> ReplicaProgress {
     ReplicaProgress { applied_index: replica.applied_index(), growth_bytes: replica.growth_bytes() }
 }

@@ -1,7 +1,7 @@
 //! Fan-out: turns shard events into hints for the sessions connected to this node.
 //!
 //! The events come from the replicas that this node serves, on their Raft threads, and from the
-//! [changefeed](super::changefeed) for all other shards. This code never blocks. If a session's
+//! [remote event stream](super::remote_events) for all other shards. This code never blocks. If a session's
 //! mailbox is full, the hint is dropped and its conversation is marked as lagging. The session then
 //! catches up from history, because the log is the source of truth.
 //!

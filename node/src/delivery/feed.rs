@@ -40,7 +40,7 @@ pub(crate) use trimmer::FeedTrimmer;
 pub(crate) use webhooks::WebhookSender;
 
 use crate::shard::meta::MetaGroup;
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 use crate::shard::state::{ShardFeed, ShardListener};
 
 /// How long a page that the other shards can fill waits for a shard that is slow to confirm.
@@ -230,7 +230,7 @@ impl Query for ReadFeedBounds {
         self.slot
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<ShardFeed, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<ShardFeed, QueryError> {
         Ok(shard.feed(shard.group(), self.slot)?)
     }
 }
@@ -246,7 +246,7 @@ impl Query for ReadWebhooks {
         WEBHOOK_SLOT
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Webhooks, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Webhooks, QueryError> {
         Ok(shard.webhooks()?)
     }
 }

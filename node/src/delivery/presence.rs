@@ -142,7 +142,7 @@ impl Presence {
         }
         // Catch up first, to see a recent disconnect from another node. Without a quorum, any
         // replica will do.
-        let _ = timeout(CATCH_UP_TIMEOUT, self.shards.router().linearize(user.slot())).await;
+        let _ = timeout(CATCH_UP_TIMEOUT, self.shards.router().read_barrier(user.slot())).await;
         let account = self.shards.user(user).await?;
         let last_seen = account.map(|account| account.last_seen).filter(|at| *at > Timestamp(0));
         Ok(PresenceStatus { online, last_seen })

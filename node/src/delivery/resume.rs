@@ -13,7 +13,7 @@
 //! A connection needs all of the user's channels, changed or not. If the token says that there are
 //! any, the head of each unchanged conversation is read to find them.
 //!
-//! For a shard that the node does not serve, the index is the [changefeed's](super::changefeed)
+//! For a shard that the node does not serve, the index is the [remote event stream's](super::remote_events)
 //! checkpoint, and another node's replica says what has changed.
 //!
 //! Invariant: a connection with a token is sent exactly what one without would be. A token only

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::delivery::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
 use crate::runtime::cost;
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer, Shards};
 
 /// What the sender is charged for each recipient, whose session is woken on some node and writes a
 /// frame. That work cannot be measured here.
@@ -41,7 +41,7 @@ impl Query for ReadRecipients {
         self.conversation.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Vec<UserId>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Vec<UserId>, QueryError> {
         // A non-member must not cause a read of all members.
         if shard.member(self.conversation, &self.from)?.is_none() {
             return Ok(Vec::new());

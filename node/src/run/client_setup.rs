@@ -307,7 +307,7 @@ impl RunningNode {
             background: self.background.clone(),
             limits: Arc::new(RateLimits::new(&self.config.limits)),
             watches: self.node.watches.clone(),
-            changefeed: self.node.changefeed.clone(),
+            remote_events: self.node.remote_events.clone(),
             recent_activity: self.node.recent_changes.clone(),
             trace: self.node.trace.clone(),
             entropy: Arc::clone(&self.entropy),

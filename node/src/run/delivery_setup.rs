@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use super::RunningNode;
 use super::shard_access::ShardAccess;
 use crate::admin::operations::AdminBackend as _;
-use crate::delivery::changefeed::{
-    ChangefeedPoller, ChangefeedSource, ClusterTopology, ServedEvents, Topology,
-};
 use crate::delivery::fanout::Fanout;
+use crate::delivery::remote_events::{
+    ClusterTopology, RemoteEventPoller, RemoteEventSource, ServedEvents, Topology,
+};
 use crate::node_handle::NodeHandle;
 use crate::session;
 use crate::shard::config_watch::ClusterConfigWatch;
@@ -25,13 +25,13 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const LEADERLESS_STATUS_INTERVAL: Duration = Duration::from_millis(250);
 
 impl RunningNode {
-    /// Starts both sides of the changefeed. Returns the listener for this node's replicas.
+    /// Starts both sides of the remote event stream. Returns the listener for this node's replicas.
     pub(super) fn start_delivery(
         &mut self,
         access: &ShardAccess,
         config: ClusterConfigWatch,
     ) -> Box<dyn ShardListener> {
-        let NodeHandle { id: node, raft, peers, session_registry: sessions, changefeed, .. } =
+        let NodeHandle { id: node, raft, peers, session_registry: sessions, remote_events, .. } =
             self.node.clone();
         session::register_queries(&access.queries, &self.node.recent_changes);
         // The fan-out comes last, so that a session that it wakes finds the others up to date.
@@ -45,24 +45,24 @@ impl RunningNode {
         let topology: Arc<dyn Topology> =
             Arc::new(ClusterTopology { node, raft, peers, remote, config, reports });
         let buffer = self.node.event_buffer.clone();
-        ChangefeedSource::new(buffer.clone(), Arc::clone(&topology)).register(&self.node.handlers);
-        let poller = ChangefeedPoller {
-            feed: changefeed.clone(),
+        RemoteEventSource::new(buffer.clone(), Arc::clone(&topology)).register(&self.node.handlers);
+        let poller = RemoteEventPoller {
+            feed: remote_events.clone(),
             topology,
             buffer: buffer.clone(),
             sink: Arc::clone(&sink),
             sessions,
             entropy: Arc::clone(&self.entropy),
         };
-        self.tasks.spawn_until_stopped("changefeed", poller.run(local.subscribe()));
+        self.tasks.spawn_until_stopped("remote_events", poller.run(local.subscribe()));
         let served = Box::new(move || local.served_slots());
         let listeners: Vec<Box<dyn ShardListener>> =
-            vec![Box::new(ServedEvents { feed: changefeed, sink, served }), Box::new(buffer)];
+            vec![Box::new(ServedEvents { feed: remote_events, sink, served }), Box::new(buffer)];
         Box::new(listeners)
     }
 }
 
-/// Keeps [`NodeHandle::remote_reports`] current, for the changefeed and for health checks. Never
+/// Keeps [`NodeHandle::remote_reports`] current, for the remote event stream and for health checks. Never
 /// returns.
 async fn poll_remote_shards(node: NodeHandle) {
     loop {

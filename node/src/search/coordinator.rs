@@ -148,7 +148,7 @@ impl SearchCoordinator {
                 for (hit, found) in newest.into_iter().zip(verified) {
                     let Some(found) = found else { continue };
                     has_next = matches.len() == limit
-                        || !size.try_add(message_bytes(&found.message, found.overlay.as_ref()));
+                        || !size.try_add(message_bytes(&found.message, found.patch.as_ref()));
                     if has_next {
                         break;
                     }
@@ -210,7 +210,7 @@ impl SearchCoordinator {
         tried: &BTreeSet<(u16, Attempt)>,
         failed_nodes: &BTreeSet<NodeId>,
     ) -> Option<Attempt> {
-        let is_held = self.shards.held(slot).is_some();
+        let is_held = self.shards.local_shard(slot).is_some();
         for allow_incomplete in [false, true] {
             let is_new = |node| !tried.contains(&(slot, Attempt { node, allow_incomplete }));
             if is_held && is_new(None) {

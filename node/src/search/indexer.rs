@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use chat::{ChangeNumber, ConversationHead, ConversationId, Message, Overlay, SLOTS, Seq};
+use chat::{ChangeNumber, ConversationHead, ConversationId, Message, MessagePatch, SLOTS, Seq};
 use store::StoreError;
 
 use super::Search;
@@ -21,7 +21,7 @@ use super::backlog::{NewMessage, Watermark};
 use super::index::{IndexError, IndexProgress, SearchHit, SearchIndex};
 use crate::runtime::stats;
 use crate::shard::history::{Direction, MessageRange};
-use crate::shard::query::{HeldShard, Shards};
+use crate::shard::query::{LocalShard, Shards};
 
 /// Messages and conversations per step. The index is locked during a step.
 pub(super) const DOCUMENTS_MAX: usize = 2_000;
@@ -39,7 +39,7 @@ pub(super) enum StepError {
     /// The tables could not be read. Their state machine stops the process at its next write.
     Tables(StoreError),
     /// A shard was split, replaced or moved during the step. The next step repeats the read.
-    NotHeld,
+    NotLocal,
     /// The index failed and has to be rebuilt.
     Index(IndexError),
     /// Too much of the index exists only in memory. Indexing resumes once it is written to disk.
@@ -49,7 +49,7 @@ pub(super) enum StepError {
 impl From<StoreError> for StepError {
     fn from(error: StoreError) -> Self {
         match error {
-            StoreError::NotHeld { .. } => Self::NotHeld,
+            StoreError::NotLocal { .. } => Self::NotLocal,
             error => Self::Tables(error),
         }
     }
@@ -90,7 +90,7 @@ struct Round {
 /// The state of one step.
 struct Step<'a> {
     index: &'a mut SearchIndex,
-    served: &'a [HeldShard],
+    served: &'a [LocalShard],
     documents_left: usize,
 }
 
@@ -115,8 +115,8 @@ impl Indexer {
         if self.scan.is_some() && !was_scanning {
             let not_served = search.0.coverage.lock().start_scan();
             // The first round lacks the slots of a shard that has arrived since `served` was read.
-            let served_now = shards.all_held();
-            if served.iter().map(HeldShard::slots).ne(served_now.iter().map(HeldShard::slots)) {
+            let served_now = shards.all_local();
+            if served.iter().map(LocalShard::slots).ne(served_now.iter().map(LocalShard::slots)) {
                 search.rescan(0..SLOTS_MAX);
             }
             committed = index.delete_slots(&not_served)?;
@@ -139,7 +139,7 @@ impl Indexer {
         Ok(committed)
     }
 
-    fn start_round(&mut self, search: &Search, served: &[HeldShard]) -> Round {
+    fn start_round(&mut self, search: &Search, served: &[LocalShard]) -> Round {
         let indexed_through = Some(search.0.clock.now());
         let (work, version) = search.backlog().take();
         let (mut slots, mut ends_scan) = (VecDeque::new(), false);
@@ -215,7 +215,7 @@ impl Step<'_> {
     /// ran out first.
     fn index_conversation(
         &mut self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
     ) -> Result<bool, StepError> {
         // Whatever is applied after this read reaches the backlog again.
@@ -240,7 +240,7 @@ impl Step<'_> {
     /// Reindexes the already indexed messages that were edited or deleted since `position`.
     fn reindex_changed(
         &mut self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
         head: &ConversationHead,
         position: IndexProgress,
@@ -268,7 +268,7 @@ impl Step<'_> {
     /// indexed.
     fn index_new_messages(
         &mut self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
         head: &ConversationHead,
         from: Seq,
@@ -287,7 +287,7 @@ impl Step<'_> {
     /// Returns the last seq that was read.
     fn index_page(
         &mut self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
         head: &ConversationHead,
         after: Seq,
@@ -299,12 +299,12 @@ impl Step<'_> {
         let (Some(first), Some(last)) = (messages.first(), messages.last()) else {
             return Ok(None);
         };
-        let overlays = match head.last_change > ChangeNumber(0) {
-            true => shard.overlays(id, first.seq, last.seq)?,
+        let patches = match head.last_change > ChangeNumber(0) {
+            true => shard.patches(id, first.seq, last.seq)?,
             false => Default::default(),
         };
         for message in &messages {
-            if let Some(text) = searchable_text(message, overlays.get(&message.seq)) {
+            if let Some(text) = searchable_text(message, patches.get(&message.seq)) {
                 let hit = SearchHit { at: message.at, seq: message.seq, conversation: id };
                 self.index.add_message(hit, text);
             }
@@ -318,12 +318,12 @@ impl Step<'_> {
 /// Returns the current text of a message, or `None` if it was deleted or is end-to-end encrypted.
 pub(super) fn searchable_text<'a>(
     message: &'a Message,
-    overlay: Option<&'a Overlay>,
+    patch: Option<&'a MessagePatch>,
 ) -> Option<&'a str> {
-    match overlay {
+    match patch {
         _ if message.erased.is_some() || message.body.encrypted.is_some() => None,
-        Some(overlay) if overlay.deleted.is_some() => None,
-        Some(overlay) => Some(overlay.text.as_deref().unwrap_or(&message.body.text)),
+        Some(patch) if patch.deleted.is_some() => None,
+        Some(patch) => Some(patch.text.as_deref().unwrap_or(&message.body.text)),
         None => Some(&message.body.text),
     }
 }

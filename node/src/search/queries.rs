@@ -1,7 +1,7 @@
 //! The reads of a search that go to the conversations' shards: what the user may read, and whether a
 //! hit of the index is a match.
 
-use chat::{ConversationId, ConversationKind, Message, Overlay, Seq, UserId};
+use chat::{ConversationId, ConversationKind, Message, MessagePatch, Seq, UserId};
 use proto::spec_json::DeliveryStatus;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
@@ -65,7 +65,7 @@ pub(super) struct VerifyHits {
 pub(crate) struct SearchMatch {
     pub(crate) kind: ConversationKind,
     pub(crate) message: Message,
-    pub(crate) overlay: Option<Overlay>,
+    pub(crate) patch: Option<MessagePatch>,
     pub(crate) status: DeliveryStatus,
 }
 
@@ -92,12 +92,11 @@ impl KeyRead for VerifyHits {
             return Ok(None);
         };
         let messages = std::slice::from_ref(&message);
-        let overlay = history::overlays(replica, id, &head, messages)?.remove(&message.seq);
-        if !searchable_text(&message, overlay.as_ref()).is_some_and(|text| self.terms.matches(text))
-        {
+        let patch = history::patches(replica, id, &head, messages)?.remove(&message.seq);
+        if !searchable_text(&message, patch.as_ref()).is_some_and(|text| self.terms.matches(text)) {
             return Ok(None);
         }
         let status = DeliveryStatuses::read(replica, messages)?.status_of(&message);
-        Ok(Some(SearchMatch { kind: head.kind, message, overlay, status }))
+        Ok(Some(SearchMatch { kind: head.kind, message, patch, status }))
     }
 }

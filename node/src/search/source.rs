@@ -17,7 +17,7 @@ use super::{Search, SearchHit, SearchQuery, SearchScope};
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::cost;
 use crate::shard::history::LIMIT_MAX;
-use crate::shard::query::{HeldShard, Shards};
+use crate::shard::query::{LocalShard, Shards};
 use crate::shard::rpc::{PeerRequest, RpcHandlers};
 
 /// Hits fetched from an index at once: the largest page, and as many again to replace stale hits.
@@ -87,7 +87,7 @@ impl Search {
         let mut declined = self.unanswerable_slots(&shards, &request);
         if request.freshness == Freshness::Acknowledged {
             let slots = &slots_of(&request.scope) - &declined;
-            declined.extend(linearize_replicas(&shards, slots).await);
+            declined.extend(run_read_barriers(&shards, slots).await);
         }
         self.find_hits(&shards, request, declined).await
     }
@@ -134,7 +134,7 @@ impl Search {
         let mut slots = slots_of(&request.scope);
         slots.retain(|slot| {
             let is_indexed = request.allow_incomplete || self.0.coverage.lock().is_complete(*slot);
-            !is_indexed || shards.held(*slot).is_none()
+            !is_indexed || shards.local_shard(*slot).is_none()
         });
         slots
     }
@@ -151,11 +151,11 @@ fn slots_of(scope: &SearchScope) -> BTreeSet<u16> {
 
 /// Runs a read barrier on each local replica that has any of `slots`. Returns the slots for which
 /// that failed.
-async fn linearize_replicas(shards: &Shards, slots: BTreeSet<u16>) -> Vec<u16> {
-    let mut by_group: BTreeMap<GroupId, (HeldShard, Vec<u16>)> = BTreeMap::new();
+async fn run_read_barriers(shards: &Shards, slots: BTreeSet<u16>) -> Vec<u16> {
+    let mut by_group: BTreeMap<GroupId, (LocalShard, Vec<u16>)> = BTreeMap::new();
     let mut failed = Vec::new();
     for slot in slots {
-        match shards.held(slot) {
+        match shards.local_shard(slot) {
             Some(shard) => {
                 by_group.entry(shard.group()).or_insert((shard, Vec::new())).1.push(slot)
             }
@@ -165,7 +165,7 @@ async fn linearize_replicas(shards: &Shards, slots: BTreeSet<u16>) -> Vec<u16> {
     let mut barriers = Vec::new();
     for (shard, slots) in by_group.into_values() {
         barriers.push(async move {
-            let barrier = shards.router().linearize_locally(shard.slots().start).await;
+            let barrier = shards.router().local_read_barrier(shard.slots().start).await;
             // After a split, the barrier does not cover the slots of the new shard.
             if barrier.is_ok() && !shard.is_released() { Vec::new() } else { slots }
         });

@@ -63,8 +63,8 @@ impl Fixture {
     fn other_shards(&self) -> Shards {
         let slot = (self.id.slot() + 1) % SLOTS;
         let tables = Arc::new(store::tables::MemoryTables::new());
-        let shard = HeldShard::for_test(raft::GroupId(2), slot..slot + 1, tables);
-        let placement = TestPlacement { held: vec![shard], remote: self.shards.all_held() };
+        let shard = LocalShard::for_test(raft::GroupId(2), slot..slot + 1, tables);
+        let placement = TestPlacement { held: vec![shard], remote: self.shards.all_local() };
         Shards::with_test_placement(Arc::new(RwLock::new(placement)), self.shards.router().clone())
     }
 

@@ -99,7 +99,7 @@ impl IndexWorker {
 
     async fn recover(&self, failure: StepError, indexer: &mut Indexer) {
         match failure {
-            StepError::NotHeld => return sleep(POLL_INTERVAL).await,
+            StepError::NotLocal => return sleep(POLL_INTERVAL).await,
             StepError::Tables(error) => {
                 tracing::error!(%error, "cannot read messages for search indexing");
             }

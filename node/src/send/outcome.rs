@@ -20,7 +20,7 @@ use crate::shard::trace::MessageTracer;
 /// How long the response to a duplicate waits for a read barrier.
 const DUPLICATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// Retry delay suggested after a stale grant. By then this node has seen the conversation's new
-/// fence.
+/// grant epoch.
 const STALE_GRANT_RETRY_AFTER: Duration = Duration::from_millis(200);
 
 /// Why a command has no outcome.
@@ -63,7 +63,7 @@ pub(crate) fn commit_or_problem(
     }
 }
 
-/// A retryable problem: the message is valid, but its conversation's fence was raised while it was
+/// A retryable problem: the message is valid, but its conversation's grant epoch was raised while it was
 /// in flight, because a grant was being revoked.
 fn stale_grant_problem() -> Problem {
     let detail = "the attachments must be granted again: resend the message";
@@ -76,7 +76,7 @@ fn stale_grant_problem() -> Problem {
 /// # Errors
 /// `Unknown` if that takes too long. The message is stored, and the client retries.
 pub(crate) async fn catch_up_for_duplicate(router: &Router, slot: u16) -> Result<(), RouteError> {
-    match timeout(DUPLICATE_CATCH_UP_TIMEOUT, router.linearize(slot)).await {
+    match timeout(DUPLICATE_CATCH_UP_TIMEOUT, router.read_barrier(slot)).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(_)) | Err(_) => Err(RouteError::Unknown),
     }

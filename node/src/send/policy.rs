@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use chat::limits::ROW_OVERHEAD_BYTES;
 use chat::{
-    Command, ConversationId, ConversationKind, Departure, DeviceId, LinkTarget, MessageOp, Refusal,
+    Command, ConversationId, ConversationKind, Departure, DeviceId, ListTarget, MessageOp, Refusal,
     Role, UserId,
 };
 use cluster_config::Policy;
@@ -102,7 +102,7 @@ impl Policies {
         id: ConversationId,
         command: &Command,
     ) -> Result<bool, Problem> {
-        self.linearize(id.slot()).await?;
+        self.read_barrier(id.slot()).await?;
         let Some(head) = self.shards.head(id).await? else { return Ok(false) };
         Ok(match command {
             Command::AddMembers { members, .. } => {
@@ -227,7 +227,7 @@ impl Policies {
     async fn require_space(&self, user: &UserId, limit: u64) -> Result<u64, Problem> {
         let mut used = self.shards.storage(user).await?.total();
         if used >= limit {
-            self.linearize(user.slot()).await?;
+            self.read_barrier(user.slot()).await?;
             used = self.shards.storage(user).await?.total();
         }
         if used < limit { Ok(used) } else { Err(Refusal::QuotaExceeded { limit }.into()) }
@@ -255,7 +255,7 @@ impl Policies {
     ) -> Result<(), Problem> {
         let id = ConversationId::direct(sender, receiver);
         let [one, two, three] =
-            [id.slot(), sender.slot(), receiver.slot()].map(|slot| self.linearize(slot));
+            [id.slot(), sender.slot(), receiver.slot()].map(|slot| self.read_barrier(slot));
         try_join3(one, two, three).await?;
         let exists = self.shards.head(id).await?.is_some();
         match policy {
@@ -300,12 +300,12 @@ impl Policies {
 
     async fn groups_of(&self, user: &UserId) -> Result<BTreeSet<ConversationId>, Problem> {
         let links = self.shards.links(user).await?.into_iter();
-        let groups = links.filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
+        let groups = links.filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
         Ok(groups.map(|(id, _)| id).collect())
     }
 
-    async fn linearize(&self, slot: u16) -> Result<(), Problem> {
-        self.shards.router().linearize(slot).await.map_err(|error| from_route(&error))
+    async fn read_barrier(&self, slot: u16) -> Result<(), Problem> {
+        self.shards.router().read_barrier(slot).await.map_err(|error| from_route(&error))
     }
 }
 

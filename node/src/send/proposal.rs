@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use chat::{Command, ConversationId, Fence, UserId};
+use chat::{Command, ConversationId, GrantEpoch, UserId};
 use proto::frame::{SendRequest, SendTarget};
 use proto::spec_json::{MessageItem, Recipient};
 use proto::{Problem, ProblemCode};
@@ -76,7 +76,7 @@ impl SubmittedMessage {
             message_id: request.message_id,
             body: normalize_asset_uris(request.body),
             // Set once the attachments are granted.
-            fence: Fence::default(),
+            grant_epoch: GrantEpoch::default(),
         };
         Ok(Proposal { conversation, command: Command::Send(message), new_direct_peer })
     }

@@ -11,7 +11,7 @@ use store::StoreError;
 
 use crate::shard::history::batch::{Batch, KeyRead};
 use crate::shard::history::{DeliveryStatuses, MessageRange, is_contact_group};
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer};
 use crate::shard::state::ShardReader;
 
 /// Answers these queries for other nodes.
@@ -41,7 +41,7 @@ impl Query for IsStored {
         self.conversation.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<bool, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<bool, QueryError> {
         if self.is_change {
             return Ok(shard.has_change(self.conversation, &self.id, self.device)?);
         }
@@ -77,7 +77,7 @@ impl Query for Authorize {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<ConversationHead, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<ConversationHead, QueryError> {
         let role = shard.member(self.id, &self.user)?.map(|member| member.role);
         let lacks = |permission| self.permission == permission && role == Some(Role::Member);
         let code = match shard.head(self.id)? {
@@ -112,9 +112,9 @@ impl Query for HasReacted {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<bool, QueryError> {
-        let overlays = shard.overlays(self.id, self.seq, self.seq)?;
-        Ok(overlays.values().any(|overlay| overlay.reactions.contains_key(&self.user)))
+    fn run(&self, shard: &LocalShard) -> Result<bool, QueryError> {
+        let patches = shard.patches(self.id, self.seq, self.seq)?;
+        Ok(patches.values().any(|patch| patch.reactions.contains_key(&self.user)))
     }
 }
 
@@ -130,7 +130,7 @@ impl Query for ReadOwners {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Vec<UserId>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Vec<UserId>, QueryError> {
         let members = shard.members(self.0)?.into_iter();
         Ok(members.filter(|(_, member)| member.role == Role::Owner).map(|(user, _)| user).collect())
     }
@@ -157,7 +157,7 @@ impl Query for ReadStatus {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<DeliveryStatus>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<DeliveryStatus>, QueryError> {
         let messages = shard.messages(self.id, MessageRange::single(self.seq))?;
         let statuses = DeliveryStatuses::read(shard, &messages)?;
         Ok(messages.first().map(|message| statuses.status_of(message)))

@@ -6,9 +6,9 @@ use crate::assets::AssetService;
 use crate::auth::authenticator::Authenticator;
 use crate::auth::rate_limits::RateLimits;
 use crate::auth::tokens::TokenService;
-use crate::delivery::changefeed::Changefeed;
 use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::presence::{Presence, RemotePresence, WatchRegistry};
+use crate::delivery::remote_events::RemoteEvents;
 use crate::delivery::resume::{AppliedIndexes, RecentChanges};
 use crate::delivery::typing::TypingNotifier;
 use crate::runtime::background::BackgroundRuntime;
@@ -51,7 +51,7 @@ pub(crate) struct SessionContext {
     /// Sends typing indicators to the other nodes.
     pub(crate) other_nodes: Arc<dyn RemotePresence>,
     /// Subscribes sessions to the events of the shards that this node does not serve.
-    pub(crate) changefeed: Changefeed,
+    pub(crate) remote_events: RemoteEvents,
     /// Tracks which conversations changed recently in the replicas on this node.
     pub(crate) recent_activity: RecentChanges,
     /// Records when messages passed each stage on this node.
@@ -63,6 +63,6 @@ pub(crate) struct SessionContext {
 impl SessionContext {
     /// Returns, for each shard, an index up to which every hint has been posted to the sessions.
     pub(super) fn checkpoints(&self) -> AppliedIndexes {
-        self.changefeed.checkpoints(&self.recent_activity.applied_indexes())
+        self.remote_events.checkpoints(&self.recent_activity.applied_indexes())
     }
 }

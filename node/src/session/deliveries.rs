@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use chat::{
-    ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq, UnreadableRanges,
+    ChangeNumber, ConversationId, ConversationKind, Message, MessagePatch, Seq, UnreadableRanges,
 };
 use serde::{Deserialize, Serialize};
 
@@ -87,12 +87,12 @@ struct ConversationState {
     /// The first seq and the first change that a new connection of this device would be sent.
     first_unconfirmed: (Seq, ChangeNumber),
     cursor: Watermarks,
-    /// The floors last sent on this connection: how far all other members have received and read.
-    floors: Watermarks,
-    /// The exceptions to the read floor in `floors`: messages that another member could not decrypt.
+    /// The watermarks last sent on this connection: how far all other members have received and read.
+    watermarks: Watermarks,
+    /// The exceptions to the read watermark in `watermarks`: messages that another member could not decrypt.
     unreadable_ranges: UnreadableRanges,
-    /// The floors were read from the fresh replica, not just taken from hints.
-    floors_read: bool,
+    /// The watermarks were read from the fresh replica, not just taken from hints.
+    watermarks_read: bool,
 }
 
 impl ConversationState {
@@ -125,11 +125,11 @@ pub(crate) enum PendingRead {
     Changes(ConversationId, ChangeNumber),
 }
 
-/// Messages read from the shard, with their overlays (edits, deletions and reactions).
+/// Messages read from the shard, with their patches (edits, deletions and reactions).
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StoredPage {
     pub(crate) messages: Vec<Message>,
-    pub(crate) overlays: BTreeMap<Seq, Overlay>,
+    pub(crate) patches: BTreeMap<Seq, MessagePatch>,
     /// Read only for a JSON client.
     pub(crate) statuses: Box<DeliveryStatuses>,
     /// The first seq that the user may see. Earlier messages may have expired.
@@ -147,7 +147,7 @@ impl From<Vec<Message>> for StoredPage {
 pub(crate) struct DeliveryBatch {
     pub(crate) kind: Arc<ConversationKind>,
     pub(crate) messages: Vec<Message>,
-    pub(crate) overlays: BTreeMap<Seq, Overlay>,
+    pub(crate) patches: BTreeMap<Seq, MessagePatch>,
     pub(crate) statuses: Box<DeliveryStatuses>,
     pub(crate) catching_up: bool,
 }
@@ -265,9 +265,9 @@ impl DeliveryTracker {
                 change_queued: false,
                 first_unconfirmed: (position.next, position.next_change),
                 cursor: position.cursor,
-                floors: Watermarks::default(),
+                watermarks: Watermarks::default(),
                 unreadable_ranges: UnreadableRanges::default(),
-                floors_read: false,
+                watermarks_read: false,
             })
         });
         state.next = state.next.max(position.visible_from);
@@ -393,7 +393,7 @@ impl DeliveryTracker {
         should_skip: impl Fn(&Message) -> bool,
         must_wait: impl Fn(&Message) -> bool,
     ) -> Option<DeliveryBatch> {
-        let Some(StoredPage { messages: page, overlays, statuses, visible_from }) = page else {
+        let Some(StoredPage { messages: page, patches, statuses, visible_from }) = page else {
             self.untrack(id);
             return None;
         };
@@ -431,7 +431,7 @@ impl DeliveryTracker {
         (!messages.is_empty()).then_some(DeliveryBatch {
             kind,
             messages,
-            overlays,
+            patches,
             statuses,
             catching_up,
         })
@@ -546,43 +546,43 @@ impl DeliveryTracker {
         self.conversations.get(&id).map(|state| &state.kind)
     }
 
-    /// Returns the floors last sent on this connection.
-    pub(crate) fn floors(&self, id: ConversationId) -> Watermarks {
-        self.conversations.get(&id).map(|state| state.floors).unwrap_or_default()
+    /// Returns the watermarks last sent on this connection.
+    pub(crate) fn watermarks(&self, id: ConversationId) -> Watermarks {
+        self.conversations.get(&id).map(|state| state.watermarks).unwrap_or_default()
     }
 
-    /// Returns the exceptions to the read floor that was last sent on this connection.
+    /// Returns the exceptions to the read watermark that was last sent on this connection.
     pub(crate) fn unreadable_ranges(&self, id: ConversationId) -> UnreadableRanges {
         self.conversations.get(&id).map(|state| state.unreadable_ranges.clone()).unwrap_or_default()
     }
 
-    /// Whether the floors were read from the replica, so that a stale hint cannot move the status
+    /// Whether the watermarks were read from the replica, so that a stale hint cannot move the status
     /// back.
-    pub(crate) fn has_floors(&self, id: ConversationId) -> bool {
-        self.conversations.get(&id).is_some_and(|state| state.floors_read)
+    pub(crate) fn has_watermarks(&self, id: ConversationId) -> bool {
+        self.conversations.get(&id).is_some_and(|state| state.watermarks_read)
     }
 
-    pub(crate) fn mark_floors_read(&mut self, id: ConversationId) {
+    pub(crate) fn mark_watermarks_read(&mut self, id: ConversationId) {
         if let Some(state) = self.conversations.get_mut(&id) {
-            state.floors_read = true;
+            state.watermarks_read = true;
         }
     }
 
-    /// Raises the floors. Returns their previous value if they changed. `unreadable` has the
-    /// exceptions to the new read floor; those of a floor that is no higher may be out of date.
-    pub(crate) fn raise_floors(
+    /// Raises the watermarks. Returns their previous value if they changed. `unreadable` has the
+    /// exceptions to the new read watermark; those of a watermark that is no higher may be out of date.
+    pub(crate) fn raise_watermarks(
         &mut self,
         id: ConversationId,
-        floors: Watermarks,
+        watermarks: Watermarks,
         unreadable: UnreadableRanges,
     ) -> Option<Watermarks> {
         let state = self.conversations.get_mut(&id)?;
-        let before = state.floors;
-        if floors.read > before.read {
+        let before = state.watermarks;
+        if watermarks.read > before.read {
             state.unreadable_ranges = unreadable;
         }
-        state.floors.raise(floors);
-        (state.floors != before).then_some(before)
+        state.watermarks.raise(watermarks);
+        (state.watermarks != before).then_some(before)
     }
 
     /// Moves `next` past own messages, ends the conversation's catch-up if it has reached its

@@ -585,8 +585,10 @@ impl Driver {
                     Box::pin(self.refresh_position(conversation)).await
                 }
                 Action::CheckChannels(channels) => Box::pin(self.check_channels(channels)).await,
-                Action::ReadFloors(conversation) => Box::pin(self.read_floors(conversation)).await,
-                Action::Linearize(slot) => {
+                Action::ReadWatermarks(conversation) => {
+                    Box::pin(self.read_watermarks(conversation)).await
+                }
+                Action::ReadBarrier(slot) => {
                     let fresh = setup::wait_until_fresh(Arc::clone(&self.context), slot);
                     self.background.push(fresh.map(move |()| Completion::Fresh(slot)).boxed());
                 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::{
-    Change, ChangeNumber, ConversationId, ConversationKind, GroupId, Message, MessageId, Order,
-    Overlay, Seq, Timestamp, UnreadableRanges, UserId,
+    Change, ChangeNumber, ConversationId, ConversationKind, GroupId, Message, MessageId,
+    MessagePatch, OrderNumber, Seq, Timestamp, UnreadableRanges, UserId,
 };
 use proto::Problem;
 use proto::frame::ChangeRequest;
@@ -87,7 +87,7 @@ pub(crate) enum SessionOutput {
     Messages {
         kind: Arc<ConversationKind>,
         messages: Vec<Message>,
-        overlays: BTreeMap<Seq, Overlay>,
+        patches: BTreeMap<Seq, MessagePatch>,
         statuses: Box<DeliveryStatuses>,
         catching_up: bool,
     },
@@ -160,7 +160,7 @@ pub(crate) struct ChannelStart {
 pub(crate) struct SendAck {
     pub(crate) seq: Seq,
     pub(crate) at: Timestamp,
-    pub(crate) order: Order,
+    pub(crate) order: OrderNumber,
     pub(crate) duplicate: bool,
     /// Delivery on this connection has reached exactly this message, with no gap before it.
     pub(crate) contiguous: bool,
@@ -210,13 +210,13 @@ pub(crate) struct StatusUpdate {
     pub(crate) conversation: ConversationId,
     pub(crate) kind: Arc<ConversationKind>,
     /// How far all other members have received and read.
-    pub(crate) floors: Watermarks,
-    /// The messages up to the read floor that another member could not decrypt.
+    pub(crate) watermarks: Watermarks,
+    /// The messages up to the read watermark that another member could not decrypt.
     pub(crate) unreadable: UnreadableRanges,
-    /// Whether `floors` advanced. If not, only a single member of a small group did.
-    pub(crate) floors_moved: bool,
+    /// Whether `watermarks` advanced. If not, only a single member of a small group did.
+    pub(crate) watermarks_moved: bool,
     /// The messages whose status may have changed. Empty if the connection is only learning the
-    /// initial floors.
+    /// initial watermarks.
     pub(crate) affected: SeqRanges,
 }
 
@@ -246,11 +246,11 @@ pub(crate) enum Action {
     /// Subscribe to these channels, read the device's position in them, then call
     /// `handle_channels`. No hint may be handled in between.
     CheckChannels(BTreeSet<ConversationId>),
-    /// Read how far the other members have received and read, then call `handle_floors`.
-    ReadFloors(ConversationId),
+    /// Read how far the other members have received and read, then call `handle_watermarks`.
+    ReadWatermarks(ConversationId),
     /// Wait, without a timeout, until a read barrier on this slot succeeds, then call
     /// `handle_fresh`.
-    Linearize(u16),
+    ReadBarrier(u16),
     /// Read a page of history, then call `handle_history`.
     ReadHistory { ticket: Ticket, query: HistoryQuery },
     /// Send this to the client.

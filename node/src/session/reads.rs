@@ -10,8 +10,8 @@ pub(super) mod positions;
 use std::collections::BTreeSet;
 
 use chat::{
-    Change, ChangeNumber, ConversationId, ConversationView, DeviceId, Message, ReceiptFloors, Seq,
-    UserId,
+    Change, ChangeNumber, ConversationId, ConversationView, DeviceId, Message, ReceiptWatermarks,
+    Seq, UserId,
 };
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use super::status_resend::{ReadMissedStatus, ReadNewestConfirmed};
 use crate::delivery::resume::RecentChanges;
 use crate::shard::history::scan::{MessageScan, PAGE_BYTES_MAX, read_change_page};
 use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange, SendCounters};
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer, Shards};
 
 /// Most messages or changes per read while filling a gap.
 const PAGE_SIZE: usize = 64;
@@ -30,7 +30,7 @@ const PAGE_SIZE: usize = 64;
 pub(crate) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
     server.register::<ReadMessages>();
     server.register::<ReadChanges>();
-    server.register::<ReadFloors>();
+    server.register::<ReadWatermarks>();
     server.register::<ReadOwnMessages>();
     server.register::<ReadDeviceIds>();
     server.register::<ReadSenderView>();
@@ -62,20 +62,20 @@ impl Query for ReadMessages {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<StoredPage>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<StoredPage>, QueryError> {
         let Some(head) = shard.head(self.id)? else { return Ok(None) };
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
         let visible_from = history::visible_from(&head, &member);
         let (after, before) = (self.after.max(Seq(visible_from.0 - 1)), Some(head.last_seq.next()));
         let range =
             MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
-        let MessageScan { messages, overlays, .. } =
+        let MessageScan { messages, patches, .. } =
             MessageScan::read_page(shard, self.id, range, head.last_change, PAGE_BYTES_MAX)?;
         let statuses = match self.with_status {
             true => Box::new(DeliveryStatuses::read(shard, &messages)?),
             false => Box::default(),
         };
-        Ok(Some(StoredPage { messages, overlays, statuses, visible_from }))
+        Ok(Some(StoredPage { messages, patches, statuses, visible_from }))
     }
 }
 
@@ -95,7 +95,7 @@ impl Query for ReadChanges {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<Vec<Change>>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<Vec<Change>>, QueryError> {
         let Some(head) = shard.head(self.id)? else { return Ok(None) };
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
         let last_hidden = history::changes_visible_from(&head.kind, &member).0.saturating_sub(1);
@@ -109,19 +109,19 @@ impl Query for ReadChanges {
 /// Reads how far all members have received and read a conversation, if it exists and is not a
 /// channel.
 #[derive(Serialize, Deserialize)]
-pub(super) struct ReadFloors(pub(super) ConversationId);
+pub(super) struct ReadWatermarks(pub(super) ConversationId);
 
-impl Query for ReadFloors {
+impl Query for ReadWatermarks {
     const NAME: &'static str = "session_floors";
-    type Output = Option<ReceiptFloors>;
+    type Output = Option<ReceiptWatermarks>;
 
     fn slot(&self) -> u16 {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<ReceiptFloors>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<ReceiptWatermarks>, QueryError> {
         let view = shard.view(self.0, &[])?.filter(|view| !view.head.is_channel());
-        Ok(view.map(|view| view.floors()))
+        Ok(view.map(|view| view.watermarks()))
     }
 }
 
@@ -157,7 +157,7 @@ impl Query for ReadOwnMessages {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<OwnMessages, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<OwnMessages, QueryError> {
         let (before, direction) = (Some(self.up_to.next()), Direction::NewestFirst);
         let range = MessageRange { after: self.after, before, limit: self.limit, direction };
         let MessageScan { mut messages, is_partial, .. } =
@@ -196,7 +196,7 @@ impl Query for ReadDeviceIds {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<BTreeSet<DeviceId>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<BTreeSet<DeviceId>, QueryError> {
         Ok(history::device_ids(shard, &self.0)?)
     }
 }
@@ -216,7 +216,7 @@ impl Query for ReadSenderView {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<ConversationView>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<ConversationView>, QueryError> {
         let found = SendCounters::read_with_view(shard, self.id, &self.user, Some(&self.devices))?;
         Ok(found.filter(|(_, counters)| counters.total() > 0).map(|(view, _)| view))
     }

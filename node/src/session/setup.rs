@@ -65,7 +65,7 @@ pub(super) async fn authenticate(
     permit.iter().try_for_each(|permit| permit.authenticate(identity.user.as_str()))?;
     let mailbox = context.session_registry.register(&identity);
     mailbox.set_background(is_background);
-    context.changefeed.subscribe().await;
+    context.remote_events.subscribe().await;
     // These may wait for other nodes, so they come first: the session check must be the last step
     // before the connection opens.
     let heads = if skip_own { Some(read_initial_heads(&context, &identity).await?) } else { None };
@@ -317,7 +317,7 @@ async fn read_positions(
 
 /// Waits until a read barrier on `slot` succeeds, retrying until the future is dropped.
 pub(super) async fn wait_until_fresh(context: Arc<SessionContext>, slot: u16) {
-    while context.router.linearize(slot).await.is_err() {
+    while context.router.read_barrier(slot).await.is_err() {
         sleep(RETRY_INTERVAL).await;
     }
 }

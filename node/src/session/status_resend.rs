@@ -20,7 +20,7 @@ use crate::auth::tokens::Identity;
 use crate::delivery::resume::{AppliedIndexes, RecentChanges};
 use crate::shard::history::scan::find_message;
 use crate::shard::history::{Direction, MessageRange, SeqRanges};
-use crate::shard::query::{HeldShard, Recency};
+use crate::shard::query::{LocalShard, Recency};
 use crate::shard::state::ShardReader;
 
 /// Limits on the newest messages: per conversation, and in total.
@@ -48,7 +48,7 @@ impl ConversationRead for ReadMissedStatus {
 
     fn read(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         recent: &RecentChanges,
         id: ConversationId,
         _input: &(),
@@ -75,24 +75,24 @@ impl ConversationRead for ReadNewestConfirmed {
 
     fn read(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         recent: &RecentChanges,
         id: ConversationId,
         _input: &(),
     ) -> Result<Vec<Seq>, StoreError> {
         let Identity { user, device } = &self.identity;
-        if recent.covers(shard.group(), &self.since) || shard.producer(id, *device)?.is_none() {
+        if recent.covers(shard.group(), &self.since) || shard.sender_state(id, *device)?.is_none() {
             return Ok(Vec::new());
         }
-        let Some(floors) = shard.view(id, &[])?.map(|view| view.floors()) else {
+        let Some(watermarks) = shard.view(id, &[])?.map(|view| view.watermarks()) else {
             return Ok(Vec::new());
         };
-        let Some(delivered) = newest_own(shard, user, id, floors.delivered(user))? else {
+        let Some(delivered) = newest_own(shard, user, id, watermarks.delivered(user))? else {
             return Ok(Vec::new());
         };
-        let read = match floors.read(user) {
-            floor if floor >= delivered => None,
-            floor => newest_own(shard, user, id, floor)?,
+        let read = match watermarks.read(user) {
+            watermark if watermark >= delivered => None,
+            watermark => newest_own(shard, user, id, watermark)?,
         };
         Ok(read.into_iter().chain([delivered]).collect())
     }

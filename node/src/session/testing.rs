@@ -8,9 +8,9 @@ use crate::auth::authenticator::Authenticator;
 use crate::auth::issuers::Issuers;
 use crate::auth::rate_limits::RateLimits;
 use crate::auth::testing::token_service;
-use crate::delivery::changefeed::Changefeed;
 use crate::delivery::fanout::SessionRegistry;
 use crate::delivery::presence::{Presence, RemotePresence, WatchRegistry};
+use crate::delivery::remote_events::RemoteEvents;
 use crate::delivery::resume::RecentChanges;
 use crate::delivery::testing::{NoOtherNodes, fake_delivery_node};
 use crate::delivery::typing::TypingNotifier;
@@ -81,7 +81,7 @@ pub(crate) fn session_context(
         assets,
         limits: Arc::new(RateLimits::default()),
         watches: WatchRegistry::default(),
-        changefeed: Changefeed::for_test(),
+        remote_events: RemoteEvents::for_test(),
         recent_activity,
         trace: MessageTracer::default(),
         entropy,

@@ -466,12 +466,12 @@ impl RouterBackend for LaggingRoute {
         self.fake.submit(slot, command)
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         let sender = self.sender.lock().take();
         if let Some(sender) = sender {
             self.fake.send_direct(&sender, "bob", "elsewhere");
         }
-        self.fake.linearize(slot)
+        self.fake.read_barrier(slot)
     }
 
     fn fresh_at(&self, slot: u16) -> Option<Instant> {

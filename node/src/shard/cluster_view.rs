@@ -47,8 +47,8 @@ impl ClusterView {
     }
 
     /// Returns whether this node can read `slot` from its own replica.
-    pub(crate) fn is_held(&self, slot: u16) -> bool {
-        self.status.is_held(slot)
+    pub(crate) fn is_local(&self, slot: u16) -> bool {
+        self.status.is_local(slot)
     }
 
     /// Returns the nodes that should store a slot's assets: the voters of its shard.
@@ -86,7 +86,7 @@ trait NodeStatus: Send + Sync {
     fn settings(&self) -> Settings;
     fn is_leader(&self, slot: u16) -> bool;
     fn leader_slots(&self) -> LeaderSlots;
-    fn is_held(&self, slot: u16) -> bool;
+    fn is_local(&self, slot: u16) -> bool;
 }
 
 struct LiveStatus {
@@ -120,7 +120,7 @@ impl NodeStatus for LiveStatus {
         LeaderSlots(led.map(|(_, shard)| shard.slots.clone()).collect())
     }
 
-    fn is_held(&self, slot: u16) -> bool {
-        self.shards.held(slot).is_some()
+    fn is_local(&self, slot: u16) -> bool {
+        self.shards.local_shard(slot).is_some()
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use chat::limits::CONVERSATIONS_MAX;
 use chat::{
-    ChangeNumber, ConversationId, Device, DeviceId, GroupId, LinkTarget, Seq, Timestamp,
+    ChangeNumber, ConversationId, Device, DeviceId, GroupId, ListTarget, Seq, Timestamp,
     UserCommand, UserId,
 };
 use futures::future::join_all;
@@ -175,7 +175,7 @@ impl ConversationLists {
         id: ConversationId,
         user: &UserId,
     ) -> Result<bool, Problem> {
-        if let Some(shard) = self.shards.held(id.slot())
+        if let Some(shard) = self.shards.local_shard(id.slot())
             && let Ok(member) = shard.member(id, user)
         {
             return Ok(member.is_some());
@@ -192,7 +192,7 @@ impl ConversationLists {
 
     /// Records that the direct conversation `id` exists.
     pub(crate) fn remember_direct(&self, id: ConversationId) {
-        if self.shards.held(id.slot()).is_some() {
+        if self.shards.local_shard(id.slot()).is_some() {
             return;
         }
         let mut known = self.known_direct.lock();
@@ -272,20 +272,20 @@ impl ConversationLists {
 
     /// Adds a group to the lists of `members`.
     pub(crate) async fn add_group_to_lists(&self, group: &GroupId, members: &BTreeSet<UserId>) {
-        let entry = |member: &UserId| (member.clone(), LinkTarget::Group(group.clone()));
+        let entry = |member: &UserId| (member.clone(), ListTarget::Group(group.clone()));
         let entries: Vec<_> = members.iter().map(entry).collect();
         self.add_to_lists(ConversationId::group(group), &entries).await;
     }
 
     /// Adds conversation `id` to the list of each user in `entries`. Updates that fail or time out
     /// are left to the shard's outbox.
-    pub(crate) async fn add_to_lists(&self, id: ConversationId, entries: &[(UserId, LinkTarget)]) {
+    pub(crate) async fn add_to_lists(&self, id: ConversationId, entries: &[(UserId, ListTarget)]) {
         let all = async {
             for batch in entries.chunks(UPDATE_CONCURRENCY) {
                 let proposals = batch.iter().map(|(user, to)| {
                     // The conversation's shard supplies the real change number through its outbox.
                     let joined = ChangeNumber(0);
-                    let link = UserCommand::Link { conversation: id, to: to.clone(), joined };
+                    let link = UserCommand::AddToList { conversation: id, to: to.clone(), joined };
                     self.shards
                         .router()
                         .submit(user.slot(), proto::encode_user_command(user, &link))
@@ -434,7 +434,7 @@ impl KeyRead for CountList {
 
     fn read(&self, replica: &ShardReader, user: &UserId) -> Result<(usize, usize), StoreError> {
         let links = replica.links(user)?;
-        let groups = links.iter().filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
+        let groups = links.iter().filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
         Ok((links.len(), groups.filter(|(_, link)| link.at > self.since).count()))
     }
 }

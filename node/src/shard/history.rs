@@ -26,14 +26,14 @@ use std::time::Duration;
 
 use chat::{
     CanonicalId, Change, ChangeNumber, Conversation, ConversationHead, ConversationId,
-    ConversationKind, ConversationView, Message, Overlay, Role, Seq, UserId,
+    ConversationKind, ConversationView, Message, MessagePatch, Role, Seq, UserId,
 };
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::Instant;
 
-pub(crate) use range::{MessageRange, Order as Direction, changes_visible_from, visible_from};
+pub(crate) use range::{Direction, MessageRange, changes_visible_from, visible_from};
 
 pub(crate) use delivery_status::DeliveryStatuses;
 pub(crate) use device_start::DeviceStart;
@@ -47,7 +47,7 @@ pub(crate) use unread::{delivered_up_to, unread_count, unread_count_with_devices
 pub(crate) use user_content::{Participation, SentMessages, conversations_ever_joined};
 
 use crate::shard::problems;
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 use crate::shard::state::ShardReader;
 use page::{ReadChanges, ReadPage};
 
@@ -124,7 +124,7 @@ pub(crate) struct HistoryPage {
     pub(crate) kind: Option<Arc<ConversationKind>>,
     pub(crate) messages: Vec<Message>,
     /// Edits, deletions and reactions that apply to these messages.
-    pub(crate) overlays: BTreeMap<Seq, Overlay>,
+    pub(crate) patches: BTreeMap<Seq, MessagePatch>,
     /// The conversation's last sequence as this read saw it.
     pub(crate) last_seq: Seq,
     /// The first sequence that the caller may see.
@@ -179,13 +179,13 @@ impl VisibleHistory {
         (self.visible_from..=self.last_seq).contains(&seq)
     }
 
-    /// Loads the overlays of `messages`, which belong to this conversation.
-    pub(crate) fn overlays(
+    /// Loads the patches of `messages`, which belong to this conversation.
+    pub(crate) fn patches(
         &self,
         replica: &ShardReader,
         messages: &[Message],
-    ) -> Result<BTreeMap<Seq, Overlay>, Problem> {
-        let found = load_overlays(replica, self.id, self.last_change, messages);
+    ) -> Result<BTreeMap<Seq, MessagePatch>, Problem> {
+        let found = load_patches(replica, self.id, self.last_change, messages);
         found.map_err(|error| problems::from_store(&error))
     }
 }
@@ -264,28 +264,28 @@ fn view_of_loaded(
     Ok(view.unwrap_or_else(|| conversation.view([user])))
 }
 
-/// Loads the overlays of `messages`, which belong to one conversation. Skips the lookup if the
+/// Loads the patches of `messages`, which belong to one conversation. Skips the lookup if the
 /// conversation has no changes.
-pub(crate) fn overlays(
+pub(crate) fn patches(
     replica: &ShardReader,
     id: ConversationId,
     head: &ConversationHead,
     messages: &[Message],
-) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
-    load_overlays(replica, id, head.last_change, messages)
+) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
+    load_patches(replica, id, head.last_change, messages)
 }
 
-fn load_overlays(
+fn load_patches(
     replica: &ShardReader,
     id: ConversationId,
     last_change: ChangeNumber,
     messages: &[Message],
-) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
+) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
     let seqs = messages.iter().map(|message| message.seq);
     let has_changes =
         last_change > ChangeNumber(0) && !planted::bug(planted::Bug::HistoryOmitsEdits);
     match (seqs.clone().min(), seqs.max()) {
-        (Some(from), Some(to)) if has_changes => replica.overlays(id, from, to),
+        (Some(from), Some(to)) if has_changes => replica.patches(id, from, to),
         _ => Ok(BTreeMap::new()),
     }
 }
@@ -315,7 +315,7 @@ impl Query for ReadVisibleHistory {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<VisibleHistory>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<VisibleHistory>, QueryError> {
         Ok(visible_history(shard, &self.user, self.id)?)
     }
 }
@@ -465,7 +465,7 @@ impl HistoryReader {
     ) -> Result<(), Problem> {
         match consistency {
             Consistency::Local => Ok(()),
-            Consistency::Linearizable => self.linearize(id).await,
+            Consistency::Linearizable => self.read_barrier(id).await,
             Consistency::AtLeast(seq) => Box::pin(self.wait_for_seq(id, seq)).await,
         }
     }
@@ -477,13 +477,13 @@ impl HistoryReader {
             if Instant::now() >= deadline {
                 // After a read barrier, every acknowledged message is visible. If `seq` is still
                 // missing it was never assigned, and waiting longer is pointless.
-                self.linearize(id).await?;
+                self.read_barrier(id).await?;
                 let last = self.last_seq(id).await?;
                 let beyond = Problem::from_code(ProblemCode::BeyondEnd).with_field("at_least");
                 return if last >= seq { Ok(()) } else { Err(beyond.with_expected(last.0)) };
             }
             let mut interval = LOCAL_POLL_INTERVAL;
-            if self.shards.held(id.slot()).is_none() {
+            if self.shards.local_shard(id.slot()).is_none() {
                 interval = remote_interval;
                 remote_interval *= 2;
             }
@@ -492,8 +492,8 @@ impl HistoryReader {
         Ok(())
     }
 
-    async fn linearize(&self, id: ConversationId) -> Result<(), Problem> {
-        let barrier = self.shards.router().linearize(id.slot()).await;
+    async fn read_barrier(&self, id: ConversationId) -> Result<(), Problem> {
+        let barrier = self.shards.router().read_barrier(id.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))
     }
 
@@ -511,7 +511,7 @@ impl HistoryReader {
         consistency: Consistency,
     ) -> Result<(), Problem> {
         if matches!(consistency, Consistency::AtLeast(_)) && !self.is_member(user, id).await? {
-            self.linearize(id).await?;
+            self.read_barrier(id).await?;
             if !self.is_member(user, id).await? {
                 return Ok(());
             }

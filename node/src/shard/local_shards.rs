@@ -10,12 +10,12 @@
 //!
 //! Invariants:
 //! * A shard that is not held never reads as empty. The only way to read a shard's rows is a
-//!   [`HeldShard`], and each of its reads fails unless the key is in that shard and the node still
+//!   [`LocalShard`], and each of its reads fails unless the key is in that shard and the node still
 //!   holds it.
 //! * Reads are monotonic. Once this node has seen a shard at some log index, from any replica, it
 //!   reads no replica that has applied less.
 
-mod held_tables;
+mod local_tables;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, Range};
@@ -32,16 +32,16 @@ use tokio::time::Instant;
 
 use super::router::SlotOwners;
 use super::state::{ShardListener, ShardReader};
-use held_tables::HeldTables;
+use local_tables::LocalTables;
 
 /// Read access to one shard of this node. Cheap to clone.
 ///
-/// A read fails with [`NotHeld`](store::StoreError::NotHeld) if its slot is in another shard, or if
+/// A read fails with [`NotLocal`](store::StoreError::NotLocal) if its slot is in another shard, or if
 /// the handle has been released because the shard was split, replaced or moved away.
 #[derive(Clone)]
-pub(crate) struct HeldShard(Arc<HeldState>);
+pub(crate) struct LocalShard(Arc<LocalShardState>);
 
-struct HeldState {
+struct LocalShardState {
     group: GroupId,
     slots: Range<u16>,
     reader: ShardReader,
@@ -50,14 +50,21 @@ struct HeldState {
     growth_bytes: AtomicI64,
 }
 
-impl HeldShard {
+impl LocalShard {
     fn new(group: GroupId, slots: Range<u16>, tables: Arc<dyn Tables>, index: u64) -> Self {
         let released = Arc::new(AtomicBool::new(false));
-        let guarded = HeldTables::new(tables, slots.clone(), Arc::clone(&released));
+        let guarded = LocalTables::new(tables, slots.clone(), Arc::clone(&released));
         let reader = ShardReader::new(Arc::new(guarded));
         let applied_index = AtomicU64::new(index);
         let growth_bytes = AtomicI64::new(0);
-        Self(Arc::new(HeldState { group, slots, reader, released, applied_index, growth_bytes }))
+        Self(Arc::new(LocalShardState {
+            group,
+            slots,
+            reader,
+            released,
+            applied_index,
+            growth_bytes,
+        }))
     }
 
     /// Creates a shard that is never released.
@@ -95,7 +102,7 @@ impl HeldShard {
     }
 }
 
-impl Deref for HeldShard {
+impl Deref for LocalShard {
     type Target = ShardReader;
 
     fn deref(&self) -> &Self::Target {
@@ -105,10 +112,10 @@ impl Deref for HeldShard {
 
 /// Whether this node can read a slot itself.
 pub(crate) enum Holding {
-    Held(HeldShard),
+    Local(LocalShard),
     /// The replica has not yet applied what this node has seen on another.
     Behind,
-    NotHeld,
+    NotLocal,
 }
 
 /// The replicas on this node. Learns of them as a [`ShardListener`]. Cheap to clone.
@@ -129,7 +136,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    replicas: BTreeMap<GroupId, HeldShard>,
+    replicas: BTreeMap<GroupId, LocalShard>,
     /// For each group in the cluster config, whether this node is among its serving replicas.
     placed: BTreeMap<GroupId, bool>,
     /// For each group, the highest log index that this node has seen on a replica that it does not
@@ -148,13 +155,13 @@ impl State {
     }
 
     /// Entry 0 only lists a new group's members, so a replica that has no later one has no state.
-    fn is_served(&self, shard: &HeldShard) -> bool {
+    fn is_served(&self, shard: &LocalShard) -> bool {
         self.placed.get(&shard.group()) == Some(&true) && shard.applied_index() > 0
     }
 
     /// Returns the served replica that has `slot`. While a split is published, two may have it.
-    fn served(&self, slot: u16, owner: GroupId) -> Option<&HeldShard> {
-        let has_slot = |shard: &&HeldShard| shard.0.slots.contains(&slot);
+    fn served(&self, slot: u16, owner: GroupId) -> Option<&LocalShard> {
+        let has_slot = |shard: &&LocalShard| shard.0.slots.contains(&slot);
         let shard = self.replicas.get(&owner).filter(has_slot);
         shard
             .or_else(|| self.replicas.values().rev().find(has_slot))
@@ -188,9 +195,9 @@ impl LocalShards {
 
     /// Returns whether this node can read `slot` for its own clients.
     pub(crate) fn holding(&self, slot: u16) -> Holding {
-        let Some(owner) = self.0.owners.owner(slot) else { return Holding::NotHeld };
+        let Some(owner) = self.0.owners.owner(slot) else { return Holding::NotLocal };
         let state = self.0.state.read();
-        let Some(shard) = state.served(slot, owner) else { return Holding::NotHeld };
+        let Some(shard) = state.served(slot, owner) else { return Holding::NotLocal };
         // A new group continues its parent's indexes, so a parent that lags behind the split is
         // below any index of the owner.
         let min_index = match shard.group() <= owner {
@@ -198,7 +205,7 @@ impl LocalShards {
             false => state.min_index(shard.group()),
         };
         match shard.applied_index() >= min_index {
-            true => Holding::Held(shard.clone()),
+            true => Holding::Local(shard.clone()),
             false => Holding::Behind,
         }
     }
@@ -208,25 +215,25 @@ impl LocalShards {
     pub(crate) fn holding_for_peer(&self, slot: u16, group: GroupId, min_index: u64) -> Holding {
         match self.0.state.read().served(slot, group) {
             // A group that was split off has every entry of its parent that concerns its slots.
-            Some(shard) if shard.group() > group => Holding::Held(shard.clone()),
+            Some(shard) if shard.group() > group => Holding::Local(shard.clone()),
             Some(shard) if shard.group() == group && shard.applied_index() >= min_index => {
-                Holding::Held(shard.clone())
+                Holding::Local(shard.clone())
             }
             Some(_) => Holding::Behind,
-            None => Holding::NotHeld,
+            None => Holding::NotLocal,
         }
     }
 
     /// Returns access to all local rows if the shard of `slot` is placed on other nodes. Only for
     /// the planted bug `unheld_shard_reads_empty`.
-    pub(super) fn planted_replica(&self, slot: u16) -> Option<HeldShard> {
+    pub(super) fn planted_replica(&self, slot: u16) -> Option<LocalShard> {
         let owner = self.0.owners.owner(slot)?;
         let is_elsewhere = self.0.state.read().placed.get(&owner) == Some(&false);
-        is_elsewhere.then(|| HeldShard::new(owner, 0..chat::SLOTS, Arc::clone(&self.0.tables), 0))
+        is_elsewhere.then(|| LocalShard::new(owner, 0..chat::SLOTS, Arc::clone(&self.0.tables), 0))
     }
 
     /// Returns the shards that this node serves, by group id.
-    pub(crate) fn served(&self) -> Vec<HeldShard> {
+    pub(crate) fn served(&self) -> Vec<LocalShard> {
         let state = self.0.state.read();
         state.replicas.values().filter(|shard| state.is_served(shard)).cloned().collect()
     }
@@ -244,7 +251,7 @@ impl LocalShards {
     /// Releases the replica of `group`. Must be called after the group has stopped and before its
     /// rows are deleted.
     pub(crate) fn release(&self, group: GroupId) {
-        self.0.state.write().replicas.remove(&group).inspect(HeldShard::release);
+        self.0.state.write().replicas.remove(&group).inspect(LocalShard::release);
         self.0.changed.send_replace(());
     }
 
@@ -281,8 +288,8 @@ impl LocalShards {
             let is_placed = parent.is_some_and(|parent| state.is_served(parent));
             state.placed.insert(group, is_placed);
         }
-        let shard = HeldShard::new(group, slots, Arc::clone(&self.0.tables), index);
-        state.replicas.insert(group, shard).inspect(HeldShard::release);
+        let shard = LocalShard::new(group, slots, Arc::clone(&self.0.tables), index);
+        state.replicas.insert(group, shard).inspect(LocalShard::release);
         drop(state);
         self.0.changed.send_replace(());
     }
@@ -310,7 +317,7 @@ impl ShardListener for LocalShards {
     }
 
     fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
-        let index = self.0.state.read().replicas.get(&group).map_or(0, HeldShard::applied_index);
+        let index = self.0.state.read().replicas.get(&group).map_or(0, LocalShard::applied_index);
         self.replace(group, slots, index);
     }
 

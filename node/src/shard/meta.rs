@@ -32,7 +32,7 @@ pub(crate) trait MetaGroup: Send + Sync + 'static {
         command: &'a Command,
     ) -> BoxFuture<'a, Result<Outcome, RouteError>>;
 
-    fn linearize(&self) -> BoxFuture<'_, Result<(), RouteError>>;
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), RouteError>>;
 }
 
 impl MetaGroup for MetaClient {
@@ -48,8 +48,8 @@ impl MetaGroup for MetaClient {
         Box::pin(Self::propose(self, actor, command))
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<(), RouteError>> {
-        Box::pin(Self::linearize(self))
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), RouteError>> {
+        Box::pin(Self::read_barrier(self))
     }
 }
 
@@ -122,8 +122,8 @@ impl MetaClient {
     ///
     /// # Errors
     /// A [`RouteError`] if no leader confirms the read index in time.
-    pub(crate) async fn linearize(&self) -> Result<(), RouteError> {
-        self.route()?.linearize(Instant::now() + ROUTE_TIMEOUT).await
+    pub(crate) async fn read_barrier(&self) -> Result<(), RouteError> {
+        self.route()?.read_barrier(Instant::now() + ROUTE_TIMEOUT).await
     }
 
     async fn wait_for_epoch(&self, epoch: u64) -> Result<(), RouteError> {

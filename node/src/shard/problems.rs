@@ -38,7 +38,7 @@ pub(crate) fn from_route(error: &RouteError) -> Problem {
 /// Logs a storage error and returns `internal`, so that the details reach the operator but not the
 /// client. A slot that is not held is `unavailable`.
 pub(crate) fn from_store(error: &StoreError) -> Problem {
-    if let StoreError::NotHeld { .. } = error {
+    if let StoreError::NotLocal { .. } = error {
         tracing::debug!(%error, "a shard was split or moved during a read");
         return from_route(&UNAVAILABLE);
     }

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use super::history::{QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, SESSION_STALENESS_MAX, catch_up};
 use super::problems;
-use super::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use super::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 
 /// The age from which the use of a profile starts a refresh.
 const REFRESH_AFTER: Duration = Duration::from_secs(10);
@@ -108,7 +108,7 @@ impl Query for CheckSession {
         self.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<(), QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<(), QueryError> {
         let state = shard.user(&self.user)?.map(|account| account.state);
         let is_backend = self.device == DeviceId::backend(&self.user);
         let has_session = !is_backend && shard.device(&self.user, self.device)?.is_some();
@@ -127,7 +127,7 @@ impl Query for ReadProfile {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Profile, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Profile, QueryError> {
         let account = shard.user(&self.0)?;
         let state = account.as_ref().map(|account| account.state);
         let (display_name, issuer_name) =
@@ -222,12 +222,12 @@ impl Profiles {
         Self { holds_nothing: true, ..self.clone() }
     }
 
-    fn held(&self, slot: u16) -> Option<HeldShard> {
+    fn local_shard(&self, slot: u16) -> Option<LocalShard> {
         #[cfg(test)]
         if self.holds_nothing {
             return None;
         }
-        self.shards.held(slot)
+        self.shards.local_shard(slot)
     }
 
     /// Drops the profile of `user`. Must be called after this node has proposed a change to it.
@@ -250,7 +250,7 @@ impl Profiles {
         device: DeviceId,
     ) -> Result<(), Problem> {
         let (slot, router) = (user.slot(), self.shards.router());
-        if self.held(slot).is_none() {
+        if self.local_shard(slot).is_none() {
             return Box::pin(self.read(user)).await?.check_session(user, device);
         }
         // A profile from before the shard came here must not be used after it has left again.
@@ -261,7 +261,9 @@ impl Profiles {
         {
             return Ok(());
         }
-        catch_up(|| router.linearize(slot)).await.map_err(|error| problems::from_route(&error))?;
+        catch_up(|| router.read_barrier(slot))
+            .await
+            .map_err(|error| problems::from_route(&error))?;
         self.shards.query(query()).await
     }
 
@@ -286,7 +288,7 @@ impl Profiles {
         user: &UserId,
         over_connection: bool,
     ) -> Result<bool, Problem> {
-        if let Some(shard) = self.held(user.slot())
+        if let Some(shard) = self.local_shard(user.slot())
             && let Ok(settings) = shard.settings(user)
         {
             return Ok(settings.hide_read);
@@ -310,7 +312,7 @@ impl Profiles {
             }
             has_space
         };
-        self.held(user.slot()).is_none() && self.use_cached(user, charge) == Some(true)
+        self.local_shard(user.slot()).is_none() && self.use_cached(user, charge) == Some(true)
     }
 
     /// Applies `apply` to the cached profile of `user`, and starts a refresh if it is old or missing.

@@ -3,7 +3,7 @@
 //! A [`Query`] is a function of one shard's rows. The function is sent to the rows, so a read costs
 //! one round trip however many rows it touches, and none if this node holds the shard.
 //!
-//! A query sees everything that an earlier query, read barrier or changefeed batch on this node
+//! A query sees everything that an earlier query, read barrier or remote event batch on this node
 //! has seen of its shard. A *read barrier* is Raft's ReadIndex: it returns once a replica has
 //! applied everything that was committed before it began.
 //!
@@ -26,8 +26,8 @@ use tokio::time::Instant;
 pub(crate) use rows::register_queries as register_row_queries;
 pub(crate) use server::QueryServer;
 
-pub(crate) use super::local_shards::HeldShard;
 use super::local_shards::Holding;
+pub(crate) use super::local_shards::LocalShard;
 use super::remote_shards::{RemoteShards, Routed, ShardRead};
 use super::router::{ROUTE_TIMEOUT, Router};
 use super::{problems, rpc};
@@ -48,7 +48,7 @@ pub(crate) trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
     fn slot(&self) -> u16;
 
     /// Reads `shard`. A read of another shard's slot fails, even if this node holds that too.
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError>;
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError>;
 }
 
 /// A request for a replica of one shard whose answer needs more than its rows, such as the search
@@ -123,7 +123,7 @@ struct ShardsState {
 enum Replicas {
     Cluster(RemoteShards),
     #[cfg(test)]
-    Fixed(HeldShard),
+    Fixed(LocalShard),
     #[cfg(test)]
     Placed(Arc<RwLock<TestPlacement>>),
 }
@@ -132,13 +132,13 @@ enum Replicas {
 #[cfg(test)]
 #[derive(Default)]
 pub(crate) struct TestPlacement {
-    pub(crate) held: Vec<HeldShard>,
+    pub(crate) held: Vec<LocalShard>,
     /// Shards that answer queries, but that the node does not hold.
-    pub(crate) remote: Vec<HeldShard>,
+    pub(crate) remote: Vec<LocalShard>,
 }
 
 #[cfg(test)]
-fn find_shard(shards: &[HeldShard], slot: u16) -> Option<HeldShard> {
+fn find_shard(shards: &[LocalShard], slot: u16) -> Option<LocalShard> {
     shards.iter().find(|shard| shard.slots().contains(&slot)).cloned()
 }
 
@@ -150,7 +150,7 @@ impl Shards {
     /// Creates a cluster with one local shard, whose rows are in `tables`.
     #[cfg(test)]
     pub(crate) fn for_test(tables: Arc<dyn store::Tables>, router: Router) -> Self {
-        let shard = HeldShard::for_test(raft::GroupId(1), 0..chat::SLOTS, tables);
+        let shard = LocalShard::for_test(raft::GroupId(1), 0..chat::SLOTS, tables);
         Self::with_replicas(router, Replicas::Fixed(shard))
     }
 
@@ -174,11 +174,11 @@ impl Shards {
     /// Returns this node's replica of the shard that owns `slot`, for work that a shard's replicas
     /// or its leader do on their own rows. Returns `None` if the node cannot read it now, which says
     /// nothing about its rows.
-    pub(crate) fn held(&self, slot: u16) -> Option<HeldShard> {
+    pub(crate) fn local_shard(&self, slot: u16) -> Option<LocalShard> {
         match &self.0.replicas {
             Replicas::Cluster(remote) => match remote.local().holding(slot) {
-                Holding::Held(shard) => Some(shard),
-                Holding::Behind | Holding::NotHeld => None,
+                Holding::Local(shard) => Some(shard),
+                Holding::Behind | Holding::NotLocal => None,
             },
             #[cfg(test)]
             Replicas::Fixed(shard) => Some(shard.clone()),
@@ -187,9 +187,9 @@ impl Shards {
         }
     }
 
-    /// Returns the shards that this node serves. Unlike [`Shards::held`], it includes a replica
+    /// Returns the shards that this node serves. Unlike [`Shards::local_shard`], it includes a replica
     /// that is behind what this node has seen elsewhere.
-    pub(crate) fn all_held(&self) -> Vec<HeldShard> {
+    pub(crate) fn all_local(&self) -> Vec<LocalShard> {
         match &self.0.replicas {
             Replicas::Cluster(remote) => remote.local().served(),
             #[cfg(test)]
@@ -229,20 +229,20 @@ impl Shards {
         &self,
         recency: Recency,
         request: &R,
-        answer: impl Fn(HeldShard) -> F,
+        answer: impl Fn(LocalShard) -> F,
     ) -> Result<R::Output, Problem>
     where
         F: Future<Output = Result<R::Output, QueryError>>,
     {
         debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
-        let (slot, linearize) = (request.target_slot(), recency == Recency::Linearizable);
+        let (slot, read_barrier) = (request.target_slot(), recency == Recency::Linearizable);
         loop {
             cost::pace().await;
-            let shard = match self.held(slot).or_else(|| self.planted_replica(slot)) {
-                Some(shard) if !linearize => shard,
+            let shard = match self.local_shard(slot).or_else(|| self.planted_replica(slot)) {
+                Some(shard) if !read_barrier => shard,
                 _ => {
                     let encode = || rpc::encode(request);
-                    let read = ShardRead { slot, name: R::NAME, encode: &encode, linearize };
+                    let read = ShardRead { slot, name: R::NAME, encode: &encode, read_barrier };
                     let routed = Box::pin(self.route(read)).await?;
                     // All reads that have waited for one barrier continue at the same moment.
                     cost::pace().await;
@@ -263,7 +263,7 @@ impl Shards {
     }
 
     /// Returns `None` unless the planted bug is active that reads any slot from the local tables.
-    fn planted_replica(&self, slot: u16) -> Option<HeldShard> {
+    fn planted_replica(&self, slot: u16) -> Option<LocalShard> {
         if !planted::bug(planted::Bug::UnheldShardReadsEmpty) {
             return None;
         }
@@ -285,18 +285,18 @@ impl Shards {
                 #[cfg(test)]
                 Replicas::Placed(placement) => {
                     let remote = find_shard(&placement.read().remote, read.slot);
-                    let shard = remote.or_else(|| self.held(read.slot));
+                    let shard = remote.or_else(|| self.local_shard(read.slot));
                     shard.map(Routed::Local).ok_or(super::router::UNAVAILABLE)
                 }
             };
             let routed = routed.map_err(|error| problems::from_route(&error))?;
-            if !read.linearize || matches!(routed, Routed::Remote(_)) {
+            if !read.read_barrier || matches!(routed, Routed::Remote(_)) {
                 return Ok(routed);
             }
-            let barrier = self.0.router.linearize(read.slot).await;
+            let barrier = self.0.router.read_barrier(read.slot).await;
             barrier.map_err(|error| problems::from_route(&error))?;
             // The barrier may have applied a split, so look the replica up again.
-            read.linearize = false;
+            read.read_barrier = false;
         }
     }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use transport::peer::{PeerError, code};
 
-use super::local_shards::{HeldShard, Holding, LocalShards};
+use super::local_shards::{Holding, LocalShard, LocalShards};
 use super::peers::PeerClient;
 use super::router::{RouteError, SlotOwners, UNAVAILABLE};
 use super::rpc;
@@ -46,7 +46,7 @@ pub(super) struct RequestHeader {
     /// The replica answers only once it has applied this index of `group`.
     pub(super) min_index: u64,
     /// Whether to run a read barrier first.
-    pub(super) linearize: bool,
+    pub(super) read_barrier: bool,
 }
 
 /// Precedes an encoded result.
@@ -64,13 +64,13 @@ pub(super) struct ShardRead<'a> {
     pub(super) name: &'static str,
     /// Encodes the request. Not called if the shard is local.
     pub(super) encode: &'a (dyn Fn() -> Bytes + Sync),
-    pub(super) linearize: bool,
+    pub(super) read_barrier: bool,
 }
 
 /// Where a read is answered.
 pub(super) enum Routed {
     /// The caller reads this replica, after a read barrier if it needs one.
-    Local(HeldShard),
+    Local(LocalShard),
     /// Another node has answered with this encoded result.
     Remote(Bytes),
 }
@@ -127,12 +127,12 @@ impl RemoteShards {
         let catch_up_until = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             match self.local.holding(read.slot) {
-                Holding::Held(shard) => return Ok(Routed::Local(shard)),
+                Holding::Local(shard) => return Ok(Routed::Local(shard)),
                 Holding::Behind if Instant::now() < catch_up_until => {
                     sleep(CATCH_UP_POLL_INTERVAL).await;
                     continue;
                 }
-                Holding::Behind | Holding::NotHeld => {}
+                Holding::Behind | Holding::NotLocal => {}
             }
             let group = self.owners.owner(read.slot).ok_or(UNAVAILABLE)?;
             let candidates = self.candidates(group);
@@ -146,7 +146,7 @@ impl RemoteShards {
             }
             let is_reachable = |node: NodeId| node == self.node || self.peers.is_alive(node.0);
             if Instant::now() >= deadline
-                || read.linearize && !self.owners.is_quorum_reachable(group, is_reachable)
+                || read.read_barrier && !self.owners.is_quorum_reachable(group, is_reachable)
             {
                 break;
             }
@@ -193,7 +193,7 @@ impl RemoteShards {
         read: &ShardRead<'_>,
         deadline: Instant,
     ) -> Result<Option<Bytes>, RouteError> {
-        let ShardRead { slot, name, linearize, .. } = *read;
+        let ShardRead { slot, name, read_barrier, .. } = *read;
         let started_at = Instant::now();
         let time_left = deadline.saturating_duration_since(started_at);
         if time_left.is_zero() {
@@ -201,7 +201,7 @@ impl RemoteShards {
         }
         let is_ignored = planted::bug(planted::Bug::MinIndexIgnored);
         let min_index = if is_ignored { 0 } else { self.local.min_index(group) };
-        let header = RequestHeader { slot, group: group.0, min_index, linearize };
+        let header = RequestHeader { slot, group: group.0, min_index, read_barrier };
         let request = [rpc::encode(&header), (read.encode)()].concat().into();
         let response = tokio::select! {
             biased;
@@ -235,7 +235,7 @@ impl RemoteShards {
         }
         self.local.observe(served, &slots, index);
         self.set_source(served, node);
-        if linearize {
+        if read_barrier {
             self.local.record_barrier(served, started_at);
         }
         Ok(Some(response.slice_ref(result)))

@@ -111,12 +111,12 @@ pub(crate) trait RouterBackend: Send + Sync + 'static {
 
     /// Read barrier: once it resolves, every query from this node sees every write to `slot` that
     /// was acknowledged before the call.
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
 
-    /// Like `linearize`, but resolves only once this node's own replica has applied those writes.
+    /// Like `read_barrier`, but resolves only once this node's own replica has applied those writes.
     /// Fails if it has none.
-    fn linearize_locally(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        self.linearize(slot)
+    fn local_read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        self.read_barrier(slot)
     }
 
     /// Returns the slot after the last one of the shard that owns `slot`. Called after a read
@@ -175,14 +175,14 @@ impl Router {
         charge_command(command.len(), self.0.submit_ordered(order, id.slot(), command))
     }
 
-    /// See [`RouterBackend::linearize`].
-    pub(crate) async fn linearize(&self, slot: u16) -> Result<(), RouteError> {
-        self.0.linearize(slot).await
+    /// See [`RouterBackend::read_barrier`].
+    pub(crate) async fn read_barrier(&self, slot: u16) -> Result<(), RouteError> {
+        self.0.read_barrier(slot).await
     }
 
-    /// See [`RouterBackend::linearize_locally`].
-    pub(crate) async fn linearize_locally(&self, slot: u16) -> Result<(), RouteError> {
-        self.0.linearize_locally(slot).await
+    /// See [`RouterBackend::local_read_barrier`].
+    pub(crate) async fn local_read_barrier(&self, slot: u16) -> Result<(), RouteError> {
+        self.0.local_read_barrier(slot).await
     }
 
     /// See [`RouterBackend::shard_end`].

@@ -32,7 +32,7 @@ pub(crate) use outage::Outage;
 pub(crate) use routing::{InjectedFault, StoppedRoute};
 
 use super::cluster_view::ClusterView;
-use super::query::{HeldShard, Shards};
+use super::query::{LocalShard, Shards};
 use super::router::{Router, SlotOwners};
 use super::state::{EventBatch, Outbox, ShardListener, ShardReader, ShardStateMachine};
 use crate::runtime::clock::{Clock as _, ManualClock};
@@ -107,8 +107,8 @@ impl FakeCluster {
     }
 
     /// Returns read access to `slots`, as if they were the shard of `group`.
-    pub(crate) fn held_shard(&self, group: u32, slots: Range<u16>) -> HeldShard {
-        HeldShard::for_test(GroupId(group), slots, self.tables.clone())
+    pub(crate) fn new_local_shard(&self, group: u32, slots: Range<u16>) -> LocalShard {
+        LocalShard::for_test(GroupId(group), slots, self.tables.clone())
     }
 
     /// Publishes the events and the progress of all later commands to `listener`.

@@ -16,7 +16,7 @@ use chat::{ConversationId, SLOTS, UserId};
 use parking_lot::Mutex;
 use store::StoreError;
 
-use super::query::{HeldShard, Shards};
+use super::query::{LocalShard, Shards};
 
 /// Maximum number of keys in a [`DirtySet`]. Workers empty it several times a second.
 const DIRTY_KEYS_MAX: usize = 1 << 15;
@@ -222,12 +222,12 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
         &mut self,
         shards: &Shards,
         now: T,
-        read: impl FnOnce(&HeldShard, u16) -> Result<Vec<R>, StoreError>,
+        read: impl FnOnce(&LocalShard, u16) -> Result<Vec<R>, StoreError>,
     ) -> Vec<R> {
         if self.non_empty_slots.is_empty()
             && let Some(mut slots) = self.unchecked_ranges.pop_front()
         {
-            if let Some(shard) = shards.held(slots.start) {
+            if let Some(shard) = shards.local_shard(slots.start) {
                 let end = slots.end.min(shard.slots().end);
                 self.non_empty_slots = shard.occupied_slots(slots.start..end).into();
                 slots.start = end;
@@ -235,9 +235,9 @@ impl<K: SlotKey, T: Ord + Copy> DueQueue<K, T> {
             self.request_scan(slots, now);
         }
         let Some(slot) = self.non_empty_slots.pop_front() else { return Vec::new() };
-        match shards.held(slot).map(|shard| read(&shard, slot)) {
+        match shards.local_shard(slot).map(|shard| read(&shard, slot)) {
             Some(Ok(found)) => return found,
-            None | Some(Err(StoreError::NotHeld { .. })) => self.request_scan([slot], now),
+            None | Some(Err(StoreError::NotLocal { .. })) => self.request_scan([slot], now),
             // Logging is enough: the shard's state machine uses the same tables and stops the
             // process at its next write.
             Some(Err(error)) => {
@@ -316,7 +316,7 @@ mod tests {
         queue.request_scan([7], 1);
         queue.start_scan(1, &LeaderSlots::all());
         let found: Vec<u16> =
-            queue.scan_next_slot(&shards, 1, |_, slot| Err(StoreError::NotHeld { slot }));
+            queue.scan_next_slot(&shards, 1, |_, slot| Err(StoreError::NotLocal { slot }));
         assert!(found.is_empty() && !queue.is_scanning());
         assert_eq!(run_scan(&mut queue, 1, &LeaderSlots::all()), [7]);
     }

@@ -222,7 +222,7 @@ impl TestCluster {
             }),
             outgoing: Arc::new(NoOutgoingHttp),
             mailboxes: None,
-            changefeed_retention: None,
+            remote_events_retention: None,
             digest_schedule: self.schedule,
         };
         let config =

@@ -1,9 +1,9 @@
-//! Encoding of commands for asset records, storage accounting and conversation fences.
+//! Encoding of commands for asset records, storage accounting and conversation grant epochs.
 
 use bytes::Bytes;
 use chat::{
-    AssetCommand, AssetId, ConversationId, Fence, Holder, StorageCommand, Timestamp, UsageReport,
-    UserId,
+    AssetCommand, AssetId, ConversationId, GrantEpoch, Holder, StorageCommand, Timestamp,
+    UsageReport, UserId,
 };
 use prost::Message as _;
 
@@ -26,10 +26,10 @@ pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
                     holders: holders.iter().map(|holder| holder.0).collect(),
                 })
             }
-            AssetCommand::Grant { conversation, by, fence } => Wire::Grant(log::GrantAsset {
+            AssetCommand::Grant { conversation, by, grant_epoch } => Wire::Grant(log::GrantAsset {
                 conversation: convert::conversation_bytes(*conversation),
                 by: by.as_str().to_owned(),
-                fence: fence.0,
+                grant_epoch: grant_epoch.0,
             }),
             AssetCommand::Revoke { conversation, below } => Wire::Revoke(log::RevokeAsset {
                 conversation: convert::conversation_bytes(*conversation),
@@ -87,16 +87,20 @@ pub(super) fn report_usage_from_wire(usage: &log::ReportUsage) -> Result<Command
     })
 }
 
-/// Encodes a [`Command::RaiseFence`].
-pub fn encode_raise_fence(conversation: ConversationId, to: Fence) -> Bytes {
+/// Encodes a [`Command::RaiseGrantEpoch`].
+pub fn encode_raise_grant_epoch(conversation: ConversationId, to: GrantEpoch) -> Bytes {
     let conversation = convert::conversation_bytes(conversation);
-    let command = log::command::Command::RaiseFence(log::RaiseFence { conversation, to: to.0 });
+    let command =
+        log::command::Command::RaiseGrantEpoch(log::RaiseGrantEpoch { conversation, to: to.0 });
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-pub(super) fn raise_fence_from_wire(raise: &log::RaiseFence) -> Result<Command, DecodeError> {
-    let conversation = convert::conversation("raise_fence.conversation", &raise.conversation)?;
-    Ok(Command::RaiseFence { conversation, to: Fence(raise.to) })
+pub(super) fn raise_grant_epoch_from_wire(
+    raise: &log::RaiseGrantEpoch,
+) -> Result<Command, DecodeError> {
+    let conversation =
+        convert::conversation("raise_grant_epoch.conversation", &raise.conversation)?;
+    Ok(Command::RaiseGrantEpoch { conversation, to: GrantEpoch(raise.to) })
 }
 
 /// Validates and converts an asset or storage command.
@@ -118,11 +122,11 @@ pub(super) fn from_wire(command: log::AssetCommand) -> Result<Command, DecodeErr
         Wire::Grant(grant) => to_asset(AssetCommand::Grant {
             conversation: convert::conversation("grant.conversation", &grant.conversation)?,
             by: convert::user("grant.by", &grant.by)?,
-            fence: Fence(grant.fence),
+            grant_epoch: GrantEpoch(grant.grant_epoch),
         }),
         Wire::Revoke(revoke) => to_asset(AssetCommand::Revoke {
             conversation: convert::conversation("revoke.conversation", &revoke.conversation)?,
-            below: Fence(revoke.below),
+            below: GrantEpoch(revoke.below),
         }),
         Wire::AddHolder(add) => to_asset(AssetCommand::AddHolder { holder: Holder(add.holder) }),
         Wire::Delete(delete) => {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chat::{
-    ChangeMessage, ChangeNumber, CleanupCommand, Command, ConversationId, Fence, Fingerprint,
+    ChangeMessage, ChangeNumber, CleanupCommand, Command, ConversationId, Fingerprint, GrantEpoch,
     HistoryVisibility, InvitationId, MessageOp, SendMessage, Seq, UserId,
 };
 use prost::Message as _;
@@ -120,7 +120,7 @@ fn encode_send(id: ConversationId, send: &SendMessage) -> Bytes {
             wire::uint64(out, 4, send.order.map_or(0, |order| order.0));
             wire::string(out, 5, send.message_id.as_str());
             wire::nested(out, 6, |out| wire::body(out, &send.body));
-            wire::uint64(out, 7, send.fence.0);
+            wire::uint64(out, 7, send.grant_epoch.0);
             if let Some(predecessor) = send.predecessor {
                 wire::uint64_always(out, 10, predecessor.0);
             }
@@ -163,12 +163,12 @@ fn cleanup_to_wire(command: &CleanupCommand) -> Wire {
         CleanupCommand::PurgeMembers { members } => {
             Wire::PurgeMembers(log::PurgeMembers { members: users_to_wire(members) })
         }
-        CleanupCommand::RemoveDevice { user, device, cursor, producer } => {
+        CleanupCommand::RemoveDevice { user, device, cursor, sender_state } => {
             Wire::RemoveDevice(log::RemoveDevice {
                 user: user.to_string(),
                 device: device.0,
                 cursor: cursor.as_ref().map(row::encode_cursor),
-                producer: producer.as_ref().map(row::encode_producer),
+                sender_state: sender_state.as_ref().map(row::encode_sender_state),
             })
         }
     }
@@ -294,7 +294,11 @@ pub(super) fn from_wire(
             user: convert::user("remove_device.user", &remove.user)?,
             device: convert::device("remove_device.device", remove.device)?,
             cursor: remove.cursor.as_deref().map(row::decode_cursor).transpose()?,
-            producer: remove.producer.as_deref().map(row::decode_producer).transpose()?,
+            sender_state: remove
+                .sender_state
+                .as_deref()
+                .map(row::decode_sender_state)
+                .transpose()?,
         }),
         Wire::MarkExpired(mark) => Command::MarkExpired { up_to: Seq(mark.up_to) },
         Wire::Expire(expire) => Command::Expire {
@@ -343,7 +347,7 @@ fn send_from_wire(send: log::SendMessage) -> Result<SendMessage, DecodeError> {
         predecessor: send.predecessor.map(Fingerprint),
         message_id: convert::message_id("send_message.message_id", &send.message_id)?,
         body: convert::salted_body("send_message.body", send.body, &send.salt)?,
-        fence: Fence(send.fence),
+        grant_epoch: GrantEpoch(send.grant_epoch),
     })
 }
 

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chat::{
-    AssetCommand, ChangeMessage, ChangeNumber, Command as Chat, Fence, HistoryVisibility, Holder,
-    MessageOp, Order, PushCommand, SendMessage, StorageCommand, UserCommand,
+    AssetCommand, ChangeMessage, ChangeNumber, Command as Chat, GrantEpoch, HistoryVisibility,
+    Holder, MessageOp, OrderNumber, PushCommand, SendMessage, StorageCommand, UserCommand,
 };
 use proptest::prelude::*;
 
 use super::*;
 use crate::arbitrary::{
-    asset_id, conversation, corrupt, device, digest, fence, garbage, group, holders, link_to,
+    asset_id, conversation, corrupt, device, digest, garbage, grant_epoch, group, holders, link_to,
     message_id, push, retention, role, salted_body, seq, target, text, timestamp, user,
 };
 
@@ -31,8 +31,9 @@ fn chat_command() -> impl Strategy<Value = Chat> {
     let send =
         (user(), device(), proptest::option::of(user()), numbers, message_id(), salted_body())
             .prop_map(
-                |(sender, device, receiver, (order, fence, predecessor), message_id, body)| {
-                    let (order, fence) = ((order != 0).then_some(Order(order)), Fence(fence));
+                |(sender, device, receiver, (order, epoch, predecessor), message_id, body)| {
+                    let (order, epoch) =
+                        ((order != 0).then_some(OrderNumber(order)), GrantEpoch(epoch));
                     let predecessor = predecessor.map(chat::Fingerprint);
                     Chat::Send(SendMessage {
                         sender,
@@ -42,7 +43,7 @@ fn chat_command() -> impl Strategy<Value = Chat> {
                         predecessor,
                         message_id,
                         body,
-                        fence,
+                        grant_epoch: epoch,
                     })
                 },
             );
@@ -90,15 +91,16 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
     use chat::CleanupCommand as Cleanup;
     let removal = |(user, device, seq, has_rows): (UserId, _, chat::Seq, [bool; 2])| {
         let cursor = chat::Cursor { delivered: seq, ..chat::Cursor::new(user.clone()) };
-        let (last_order, last_message) = (Order(seq.0), chat::Fingerprint(seq.0));
-        let producer = chat::Producer {
+        let (last_order, last_message) = (OrderNumber(seq.0), chat::Fingerprint(seq.0));
+        let sender_state = chat::SenderState {
             user: user.clone(),
             last_order,
             last_message,
             usage: chat::Usage::default(),
         };
-        let (cursor, producer) = (has_rows[0].then_some(cursor), has_rows[1].then_some(producer));
-        Cleanup::RemoveDevice { user, device, cursor, producer }
+        let (cursor, sender_state) =
+            (has_rows[0].then_some(cursor), has_rows[1].then_some(sender_state));
+        Cleanup::RemoveDevice { user, device, cursor, sender_state }
     };
     prop_oneof![
         seq().prop_map(|seq| Cleanup::DeleteMessage { seq }),
@@ -173,12 +175,10 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
             new
         }),
         device().prop_map(|device| UserCommand::EndSession { device }),
-        (conversation(), link_to(), seq()).prop_map(|(conversation, to, at)| UserCommand::Link {
-            conversation,
-            to,
-            joined: ChangeNumber(at.0)
+        (conversation(), link_to(), seq()).prop_map(|(conversation, to, at)| {
+            UserCommand::AddToList { conversation, to, joined: ChangeNumber(at.0) }
         }),
-        (conversation(), seq()).prop_map(|(conversation, left)| UserCommand::Unlink {
+        (conversation(), seq()).prop_map(|(conversation, left)| UserCommand::RemoveFromList {
             conversation,
             left: ChangeNumber(left.0)
         }),
@@ -248,9 +248,10 @@ fn asset_command() -> impl Strategy<Value = AssetCommand> {
     );
     prop_oneof![
         create,
-        (conversation(), user(), fence())
-            .prop_map(|(conversation, by, fence)| AssetCommand::Grant { conversation, by, fence }),
-        (conversation(), fence())
+        (conversation(), user(), grant_epoch()).prop_map(|(conversation, by, grant_epoch)| {
+            AssetCommand::Grant { conversation, by, grant_epoch }
+        }),
+        (conversation(), grant_epoch())
             .prop_map(|(conversation, below)| AssetCommand::Revoke { conversation, below }),
         any::<u64>().prop_map(|holder| AssetCommand::AddHolder { holder: Holder(holder) }),
         timestamp().prop_map(|created_before| AssetCommand::Delete { created_before }),
@@ -321,8 +322,8 @@ fn command() -> impl Strategy<Value = Command> {
         (asset_id(), asset_command()).prop_map(|(id, command)| Command::Asset { id, command }),
         (user(), asset_id(), storage_command())
             .prop_map(|(user, asset, command)| Command::Storage { user, asset, command }),
-        (conversation(), fence())
-            .prop_map(|(conversation, to)| Command::RaiseFence { conversation, to }),
+        (conversation(), grant_epoch())
+            .prop_map(|(conversation, to)| Command::RaiseGrantEpoch { conversation, to }),
         (user(), proptest::option::of(user()))
             .prop_map(|(name, unused)| Command::ClaimName { name, unused }),
         moderation_command(),

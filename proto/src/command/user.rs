@@ -1,4 +1,4 @@
-//! Encoding of commands for user records.
+//! Encoding of commands for member histories.
 
 use std::collections::BTreeMap;
 
@@ -78,15 +78,15 @@ fn to_wire(command: &UserCommand) -> Wire {
         UserCommand::EndSession { device } => {
             Wire::EndSession(log::EndSession { device: device.0 })
         }
-        UserCommand::Link { conversation, to, joined } => {
+        UserCommand::AddToList { conversation, to, joined } => {
             let (peer, group) = convert::link_fields(to);
             let conversation = convert::conversation_bytes(*conversation);
             let joined = joined.0;
-            Wire::LinkConversation(log::LinkConversation { conversation, peer, group, joined })
+            Wire::AddToList(log::AddToList { conversation, peer, group, joined })
         }
-        UserCommand::Unlink { conversation, left } => {
+        UserCommand::RemoveFromList { conversation, left } => {
             let conversation = convert::conversation_bytes(*conversation);
-            Wire::UnlinkConversation(log::UnlinkConversation { conversation, left: left.0 })
+            Wire::RemoveFromList(log::RemoveFromList { conversation, left: left.0 })
         }
         UserCommand::SetMuted { conversation, muted, last_seq } => Wire::SetMuted(log::SetMuted {
             conversation: convert::conversation_bytes(*conversation),
@@ -169,12 +169,12 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
         Wire::EndSession(end) => {
             UserCommand::EndSession { device: convert::device("end_session.device", end.device)? }
         }
-        Wire::LinkConversation(link) => UserCommand::Link {
+        Wire::AddToList(link) => UserCommand::AddToList {
             conversation: convert::conversation("link.conversation", &link.conversation)?,
-            to: convert::link_target("link.to", &link.peer, &link.group)?,
+            to: convert::list_target("link.to", &link.peer, &link.group)?,
             joined: ChangeNumber(link.joined),
         },
-        Wire::UnlinkConversation(unlink) => UserCommand::Unlink {
+        Wire::RemoveFromList(unlink) => UserCommand::RemoveFromList {
             conversation: convert::conversation("unlink.conversation", &unlink.conversation)?,
             left: ChangeNumber(unlink.left),
         },

@@ -2,12 +2,12 @@
 //! frames are assembled from the shared bytes.
 
 use bytes::Bytes;
-use chat::{Message, Order, Overlay, Seq, Timestamp};
+use chat::{Message, MessagePatch, OrderNumber, Seq, Timestamp};
 use prost::Message as _;
 
 use crate::{DecodeError, Destination, convert, frames, wire};
 
-/// Encodes a [`frames::Message`] that has no overlay. The result is the same for every recipient,
+/// Encodes a [`frames::Message`] that has no patch. The result is the same for every recipient,
 /// so it can be shared.
 pub fn encode_message(message: &Message, to: Destination<'_>) -> Bytes {
     let mut out = Vec::with_capacity(wire::body_capacity(&message.body));
@@ -28,9 +28,13 @@ pub fn encode_message(message: &Message, to: Destination<'_>) -> Bytes {
     out.into()
 }
 
-/// Encodes a [`frames::Message`] with its overlay applied.
-pub fn encode_changed_message(message: &Message, to: Destination<'_>, overlay: &Overlay) -> Bytes {
-    frames::Message::from_message(message, to, Some(overlay)).encode_to_vec().into()
+/// Encodes a [`frames::Message`] with its patch applied.
+pub fn encode_changed_message(
+    message: &Message,
+    to: Destination<'_>,
+    patch: &MessagePatch,
+) -> Bytes {
+    frames::Message::from_message(message, to, Some(patch)).encode_to_vec().into()
 }
 
 /// Encodes a complete [`frames::ServerFrame`] that delivers `messages`, each produced by
@@ -48,15 +52,15 @@ pub fn encode_deliver_frame(messages: &[Bytes], catching_up: bool) -> Bytes {
 }
 
 impl frames::Message {
-    /// Converts a stored message to its wire form, with its overlay applied.
+    /// Converts a stored message to its wire form, with its patch applied.
     pub fn from_message(
         message: &Message,
         to: Destination<'_>,
-        overlay: Option<&Overlay>,
+        patch: Option<&MessagePatch>,
     ) -> frames::Message {
         let mut body = frames::MessageBody::from(message.body.clone());
         let mut salt = convert::salt_bytes(&message.body.salt);
-        if let Some(text) = overlay.and_then(|overlay| overlay.text.as_ref()) {
+        if let Some(text) = patch.and_then(|patch| patch.text.as_ref()) {
             body.text.clone_from(text);
             // With the salt, a reader could search for the text that the edit replaced.
             salt = &[];
@@ -77,7 +81,7 @@ impl frames::Message {
             at_ms: message.at.0,
             body: Some(body),
             chain: Bytes::copy_from_slice(&message.chain.0),
-            state: overlay.map(|overlay| frames::MessageState::from_overlay(message, overlay)),
+            state: patch.map(|patch| frames::MessageState::from_patch(message, patch)),
             salt: Bytes::copy_from_slice(salt),
         }
     }
@@ -105,7 +109,7 @@ pub fn message_from_wire(message: frames::Message) -> Result<Message, DecodeErro
         seq: Seq(message.seq),
         sender: convert::user("message.sender", &message.sender)?,
         device: convert::device("message.device", message.device)?,
-        order: Order(message.order),
+        order: OrderNumber(message.order),
         message_id: convert::message_id("message.message_id", &message.message_id)?,
         at: Timestamp(message.at_ms),
         body: convert::salted_body("message.body", message.body, &message.salt)?,

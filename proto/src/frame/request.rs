@@ -1,7 +1,7 @@
 //! Validation of send and history requests, which parses their ids into typed ids. Size limits on
 //! text are enforced by the state machine.
 
-use chat::{Body, ConversationId, Fingerprint, GroupId, MessageId, Order, Seq, UserId};
+use chat::{Body, ConversationId, Fingerprint, GroupId, MessageId, OrderNumber, Seq, UserId};
 
 use crate::{DecodeError, convert, frames};
 
@@ -24,7 +24,7 @@ pub struct SendRequest {
     /// The destination.
     pub to: SendTarget,
     /// The device's order number, or `None` if the client does not number its messages.
-    pub order: Option<Order>,
+    pub order: Option<OrderNumber>,
     /// If set, the message is stored only if the device's last stored message has this fingerprint.
     pub predecessor: Option<Fingerprint>,
     /// The client-chosen message id.

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::Destination;
-use crate::arbitrary::{body, conversation, garbage, group, message, message_id, overlay, user};
+use crate::arbitrary::{body, conversation, garbage, group, message, message_id, patch, user};
 
 fn send_target() -> impl Strategy<Value = SendTarget> {
     prop_oneof![
@@ -21,7 +21,7 @@ proptest! {
         tag in any::<u64>(), to in send_target(), order in 0..3_u64, message_id in message_id(), body in body(),
         predecessor in proptest::option::of((0..3_u64).prop_map(chat::Fingerprint)),
     ) {
-        let order = (order != 0).then_some(chat::Order(order));
+        let order = (order != 0).then_some(chat::OrderNumber(order));
         let send = SendRequest { tag, to, order, predecessor, message_id, body };
         let bytes = encode_client_frame(ClientFrame::Send(send.clone().into()));
         let Ok(ClientFrame::Send(decoded)) = decode_client_frame(bytes) else {
@@ -32,16 +32,16 @@ proptest! {
 
     #[test]
     fn changed_message_keeps_its_original_digest(
-        message in message(), overlay in overlay(), to in user(),
+        message in message(), patch in patch(), to in user(),
     ) {
         let to = Destination::Receiver(to.as_str());
-        let bytes = encode_changed_message(&message, to, &overlay);
+        let bytes = encode_changed_message(&message, to, &patch);
         let wire = <frames::Message as prost::Message>::decode(bytes).expect("encoded message decodes");
         let decoded = message_from_wire(wire).expect("message is valid");
-        let text = overlay.text.as_ref().unwrap_or(&message.body.text);
+        let text = patch.text.as_ref().unwrap_or(&message.body.text);
         prop_assert_eq!(&decoded.body.text, text);
         prop_assert_eq!(decoded.digest(), message.digest());
-        let salt = if overlay.text.is_some() { chat::Salt::default() } else { message.body.salt };
+        let salt = if patch.text.is_some() { chat::Salt::default() } else { message.body.salt };
         prop_assert_eq!(decoded.body.salt, salt, "the salt is served only with the original text");
     }
 

@@ -8,13 +8,13 @@ use cluster_config::GroupId;
 
 use super::encoding::KeyBuilder;
 use super::macros::prefix_ranges;
-use super::{Kind, RESERVED, attachment, change, message, overlay};
+use super::{Kind, RESERVED, attachment, change, message, patch};
 
 prefix_ranges! {
     /// Returns the key range of a conversation's members, sorted by user id.
     member_range = Member(conversation: ConversationId);
-    /// Returns the key range of a conversation's producers, sorted by device.
-    producer_range = Producer(conversation: ConversationId);
+    /// Returns the key range of a conversation's sender states, sorted by device.
+    sender_state_range = SenderState(conversation: ConversationId);
     /// Returns the key range of a conversation's cursors, sorted by device.
     cursor_range = Cursor(conversation: ConversationId);
     /// Returns the key range of all messages of a conversation.
@@ -27,11 +27,11 @@ prefix_ranges! {
     /// Returns the key range of a user's devices, sorted by id.
     device_range = Device(user: &UserId);
     /// Returns the key range of a user's conversation list, sorted by conversation.
-    link_range = Link(user: &UserId);
+    list_entry_range = ListEntry(user: &UserId);
     /// Returns the key range of a user's block list, sorted by user id.
     block_list_range = BlockListEntry(user: &UserId);
     /// Returns the key range of a user's former conversations, sorted by conversation.
-    former_link_range = FormerLink(user: &UserId);
+    former_list_entry_range = FormerListEntry(user: &UserId);
     /// Returns the key range of the applied states of all groups.
     applied_range = Applied();
     /// Returns the key range of a group's outbox, oldest item first.
@@ -44,7 +44,7 @@ prefix_ranges! {
     feed_range = Feed(group: GroupId);
 }
 
-/// Returns the key range of a conversation's state: its head, members, producers, cursors and
+/// Returns the key range of a conversation's state: its head, members, sender states, cursors and
 /// blocks. Messages, their ids and the rows of a channel's members are not included.
 pub fn conversation_range(conversation: ConversationId) -> Range<Bytes> {
     let start = KeyBuilder::new(Kind::Head).field_without_suffix(conversation).finish();
@@ -90,9 +90,9 @@ pub fn change_range(
     change(conversation, from)..change(conversation, to)
 }
 
-/// Returns the key range of the overlays of a conversation's messages `from..to`.
-pub fn overlay_range(conversation: ConversationId, from: Seq, to: Seq) -> Range<Bytes> {
-    overlay(conversation, from)..overlay(conversation, to)
+/// Returns the key range of the patches of a conversation's messages `from..to`.
+pub fn patch_range(conversation: ConversationId, from: Seq, to: Seq) -> Range<Bytes> {
+    patch(conversation, from)..patch(conversation, to)
 }
 
 /// Returns the key range of a user's rows: account, devices, conversation list, settings and push
@@ -128,7 +128,7 @@ pub fn key_backup_generation_range(user: &UserId, generations: Range<u64>) -> Ra
 }
 
 /// Returns the key range of the state of all conversations in a slot: each head followed by its
-/// members, producers and cursors.
+/// members, sender states and cursors.
 pub fn conversation_states_range(slot: u16) -> Range<Bytes> {
     KeyBuilder::new(Kind::Head).in_slot(slot).prefix_range()
 }

@@ -29,10 +29,10 @@ fn sample_keys(
         (Key::Member(id, user_id.clone()), member(id, &user_id)),
         (Key::ChannelMember(id, user_id.clone()), channel_member(id, &user_id)),
         (Key::ChannelUsage(id, user_id.clone()), channel_usage(id, &user_id)),
-        (Key::Producer(id, device), producer(id, device)),
+        (Key::SenderState(id, device), sender_state(id, device)),
         (Key::Cursor(id, device), cursor(id, device)),
-        (Key::UserRecord(id, user_id.clone()), user_record(id, &user_id)),
-        (Key::FormerLink(user_id.clone(), id), former_link(&user_id, id)),
+        (Key::MemberHistory(id, user_id.clone()), member_history(id, &user_id)),
+        (Key::FormerListEntry(user_id.clone(), id), former_list_entry(&user_id, id)),
         (Key::PendingCleanup(user_id.clone()), pending_cleanup(&user_id)),
         (Key::Blocks(id), blocks(id)),
         (Key::Receipts(id), receipts(id)),
@@ -51,10 +51,10 @@ fn sample_keys(
         (Key::Attachment(id, asset_id, seq), attachment(id, asset_id, seq)),
         (Key::User(user_id.clone()), super::user(&user_id)),
         (Key::Device(user_id.clone(), device), super::device(&user_id, device)),
-        (Key::Link(user_id.clone(), id), link(&user_id, id)),
+        (Key::ListEntry(user_id.clone(), id), list_entry(&user_id, id)),
         (Key::Settings(user_id.clone()), settings(&user_id)),
         (Key::Change(id, chat::ChangeNumber(300)), change(id, chat::ChangeNumber(300))),
-        (Key::Overlay(id, seq), overlay(id, seq)),
+        (Key::MessagePatch(id, seq), patch(id, seq)),
         (Key::ChangeRef(id, message_id.clone(), device), change_ref(id, &message_id, device)),
         (Key::Asset(asset_id), asset(asset_id)),
         (Key::Usage(id, user_id.clone()), usage(id, &user_id)),
@@ -75,7 +75,7 @@ fn sample_keys(
         (Key::GroupInfo(id), group_info(id)),
         (Key::Avatar(user_id.clone()), avatar(&user_id)),
         (Key::GroupCustom(id), group_custom(id)),
-        (Key::Fence(id), fence(id)),
+        (Key::GrantEpoch(id), grant_epoch(id)),
         (Key::NameClaim(user_id.clone()), name_claim(&user_id)),
         (Key::Applied(group), applied(group)),
         (Key::Outbox(group, 9), outbox(group, 9)),
@@ -107,16 +107,16 @@ proptest! {
         for (key, bytes) in sample_keys(id, device, user_id) {
             prop_assert_eq!(decode_head(&bytes).is_ok(), matches!(key, Key::Head(_)));
             prop_assert_eq!(decode_member(&bytes).is_ok(), matches!(key, Key::Member(..)));
-            prop_assert_eq!(decode_producer(&bytes).is_ok(), matches!(key, Key::Producer(..)));
+            prop_assert_eq!(decode_sender_state(&bytes).is_ok(), matches!(key, Key::SenderState(..)));
             prop_assert_eq!(decode_cursor(&bytes).is_ok(), matches!(key, Key::Cursor(..)));
             prop_assert_eq!(decode_message(&bytes).is_ok(), matches!(key, Key::Message(..)));
             prop_assert_eq!(decode_user(&bytes).is_ok(), matches!(key, Key::User(_)));
             prop_assert_eq!(decode_device(&bytes).is_ok(), matches!(key, Key::Device(..)));
-            prop_assert_eq!(decode_link(&bytes).is_ok(), matches!(key, Key::Link(..)));
+            prop_assert_eq!(decode_list_entry(&bytes).is_ok(), matches!(key, Key::ListEntry(..)));
             prop_assert_eq!(decode_outbox(&bytes).is_ok(), matches!(key, Key::Outbox(..)));
             prop_assert_eq!(decode_settings(&bytes).is_ok(), matches!(key, Key::Settings(_)));
             prop_assert_eq!(decode_change(&bytes).is_ok(), matches!(key, Key::Change(..)));
-            prop_assert_eq!(decode_overlay(&bytes).is_ok(), matches!(key, Key::Overlay(..)));
+            prop_assert_eq!(decode_patch(&bytes).is_ok(), matches!(key, Key::MessagePatch(..)));
             prop_assert_eq!(decode_change_ref(&bytes).is_ok(), matches!(key, Key::ChangeRef(..)));
             prop_assert_eq!(decode_asset(&bytes).is_ok(), matches!(key, Key::Asset(_)));
             prop_assert_eq!(decode_storage_usage(&bytes).is_ok(), matches!(key, Key::StorageUsage(_)));
@@ -130,13 +130,13 @@ proptest! {
     }
 
     #[test]
-    fn change_and_overlay_keys_sort_by_number(
+    fn change_and_patch_keys_sort_by_number(
         id in conversation(), a in seq(), b in seq(),
     ) {
         let number = |seq: chat::Seq| chat::ChangeNumber(seq.0);
         prop_assert_eq!(change(id, number(a)).cmp(&change(id, number(b))), a.cmp(&b));
-        prop_assert_eq!(overlay(id, a).cmp(&overlay(id, b)), a.cmp(&b));
-        let range = overlay_range(id, a, b);
+        prop_assert_eq!(patch(id, a).cmp(&patch(id, b)), a.cmp(&b));
+        let range = patch_range(id, a, b);
         prop_assert!(!within(&range, &change(id, number(a))));
     }
 
@@ -168,24 +168,24 @@ proptest! {
         for (key, bytes) in sample_keys(id, device, user_id.clone()) {
             let is_state_key = matches!(
                 key,
-                Key::Head(_) | Key::Member(..) | Key::Producer(..) | Key::Cursor(..)
-                    | Key::UserRecord(..)
+                Key::Head(_) | Key::Member(..) | Key::SenderState(..) | Key::Cursor(..)
+                    | Key::MemberHistory(..)
                     | Key::Usage(..) | Key::Blocks(_) | Key::Receipts(_)
             );
             prop_assert_eq!(within(&state, &bytes), is_state_key, "{:?}", key);
             prop_assert_eq!(within(&member_range(id), &bytes), matches!(key, Key::Member(..)));
             prop_assert_eq!(within(&channel_member_range(id, None), &bytes), matches!(key, Key::ChannelMember(..)));
-            prop_assert_eq!(within(&producer_range(id), &bytes), matches!(key, Key::Producer(..)));
+            prop_assert_eq!(within(&sender_state_range(id), &bytes), matches!(key, Key::SenderState(..)));
             prop_assert_eq!(within(&cursor_range(id), &bytes), matches!(key, Key::Cursor(..)));
             prop_assert_eq!(within(&all_messages_range(id), &bytes), matches!(key, Key::Message(..)));
-            let is_user_key = matches!(key, Key::User(_) | Key::Device(..) | Key::Link(..) | Key::Settings(_));
+            let is_user_key = matches!(key, Key::User(_) | Key::Device(..) | Key::ListEntry(..) | Key::Settings(_));
             let is_user_key = is_user_key || is_push_key(&key) || matches!(key, Key::BlockListEntry(..));
             prop_assert_eq!(within(&push_range(&user_id), &bytes), is_push_key(&key));
             let slot = push_user_range(user_id.slot());
             prop_assert_eq!(within(&slot, &bytes), matches!(key, Key::PushUser(_)));
             prop_assert_eq!(within(&user_range(&user_id), &bytes), is_user_key, "{:?}", key);
             prop_assert_eq!(within(&device_range(&user_id), &bytes), matches!(key, Key::Device(..)));
-            prop_assert_eq!(within(&link_range(&user_id), &bytes), matches!(key, Key::Link(..)));
+            prop_assert_eq!(within(&list_entry_range(&user_id), &bytes), matches!(key, Key::ListEntry(..)));
             prop_assert!(within(&slot_range(0, chat::SLOTS), &bytes) != within(&reserved_range(), &bytes));
         }
         for (key, bytes) in sample_keys(neighbour, device, other_user) {

@@ -2,15 +2,15 @@
 //! accounting, and each conversation's fencing token, which invalidates older grants of access.
 
 use bytes::Bytes;
-use chat::{Asset, AssetCharge, Fence, Holder, StorageUsage, Timestamp, UserId};
+use chat::{Asset, AssetCharge, GrantEpoch, Holder, StorageUsage, Timestamp, UserId};
 use prost::Message as _;
 
 use crate::{DecodeError, convert, rows};
 
 /// Encodes an asset record.
 pub fn encode_asset(asset: &Asset) -> Bytes {
-    let fences = asset.grants.values().map(|fence| fence.0);
-    let is_fenced = fences.clone().any(|fence| fence != 0);
+    let grant_epochs = asset.grants.values().map(|grant_epoch| grant_epoch.0);
+    let has_grant_epoch = grant_epochs.clone().any(|grant_epoch| grant_epoch != 0);
     let row = rows::Asset {
         owner: asset.owner.as_str().to_owned(),
         size: asset.size,
@@ -20,8 +20,8 @@ pub fn encode_asset(asset: &Asset) -> Bytes {
         created_at_ms: asset.created_at.0,
         holders: asset.holders.iter().map(|holder| holder.0).collect(),
         grants: asset.grants.keys().map(|id| convert::conversation_bytes(*id)).collect(),
-        // Omit all-zero fences, so that the row is the same as in releases without fences.
-        fences: if is_fenced { fences.collect() } else { Vec::new() },
+        // Omit all-zero grant epochs, so that the row is the same as in releases without grant epochs.
+        grant_epochs: if has_grant_epoch { grant_epochs.collect() } else { Vec::new() },
     };
     row.encode_to_vec().into()
 }
@@ -32,18 +32,19 @@ pub fn encode_asset(asset: &Asset) -> Bytes {
 /// [`DecodeError`] naming the invalid field.
 pub fn decode_asset(bytes: &[u8]) -> Result<Asset, DecodeError> {
     let row = rows::Asset::decode(bytes).map_err(DecodeError::for_field("asset"))?;
-    let fences = match row.fences.len() {
+    let grant_epochs = match row.grant_epochs.len() {
         0 => vec![0; row.grants.len()],
-        count if count == row.grants.len() => row.fences,
+        count if count == row.grants.len() => row.grant_epochs,
         count => {
             return Err(DecodeError::new(
-                "asset.fences",
-                format!("expected one fence per grant, found {count}"),
+                "asset.grant_epochs",
+                format!("expected one grant epoch per grant, found {count}"),
             ));
         }
     };
-    let grants = row.grants.iter().zip(fences).map(|(id, fence)| {
-        convert::conversation("asset.grants", id).map(|conversation| (conversation, Fence(fence)))
+    let grants = row.grants.iter().zip(grant_epochs).map(|(id, grant_epoch)| {
+        convert::conversation("asset.grants", id)
+            .map(|conversation| (conversation, GrantEpoch(grant_epoch)))
     });
     Ok(Asset {
         owner: convert::user("asset.owner", &row.owner)?,
@@ -57,17 +58,19 @@ pub fn decode_asset(bytes: &[u8]) -> Result<Asset, DecodeError> {
     })
 }
 
-/// Encodes a conversation's fence.
-pub fn encode_fence(fence: Fence) -> Bytes {
-    rows::Fence { number: fence.0 }.encode_to_vec().into()
+/// Encodes a conversation's grant epoch.
+pub fn encode_grant_epoch(grant_epoch: GrantEpoch) -> Bytes {
+    rows::GrantEpoch { number: grant_epoch.0 }.encode_to_vec().into()
 }
 
-/// Decodes a conversation's fence.
+/// Decodes a conversation's grant epoch.
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.
-pub fn decode_fence(bytes: &[u8]) -> Result<Fence, DecodeError> {
-    rows::Fence::decode(bytes).map(|row| Fence(row.number)).map_err(DecodeError::for_field("fence"))
+pub fn decode_grant_epoch(bytes: &[u8]) -> Result<GrantEpoch, DecodeError> {
+    rows::GrantEpoch::decode(bytes)
+        .map(|row| GrantEpoch(row.number))
+        .map_err(DecodeError::for_field("grant_epoch"))
 }
 
 /// The metadata that a client declares when it creates a resumable upload.

@@ -1,9 +1,9 @@
-//! Encoding of changes (such as edits, deletions and reactions), overlays (the combined effect of
+//! Encoding of changes (such as edits, deletions and reactions), patches (the combined effect of
 //! all changes on one message) and the index that deduplicates changes by id.
 
 use bytes::Bytes;
 use chat::{
-    Change, ChangeDedupRecord, ChangeNumber, ConversationId, Overlay, Reaction, Seq, Timestamp,
+    Change, ChangeDedupRecord, ChangeNumber, ConversationId, MessagePatch, Reaction, Seq, Timestamp,
 };
 use prost::Message as _;
 
@@ -40,30 +40,30 @@ pub fn decode_change(
     })
 }
 
-/// Encodes a message's overlay.
-pub fn encode_overlay(overlay: &Overlay) -> Bytes {
-    let row = rows::Overlay {
-        text: overlay.text.clone(),
-        edits: overlay.edits.iter().map(|number| number.0).collect(),
-        edit_bytes: overlay.edit_bytes,
-        edited_at_ms: overlay.edited_at.0,
-        deleted: overlay.deleted.unwrap_or_default().0,
-        reactions: change::reactions_to_wire(overlay),
+/// Encodes a message's patch.
+pub fn encode_patch(patch: &MessagePatch) -> Bytes {
+    let row = rows::MessagePatch {
+        text: patch.text.clone(),
+        edits: patch.edits.iter().map(|number| number.0).collect(),
+        edit_bytes: patch.edit_bytes,
+        edited_at_ms: patch.edited_at.0,
+        deleted: patch.deleted.unwrap_or_default().0,
+        reactions: change::reactions_to_wire(patch),
     };
     row.encode_to_vec().into()
 }
 
-/// Decodes a message's overlay.
+/// Decodes a message's patch.
 ///
 /// # Errors
 /// [`DecodeError`] naming the invalid field.
-pub fn decode_overlay(bytes: &[u8]) -> Result<Overlay, DecodeError> {
-    let row = rows::Overlay::decode(bytes).map_err(DecodeError::for_field("overlay"))?;
+pub fn decode_patch(bytes: &[u8]) -> Result<MessagePatch, DecodeError> {
+    let row = rows::MessagePatch::decode(bytes).map_err(DecodeError::for_field("patch"))?;
     let reaction = |wire: frames::Reaction| {
-        let user = convert::user("overlay.reactions", &wire.user)?;
+        let user = convert::user("patch.reactions", &wire.user)?;
         Ok((user, Reaction { text: wire.text, change: ChangeNumber(wire.change) }))
     };
-    Ok(Overlay {
+    Ok(MessagePatch {
         text: row.text,
         edits: row.edits.into_iter().map(ChangeNumber).collect(),
         edit_bytes: row.edit_bytes,

@@ -1,12 +1,12 @@
 //! Encoding of conversation rows: the head (metadata and latest sequence number), retention index,
-//! MLS group info, members, and each device's send order (producer) and delivered and read
+//! MLS group info, members, and each device's sender state and delivered and read
 //! positions (cursor).
 
 use bytes::Bytes;
 use chat::{
     ChangeNumber, ChannelHead, ChannelMember, ConversationHead, ConversationKind, Cursor,
-    EncryptionState, Epoch, Fingerprint, HistoryVisibility, Member, Message, Order, Producer,
-    Retention, Seq, Timestamp, UserProgress, UserRecord, UserUnreadable,
+    EncryptionState, Epoch, Fingerprint, HistoryVisibility, Member, MemberHistory, Message,
+    OrderNumber, Retention, SenderState, Seq, Timestamp, UserProgress, UserUnreadable,
 };
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -241,33 +241,33 @@ pub fn decode_channel_member(bytes: &[u8]) -> Result<ChannelMember, DecodeError>
     Ok(ChannelMember { member, read: progress.read })
 }
 
-/// Encodes a device's producer state. It is written for every message, so it is encoded by hand to
+/// Encodes a device's sender state. It is written for every message, so it is encoded by hand to
 /// avoid copies.
-pub fn encode_producer(producer: &Producer) -> Bytes {
-    let mut out = Vec::with_capacity(producer.user.as_str().len() + 48);
-    wire::string(&mut out, 1, producer.user.as_str());
-    wire::uint64(&mut out, 2, producer.last_order.0);
-    wire::uint64(&mut out, 3, producer.last_message.0);
-    if producer.usage != chat::Usage::default() {
+pub fn encode_sender_state(sender_state: &SenderState) -> Bytes {
+    let mut out = Vec::with_capacity(sender_state.user.as_str().len() + 48);
+    wire::string(&mut out, 1, sender_state.user.as_str());
+    wire::uint64(&mut out, 2, sender_state.last_order.0);
+    wire::uint64(&mut out, 3, sender_state.last_message.0);
+    if sender_state.usage != chat::Usage::default() {
         wire::nested(&mut out, 100, |out| {
-            wire::uint64(out, 1, producer.usage.current.bytes);
-            wire::uint64(out, 2, producer.usage.current.changed_at.0);
-            wire::uint64(out, 3, producer.usage.reported);
+            wire::uint64(out, 1, sender_state.usage.current.bytes);
+            wire::uint64(out, 2, sender_state.usage.current.changed_at.0);
+            wire::uint64(out, 3, sender_state.usage.reported);
         });
     }
     wire::shrink_to_bytes(out)
 }
 
-/// Decodes a device's producer state.
+/// Decodes a device's sender state.
 ///
 /// # Errors
 /// [`DecodeError`] naming the invalid field.
-pub fn decode_producer(bytes: &[u8]) -> Result<Producer, DecodeError> {
-    let row = rows::Producer::decode(bytes).map_err(DecodeError::for_field("producer"))?;
-    let user = convert::user("producer.user", &row.user)?;
-    Ok(Producer {
+pub fn decode_sender_state(bytes: &[u8]) -> Result<SenderState, DecodeError> {
+    let row = rows::SenderState::decode(bytes).map_err(DecodeError::for_field("sender_state"))?;
+    let user = convert::user("sender_state.user", &row.user)?;
+    Ok(SenderState {
         user,
-        last_order: Order(row.last_order),
+        last_order: OrderNumber(row.last_order),
         last_message: Fingerprint(row.last_message),
         usage: super::usage::usage_from_wire(row.usage.unwrap_or_default()),
     })
@@ -306,8 +306,8 @@ pub fn decode_cursor(bytes: &[u8]) -> Result<Cursor, DecodeError> {
 }
 
 /// Encodes a user's record.
-pub fn encode_user_record(ended: &UserRecord) -> Bytes {
-    let row = rows::UserRecord {
+pub fn encode_member_history(ended: &MemberHistory) -> Bytes {
+    let row = rows::MemberHistory {
         delivered: ended.progress.delivered.0,
         read: ended.progress.read.0,
         public_read: ended.progress.public_read.0,
@@ -325,11 +325,12 @@ pub fn encode_user_record(ended: &UserRecord) -> Bytes {
 ///
 /// # Errors
 /// [`DecodeError`] if the row is malformed.
-pub fn decode_user_record(bytes: &[u8]) -> Result<UserRecord, DecodeError> {
-    let row = rows::UserRecord::decode(bytes).map_err(DecodeError::for_field("user_record"))?;
+pub fn decode_member_history(bytes: &[u8]) -> Result<MemberHistory, DecodeError> {
+    let row =
+        rows::MemberHistory::decode(bytes).map_err(DecodeError::for_field("member_history"))?;
     let (delivered, read, public_read) = (Seq(row.delivered), Seq(row.read), Seq(row.public_read));
     let foreground = Seq(row.delivered.saturating_sub(row.background));
-    Ok(UserRecord {
+    Ok(MemberHistory {
         progress: UserProgress { delivered, foreground, read, public_read },
         sent: row.sent,
         sent_up_to: Seq(row.sent_up_to),

@@ -12,7 +12,7 @@ use crate::{DecodeError, convert, rows};
 /// Encodes an outbox item.
 pub fn encode_outbox_item(item: &OutboxOp) -> Bytes {
     let row = match item {
-        OutboxOp::Link { user, conversation, to } => {
+        OutboxOp::AddToList { user, conversation, to } => {
             let (peer, group) = convert::link_fields(to);
             rows::OutboxItem {
                 user: user.as_str().to_owned(),
@@ -34,7 +34,7 @@ pub fn encode_outbox_item(item: &OutboxOp) -> Bytes {
             usage: Some(super::usage_report_to_wire(*report)),
             ..rows::OutboxItem::default()
         },
-        OutboxOp::Unlink { user, conversation } => rows::OutboxItem {
+        OutboxOp::RemoveFromList { user, conversation } => rows::OutboxItem {
             user: user.as_str().to_owned(),
             conversation: convert::conversation_bytes(*conversation),
             unlink: true,
@@ -60,10 +60,10 @@ pub fn decode_outbox_item(bytes: &[u8]) -> Result<OutboxOp, DecodeError> {
         return Ok(OutboxOp::ReportUsage { user, conversation, report });
     }
     if row.unlink {
-        return Ok(OutboxOp::Unlink { user, conversation });
+        return Ok(OutboxOp::RemoveFromList { user, conversation });
     }
-    let to = convert::link_target("outbox.to", &row.peer, &row.group)?;
-    Ok(OutboxOp::Link { user, conversation, to })
+    let to = convert::list_target("outbox.to", &row.peer, &row.group)?;
+    Ok(OutboxOp::AddToList { user, conversation, to })
 }
 
 /// Encodes a group's applied state.

@@ -1,7 +1,7 @@
 //! Encoding of messages and the message id index.
 
 use bytes::Bytes;
-use chat::{ConversationId, Message, Order, SendDedupRecord, Seq, Timestamp};
+use chat::{ConversationId, Message, OrderNumber, SendDedupRecord, Seq, Timestamp};
 use prost::Message as _;
 
 use crate::{DecodeError, convert, rows, wire};
@@ -69,7 +69,7 @@ pub fn decode_message_ref(bytes: &[u8]) -> Result<SendDedupRecord, DecodeError> 
     Ok(SendDedupRecord {
         seq: Seq(row.seq),
         at: Timestamp(row.at_ms),
-        order: Order(row.order),
+        order: OrderNumber(row.order),
         digest: convert::optional_digest("message_ref.digest", &row.digest)?,
     })
 }

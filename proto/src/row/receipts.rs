@@ -15,8 +15,8 @@ pub fn encode_receipts(summary: &ReceiptSummary) -> Bytes {
         visible_after: Some(histogram_to_wire(&summary.visible_after)),
         delivered: Some(histogram_to_wire(&summary.delivered)),
         read: Some(histogram_to_wire(&summary.read)),
-        delivered_floor: floor_to_wire(&summary.delivered_floor),
-        read_floor: floor_to_wire(&summary.read_floor),
+        delivered_watermark: watermark_to_wire(&summary.delivered_watermark),
+        read_watermark: watermark_to_wire(&summary.read_watermark),
         unreadable: members_to_wire(&summary.unreadable),
     };
     row.encode_to_vec().into()
@@ -32,8 +32,11 @@ pub fn decode_receipts(bytes: &[u8]) -> Result<ReceiptSummary, DecodeError> {
         visible_after: histogram_from_wire("receipts.visible_after", row.visible_after)?,
         delivered: histogram_from_wire("receipts.delivered", row.delivered)?,
         read: histogram_from_wire("receipts.read", row.read)?,
-        delivered_floor: floor_from_wire("receipts.delivered_floor", &row.delivered_floor)?,
-        read_floor: floor_from_wire("receipts.read_floor", &row.read_floor)?,
+        delivered_watermark: watermark_from_wire(
+            "receipts.delivered_watermark",
+            &row.delivered_watermark,
+        )?,
+        read_watermark: watermark_from_wire("receipts.read_watermark", &row.read_watermark)?,
         unreadable: Arc::new(members_from_wire(&row.unreadable)?),
     })
 }
@@ -64,13 +67,13 @@ fn histogram_from_wire(
     Ok(SeqHistogram(entries))
 }
 
-fn floor_to_wire(floor: &LowestTwo) -> Vec<rows::MemberPosition> {
-    let both = [&floor.lowest, &floor.second].into_iter().flatten();
+fn watermark_to_wire(watermark: &LowestTwo) -> Vec<rows::MemberPosition> {
+    let both = [&watermark.lowest, &watermark.second].into_iter().flatten();
     both.map(|(seq, user)| rows::MemberPosition { seq: seq.0, user: user.as_str().to_owned() })
         .collect()
 }
 
-fn floor_from_wire(
+fn watermark_from_wire(
     field: &'static str,
     positions: &[rows::MemberPosition],
 ) -> Result<LowestTwo, DecodeError> {
@@ -105,10 +108,10 @@ fn members_from_wire(
 
 #[cfg(test)]
 mod tests {
-    use chat::{UnreadableRanges, UserId, UserRecord, UserUnreadable};
+    use chat::{MemberHistory, UnreadableRanges, UserId, UserUnreadable};
 
     use super::*;
-    use crate::row::{decode_user_record, encode_user_record};
+    use crate::row::{decode_member_history, encode_member_history};
 
     #[test]
     fn unreadable_ranges_survive_in_both_of_their_rows() {
@@ -119,7 +122,7 @@ mod tests {
         assert_eq!(decode_receipts(&encode_receipts(&summary)), Ok(summary));
         let hidden = UnreadableRanges::covering([(Seq(9), Seq(11))]);
         let unreadable = UserUnreadable { public, hidden };
-        let ended = UserRecord { unreadable, ..Default::default() };
-        assert_eq!(decode_user_record(&encode_user_record(&ended)), Ok(ended));
+        let ended = MemberHistory { unreadable, ..Default::default() };
+        assert_eq!(decode_member_history(&encode_member_history(&ended)), Ok(ended));
     }
 }

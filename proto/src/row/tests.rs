@@ -4,15 +4,15 @@
 use chat::{
     AssetCharge, ChangeDedupRecord, ChangeNumber, ConversationHead, ConversationKind,
     ConversationListEntry, Cursor, DeadLetter, Device, EncryptionState, Epoch, HistoryVisibility,
-    Member, Order, OutboxOp, Producer, PushNotification, PushRegistration, Role, SendDedupRecord,
-    StorageUsage,
+    Member, OrderNumber, OutboxOp, PushNotification, PushRegistration, Role, SendDedupRecord,
+    SenderState, StorageUsage,
 };
 use proptest::prelude::*;
 use prost::Message as _;
 
 use super::*;
 use crate::arbitrary::{
-    asset, change, conversation, corrupt, digest, garbage, group, link_to, message, overlay,
+    asset, change, conversation, corrupt, digest, garbage, group, link_to, message, patch,
     retention, seq, target, text, timestamp, user,
 };
 use crate::rows;
@@ -65,13 +65,10 @@ fn head() -> impl Strategy<Value = ConversationHead> {
 
 fn outbox_item() -> impl Strategy<Value = OutboxOp> {
     prop_oneof![
-        (user(), conversation(), link_to()).prop_map(|(user, conversation, to)| OutboxOp::Link {
-            user,
-            conversation,
-            to
-        }),
+        (user(), conversation(), link_to())
+            .prop_map(|(user, conversation, to)| OutboxOp::AddToList { user, conversation, to }),
         (user(), conversation())
-            .prop_map(|(user, conversation)| OutboxOp::Unlink { user, conversation }),
+            .prop_map(|(user, conversation)| OutboxOp::RemoveFromList { user, conversation }),
         (user(), conversation(), user(), any::<bool>(), timestamp()).prop_map(
             |(user, conversation, other, blocked, changed_at)| {
                 let entry = chat::BlockListEntry { blocked, changed_at };
@@ -114,7 +111,7 @@ proptest! {
     }
 
     #[test]
-    fn members_producers_cursors_and_message_refs_round_trip(
+    fn members_sender_states_cursors_and_message_refs_round_trip(
         user in user(), one in seq(), other in seq(), role in 0..3_usize, at in timestamp(),
         digest in digest(),
     ) {
@@ -124,8 +121,8 @@ proptest! {
         prop_assert_eq!(decode_member(&encode_member(&member)), Ok(member));
         let in_channel = chat::ChannelMember { member, read: other };
         prop_assert_eq!(decode_channel_member(&encode_channel_member(&in_channel)), Ok(in_channel));
-        let producer = Producer { user: user.clone(), last_order: Order(one.0), last_message: chat::Fingerprint(!one.0), usage: chat::Usage { reported: one.0, ..Default::default() } };
-        prop_assert_eq!(decode_producer(&encode_producer(&producer)), Ok(producer));
+        let sender_state = SenderState { user: user.clone(), last_order: OrderNumber(one.0), last_message: chat::Fingerprint(!one.0), usage: chat::Usage { reported: one.0, ..Default::default() } };
+        prop_assert_eq!(decode_sender_state(&encode_sender_state(&sender_state)), Ok(sender_state));
         let changes = ChangeNumber(one.0);
         for shown in [one, other] {
             let user = user.clone();
@@ -136,19 +133,19 @@ proptest! {
             prop_assert_eq!(decode_cursor(&bytes), Ok(cursor));
         }
         for digest in [Some(digest), None] {
-            let message_ref = SendDedupRecord { seq: one, at, order: Order(other.0), digest };
+            let message_ref = SendDedupRecord { seq: one, at, order: OrderNumber(other.0), digest };
             prop_assert_eq!(decode_message_ref(&encode_message_ref(&message_ref)), Ok(message_ref));
         }
     }
 
     #[test]
-    fn changes_overlays_and_change_refs_round_trip(
-        change in change(), overlay in overlay(), at in timestamp(), digest in digest(),
+    fn changes_patches_and_change_refs_round_trip(
+        change in change(), patch in patch(), at in timestamp(), digest in digest(),
     ) {
         let bytes = encode_change(&change);
         let decoded = decode_change(change.conversation, change.number, &bytes);
         prop_assert_eq!(decoded, Ok(change.clone()));
-        prop_assert_eq!(decode_overlay(&encode_overlay(&overlay)), Ok(overlay));
+        prop_assert_eq!(decode_patch(&encode_patch(&patch)), Ok(patch));
         let change_ref = ChangeDedupRecord { number: change.number, at, digest, text_digest: Some(digest) };
         prop_assert_eq!(decode_change_ref(&encode_change_ref(&change_ref)), Ok(change_ref));
     }
@@ -193,8 +190,8 @@ proptest! {
         prop_assert_eq!(decode_storage_usage(&encode_storage_usage(&storage)), Ok(storage));
         let charge = AssetCharge { bytes, at };
         prop_assert_eq!(decode_storage_charge(&encode_storage_charge(&charge)), Ok(charge));
-        let fence = chat::Fence(bytes);
-        prop_assert_eq!(decode_fence(&encode_fence(fence)), Ok(fence));
+        let grant_epoch = chat::GrantEpoch(bytes);
+        prop_assert_eq!(decode_grant_epoch(&encode_grant_epoch(grant_epoch)), Ok(grant_epoch));
     }
 
     #[test]
@@ -235,11 +232,11 @@ proptest! {
     #[test]
     fn corrupt_rows_never_panic(
         head in head(), message in message(), device in device(), item in outbox_item(),
-        change in change(), overlay in overlay(), offset in any::<usize>(), replacement in any::<u8>(),
+        change in change(), patch in patch(), offset in any::<usize>(), replacement in any::<u8>(),
     ) {
         let valid = [
             encode_head(&head), encode_message(&message), encode_device(&device), encode_outbox_item(&item),
-            encode_change(&change), encode_overlay(&overlay),
+            encode_change(&change), encode_patch(&patch),
         ];
         for bytes in valid.iter().flat_map(|valid| corrupt(valid, offset, replacement)) {
             decode_all(&bytes);
@@ -254,10 +251,10 @@ proptest! {
 
 fn decode_all(bytes: &[u8]) {
     let id = chat::ConversationId::from_bytes(&[0; 16]).expect("slot 0");
-    let _ = (decode_head(bytes), decode_member(bytes), decode_producer(bytes));
+    let _ = (decode_head(bytes), decode_member(bytes), decode_sender_state(bytes));
     let _ = (decode_cursor(bytes), decode_message(id, chat::Seq(1), bytes));
     let _ = (decode_message_ref(bytes), decode_account(bytes), decode_device(bytes));
-    let _ = (decode_change(id, ChangeNumber(1), bytes), decode_overlay(bytes));
+    let _ = (decode_change(id, ChangeNumber(1), bytes), decode_patch(bytes));
     let _ = (decode_change_ref(bytes), decode_settings(bytes));
     let _ = (decode_list_entry(bytes), decode_outbox_item(bytes), decode_applied(bytes));
     let _ = (
@@ -273,7 +270,7 @@ fn decode_all(bytes: &[u8]) {
     );
     let _ = (decode_push_mark(bytes), decode_push_user(bytes), decode_retention(bytes));
     let _ = decode_name_claim(bytes);
-    let _ = (decode_group_info(bytes), decode_fence(bytes), decode_scrub(bytes));
+    let _ = (decode_group_info(bytes), decode_grant_epoch(bytes), decode_scrub(bytes));
 }
 
 #[test]

@@ -1,5 +1,5 @@
 //! Encoding of the values stored for a user: the account, the settings, one row per device, and one
-//! row per entry of the user's conversation list (a *link* in the key layout and protobuf schema).
+//! row per entry of the user's conversation list.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{DecodeError, convert, rows};
 
-/// A user's account row: the user record without its devices and conversation list, which have
+/// A user's account row: the member history without its devices and conversation list, which have
 /// their own rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
@@ -226,7 +226,7 @@ pub fn decode_device(bytes: &[u8]) -> Result<Device, DecodeError> {
 pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
     let (peer, group) = convert::link_fields(&entry.to);
     let (linked_at_ms, joined) = (entry.at.0, entry.joined.0);
-    rows::ConversationLink { peer, group, linked_at_ms, joined, muted: entry.muted }
+    rows::ConversationListEntry { peer, group, linked_at_ms, joined, muted: entry.muted }
         .encode_to_vec()
         .into()
 }
@@ -236,8 +236,8 @@ pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
 /// # Errors
 /// [`DecodeError`] naming the invalid field.
 pub fn decode_list_entry(bytes: &[u8]) -> Result<ConversationListEntry, DecodeError> {
-    let row = rows::ConversationLink::decode(bytes).map_err(DecodeError::for_field("link"))?;
-    let to = convert::link_target("link.to", &row.peer, &row.group)?;
+    let row = rows::ConversationListEntry::decode(bytes).map_err(DecodeError::for_field("link"))?;
+    let to = convert::list_target("link.to", &row.peer, &row.group)?;
     Ok(ConversationListEntry {
         to,
         at: Timestamp(row.linked_at_ms),

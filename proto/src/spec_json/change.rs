@@ -5,7 +5,7 @@
 
 use chat::{
     CanonicalId, Change, ChangeKind, ChangeNumber, ConversationId, Message, MessageId, MessageOp,
-    Overlay, Retention, Role, Seq, Timestamp, UserId,
+    MessagePatch, Retention, Role, Seq, Timestamp, UserId,
 };
 use serde_json::{Map, Value, json};
 
@@ -305,23 +305,23 @@ pub fn parse_role(name: &str) -> Option<Role> {
 
 /// Writes the reply, thread, mention, deletion, edit and reaction fields of a message, omitting
 /// those that do not apply.
-pub(super) fn write_state(out: &mut JsonWriter, message: &Message, overlay: Option<&Overlay>) {
+pub(super) fn write_state(out: &mut JsonWriter, message: &Message, patch: Option<&MessagePatch>) {
     write_references(out, message);
-    let Some(overlay) = overlay else { return };
-    if overlay.deleted.is_some() {
+    let Some(patch) = patch else { return };
+    if patch.deleted.is_some() {
         out.key("deleted");
         out.boolean(true);
     }
-    if !overlay.edits.is_empty() {
+    if !patch.edits.is_empty() {
         out.key("edited");
         out.boolean(true);
         out.key("editedAt");
-        out.timestamp(overlay.edited_at);
+        out.timestamp(patch.edited_at);
     }
-    if !overlay.reactions.is_empty() {
+    if !patch.reactions.is_empty() {
         out.key("reactions");
         out.open(b'[');
-        for (user, reaction) in &overlay.reactions {
+        for (user, reaction) in &patch.reactions {
             out.open(b'{');
             out.key("userId");
             out.string(user.as_str());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use chat::{
-    Body, CanonicalId, ChangeNumber, ConversationId, GroupId, MessageId, Order, Seq,
+    Body, CanonicalId, ChangeNumber, ConversationId, GroupId, MessageId, OrderNumber, Seq,
     UnreadableRanges, UserId,
 };
 use serde_json::{Map, Value};
@@ -93,7 +93,7 @@ pub struct MessageItem {
     /// The client-chosen message id.
     pub message_id: MessageId,
     /// The `orderNumber`, if the client numbers its messages.
-    pub order: Option<Order>,
+    pub order: Option<OrderNumber>,
     /// The message content.
     pub body: Body,
     /// The conversations of the canonical ids in `replyTo` and `threadId`. Each must be the
@@ -229,7 +229,7 @@ fn parse_message(fields: &mut Map<String, Value>) -> Result<MessageItem, JsonErr
         sender: sender.map(|id| valid_id("senderId", UserId::parse(&id))).transpose()?,
         to,
         message_id: valid_id("messageId", MessageId::parse(&message_id))?,
-        order: order.map(Order),
+        order: order.map(OrderNumber),
         body: Body {
             text: message_text.unwrap_or_default(),
             client_timestamp: take_string(fields, "timestamp")?.unwrap_or_default(),

@@ -2,13 +2,13 @@
 //! pages.
 
 use chat::{
-    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, Order, Overlay, Seq,
-    Timestamp, UserId,
+    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, MessagePatch,
+    OrderNumber, Seq, Timestamp, UserId,
 };
 
 use super::change::{write_change, write_state};
+use super::encrypted::write_sealed;
 use super::item::InvalidItem;
-use super::sealed::write_sealed;
 use super::writer::JsonWriter;
 use crate::{Destination, Problem};
 
@@ -126,7 +126,7 @@ impl PayloadBuilder {
         &mut self,
         echo: MessageEcho<'_>,
         canonical_id: CanonicalId,
-        order: Order,
+        order: OrderNumber,
         at: Timestamp,
         status: DeliveryStatus,
     ) {
@@ -161,16 +161,16 @@ impl PayloadBuilder {
         out.close(b'}');
     }
 
-    /// Adds a complete message for a recipient, with its overlay applied.
+    /// Adds a complete message for a recipient, with its patch applied.
     pub fn add_message(
         &mut self,
         message: &Message,
-        overlay: Option<&Overlay>,
+        patch: Option<&MessagePatch>,
         to: Destination<'_>,
         status: DeliveryStatus,
     ) {
         self.items += 1;
-        write_message(&mut self.out, MessageView { message, overlay, to, status });
+        write_message(&mut self.out, MessageView { message, patch, to, status });
     }
 
     /// Adds the response to an accepted confirmation: the device's current cursors.
@@ -239,7 +239,7 @@ impl PayloadBuilder {
 pub fn stored_item(
     echo: MessageEcho<'_>,
     canonical_id: CanonicalId,
-    order: Order,
+    order: OrderNumber,
     at: Timestamp,
     status: DeliveryStatus,
 ) -> String {
@@ -252,7 +252,7 @@ fn write_stored(
     out: &mut JsonWriter,
     echo: MessageEcho<'_>,
     canonical_id: CanonicalId,
-    order: Order,
+    order: OrderNumber,
     at: Timestamp,
     status: DeliveryStatus,
 ) {
@@ -300,7 +300,7 @@ pub struct MessageView<'a> {
     /// The stored message.
     pub message: &'a Message,
     /// Its edits, deletion and reactions.
-    pub overlay: Option<&'a Overlay>,
+    pub patch: Option<&'a MessagePatch>,
     /// Its destination.
     pub to: Destination<'a>,
     /// Its delivery status.
@@ -407,7 +407,7 @@ fn write_message(out: &mut JsonWriter, view: MessageView<'_>) {
 }
 
 fn write_message_fields(out: &mut JsonWriter, view: MessageView<'_>) {
-    let MessageView { message, overlay, to, status } = view;
+    let MessageView { message, patch, to, status } = view;
     let body = &message.body;
     write_echo(out, MessageEcho::from_message(message, to));
     // `timestamp` is the client's own string if it sent one; `serverTimestamp` is always the
@@ -431,7 +431,7 @@ fn write_message_fields(out: &mut JsonWriter, view: MessageView<'_>) {
         write_attachments(out, &body.attachments);
     }
     out.key("messageText");
-    out.string(overlay.and_then(|overlay| overlay.text.as_ref()).unwrap_or(&body.text));
+    out.string(patch.and_then(|patch| patch.text.as_ref()).unwrap_or(&body.text));
     if let Some(custom) = &body.custom {
         out.key("custom");
         out.raw(custom.as_str());
@@ -443,7 +443,7 @@ fn write_message_fields(out: &mut JsonWriter, view: MessageView<'_>) {
     if let Some(sealed) = &body.encrypted {
         write_sealed(out, sealed);
     }
-    write_state(out, message, overlay);
+    write_state(out, message, patch);
     write_status(out, status);
     write_position(out, message.canonical_id(), message.order);
 }
@@ -494,7 +494,7 @@ fn write_status(out: &mut JsonWriter, status: DeliveryStatus) {
     }
 }
 
-fn write_position(out: &mut JsonWriter, canonical_id: CanonicalId, order: Order) {
+fn write_position(out: &mut JsonWriter, canonical_id: CanonicalId, order: OrderNumber) {
     out.key("conversationId");
     out.unescaped_string(canonical_id.conversation);
     out.key("sequence");

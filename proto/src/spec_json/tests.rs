@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use chat::{
     Body, CanonicalId, Change, ChangeKind, ChangeNumber, ConversationId, DeviceId,
-    EncryptedPayload, Epoch, GroupId, Handshake, Message, MessageId, MessageOp, MlsContent, Order,
-    Overlay, Reaction, Seq, Timestamp, UserId,
+    EncryptedPayload, Epoch, GroupId, Handshake, Message, MessageId, MessageOp, MessagePatch,
+    MlsContent, OrderNumber, Reaction, Seq, Timestamp, UserId,
 };
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -297,7 +297,7 @@ fn integers_may_be_written_as_floats() {
     }
     let item = json!({"receiverId": "b", "messageId": "m", "messageText": "x", "orderNumber": 5.0});
     let Ok(PayloadItem::Message(message)) = parse_one(item) else { panic!("expected a message") };
-    assert_eq!(message.order, Some(Order(5)));
+    assert_eq!(message.order, Some(OrderNumber(5)));
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn sample_message() -> Message {
         seq: Seq(7),
         sender: parse("alice"),
         device: DeviceId(9),
-        order: Order(3),
+        order: OrderNumber(3),
         message_id: MessageId::parse("m\"7").expect("valid"),
         at: Timestamp(1_709_210_096_007),
         body: chat::Body { text: "hi\n\u{1F600}".into(), ..Default::default() },
@@ -333,17 +333,17 @@ fn sample_message() -> Message {
 }
 
 fn message_view<'a>(message: &'a Message, to: Destination<'a>) -> MessageView<'a> {
-    MessageView { message, overlay: None, to, status: DeliveryStatus::default() }
+    MessageView { message, patch: None, to, status: DeliveryStatus::default() }
 }
 
 #[test]
-fn message_is_rendered_with_its_overlay_and_trail() {
+fn message_is_rendered_with_its_patch_and_trail() {
     let mut message = sample_message();
     message.body.reply_to = Some(Seq(3));
     message.body.mentions = [UserId::parse("bob").expect("valid")].into();
     let bob = UserId::parse("bob").expect("valid");
     let reaction = Reaction { text: "+1".into(), change: ChangeNumber(2) };
-    let overlay = Overlay {
+    let patch = MessagePatch {
         text: Some("hello".into()),
         edits: vec![ChangeNumber(1)],
         edit_bytes: 5,
@@ -361,7 +361,7 @@ fn message_is_rendered_with_its_overlay_and_trail() {
     };
     let detail = MessageDetail {
         view: MessageView {
-            overlay: Some(&overlay),
+            patch: Some(&patch),
             ..message_view(&message, Destination::Receiver("bob"))
         },
         trail: Some(&[change]),

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use chat::{
     Body, Chain, Change, ChangeKind, ChangeNumber, ConversationId, DeviceId, EncryptedPayload,
-    Epoch, GroupId, Handshake, Message, MessageId, MlsContent, Order, Overlay, PushTarget,
-    Reaction, Role, Seq, Timestamp, UserId,
+    Epoch, GroupId, Handshake, Message, MessageId, MessagePatch, MlsContent, OrderNumber,
+    PushTarget, Reaction, Role, Seq, Timestamp, UserId,
 };
 
 /// The samples that share one golden file.
@@ -152,10 +152,10 @@ fn change(kind: ChangeKind) -> Change {
     }
 }
 
-fn overlay() -> Overlay {
+fn patch() -> MessagePatch {
     let reaction =
         |text: &str, change| Reaction { text: text.into(), change: ChangeNumber(change) };
-    Overlay {
+    MessagePatch {
         edit_bytes: 0,
         text: Some("Hello!".into()),
         edits: vec![ChangeNumber(3), ChangeNumber(200)],
@@ -171,7 +171,7 @@ fn message() -> Message {
         seq: Seq(300),
         sender: user("alice"),
         device: DeviceId(0x0123_4567_89ab_cdef),
-        order: Order(17),
+        order: OrderNumber(17),
         message_id: MessageId::parse("Pqwnkilsx=").expect("valid"),
         at: Timestamp(1_700_000_000_000),
         body: body(),

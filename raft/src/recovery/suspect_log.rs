@@ -4,12 +4,12 @@
 //!
 //! Raft elects only a leader that has every committed entry because each voter compares the
 //! candidate's log with its own. A suspect replica may have lost such an entry, so its own log
-//! proves nothing. It asks the others where their logs end and derives a *floor*: a log id such
-//! that every log which reaches it holds all that this replica may have helped to commit. The floor
+//! proves nothing. It asks the others where their logs end and derives a *recovery target*: a log id such
+//! that every log which reaches it holds all that this replica may have helped to commit. The recovery target
 //! is the end of the leader's log or, without a leader, of the longest log of *all* other voters.
 //!
-//! The replica votes only for candidates that reach the floor, and does not campaign. Once its own
-//! log reaches the floor it is an ordinary replica again. Suspect replicas answer such queries too,
+//! The replica votes only for candidates that reach the recovery target, and does not campaign. Once its own
+//! log reaches the recovery target it is an ordinary replica again. Suspect replicas answer such queries too,
 //! so a group in which every replica is suspect elects the one with the longest log.
 //!
 //! The query is a pre-vote for term 0, which no election uses. It changes no vote, and the answer
@@ -50,7 +50,7 @@ pub(crate) struct SuspectLogState(Mutex<Option<VerificationProgress>>);
 #[derive(Debug, Default)]
 struct VerificationProgress {
     /// `None` until enough peers have answered.
-    floor: Option<LogFloor>,
+    recovery_target: Option<RecoveryTarget>,
     /// Voters that did not answer in the last round.
     unresponsive: BTreeSet<NodeId>,
     /// The leader that may replicate to this replica: it knows that this log may have shrunk.
@@ -61,9 +61,9 @@ struct VerificationProgress {
 
 /// The last log id that a log must reach; `None` for the empty log.
 #[derive(Clone, Copy, Debug, PartialEq)]
-struct LogFloor(Option<LogId>);
+struct RecoveryTarget(Option<LogId>);
 
-impl LogFloor {
+impl RecoveryTarget {
     fn is_reached_by(self, last: Option<LogId>) -> bool {
         last >= self.0
     }
@@ -81,10 +81,10 @@ impl VerificationProgress {
         }
         // A leader older than this replica's vote may lack what a newer one committed.
         if let Some(leader) = leader.filter(|leader| leader.vote.leader_id >= vote.leader_id) {
-            self.floor = Some(LogFloor(leader.last_log_id));
+            self.recovery_target = Some(RecoveryTarget(leader.last_log_id));
         } else if self.unresponsive.is_empty() {
             let ends = others.iter().filter_map(|node| responses.get(node)?.last_log_id);
-            self.floor = Some(LogFloor(ends.max()));
+            self.recovery_target = Some(RecoveryTarget(ends.max()));
         }
     }
 }
@@ -96,7 +96,7 @@ fn current_leader(responses: &QueryResponses) -> Option<&VoteResponse> {
     (response.vote.committed && response.vote.leader_id == latest).then_some(response)
 }
 
-/// The replicas whose logs make up the floor: the other voters. The only voter commits by itself,
+/// The replicas whose logs make up the recovery target: the other voters. The only voter commits by itself,
 /// so it asks its learners, which may have applied what it lost.
 fn peers_to_query(membership: &StoredMembership, node: NodeId) -> BTreeSet<NodeId> {
     let mut peers = voters(membership);
@@ -122,18 +122,20 @@ impl SuspectLogState {
         self.0.lock().is_some()
     }
 
-    /// The voters that the replica waits for; empty if it is not suspect or knows its floor.
+    /// The voters that the replica waits for; empty if it is not suspect or knows its recovery target.
     pub(crate) fn awaited_voters(&self) -> BTreeSet<NodeId> {
         let progress = self.0.lock();
-        let waiting = progress.as_ref().filter(|progress| progress.floor.is_none());
+        let waiting = progress.as_ref().filter(|progress| progress.recovery_target.is_none());
         waiting.map(|progress| progress.unresponsive.clone()).unwrap_or_default()
     }
 
-    /// Presents a candidate that does not reach the floor as one with an empty log. The engine
+    /// Presents a candidate that does not reach the recovery target as one with an empty log. The engine
     /// then rejects it and answers with its own vote and log, as for any candidate that is behind.
     pub(crate) fn filter_vote_request(&self, mut request: VoteRequest) -> VoteRequest {
         if let Some(progress) = &*self.0.lock()
-            && !progress.floor.is_some_and(|floor| floor.is_reached_by(request.last_log_id))
+            && !progress
+                .recovery_target
+                .is_some_and(|recovery_target| recovery_target.is_reached_by(request.last_log_id))
         {
             request.last_log_id = None;
         }
@@ -153,7 +155,7 @@ impl SuspectLogState {
 }
 
 impl Replica {
-    /// Queries the other replicas until this replica's `log_store` reaches the floor or the group
+    /// Queries the other replicas until this replica's `log_store` reaches the recovery target or the group
     /// ends.
     pub(crate) async fn verify_log(self: Arc<Self>, log: GroupLog) {
         let node = self.node;
@@ -167,12 +169,12 @@ impl Replica {
                 self.suspect_log.0.lock().as_ref().and_then(|progress| progress.last_rejected);
             let responses =
                 self.query_all(others.iter().copied().chain(last_rejected).collect()).await;
-            let floor = self.suspect_log.0.lock().as_mut().and_then(|progress| {
+            let recovery_target = self.suspect_log.0.lock().as_mut().and_then(|progress| {
                 progress.update(&vote, &others, &responses);
-                progress.floor
+                progress.recovery_target
             });
             let last = log.state().last.map(journal_log_id);
-            if floor.is_some_and(|floor| floor.is_reached_by(last)) {
+            if recovery_target.is_some_and(|recovery_target| recovery_target.is_reached_by(last)) {
                 return self.end_suspicion(&log, others.is_empty());
             }
             sleep(QUERY_INTERVAL).await;
@@ -224,26 +226,30 @@ mod tests {
         Some(log_id(Position { term: 1, node: 1, index }))
     }
 
-    /// The floor of node 3, which voted for node 1 in term 2, after these answers of nodes 1 and 2.
-    fn floor(responses: &[(u64, Vote, u64)]) -> Option<LogFloor> {
+    /// The recovery target of node 3, which voted for node 1 in term 2, after these answers of nodes 1 and 2.
+    fn recovery_target(responses: &[(u64, Vote, u64)]) -> Option<RecoveryTarget> {
         let response = |(node, vote, index): &(u64, Vote, u64)| {
             (NodeId(*node), VoteResponse::new(*vote, end(*index), false))
         };
         let (mut progress, others) =
             (VerificationProgress::default(), [NodeId(1), NodeId(2)].into());
         progress.update(&vote(2, 1, true), &others, &responses.iter().map(response).collect());
-        progress.floor
+        progress.recovery_target
     }
 
     #[test]
-    fn floor_needs_a_current_leader_or_all_other_voters() {
+    fn recovery_target_needs_a_current_leader_or_all_other_voters() {
         let (current, stale) = (vote(2, 1, true), vote(1, 2, true));
-        assert_eq!(floor(&[]), None);
-        assert_eq!(floor(&[(2, current, 5)]), None, "a follower may be behind");
-        assert_eq!(floor(&[(2, stale, 5)]), None, "a deposed leader may be behind");
-        assert_eq!(floor(&[(2, vote(3, 2, false), 5)]), None, "a candidate may be behind");
-        assert_eq!(floor(&[(1, current, 9)]), Some(LogFloor(end(9))));
+        assert_eq!(recovery_target(&[]), None);
+        assert_eq!(recovery_target(&[(2, current, 5)]), None, "a follower may be behind");
+        assert_eq!(recovery_target(&[(2, stale, 5)]), None, "a deposed leader may be behind");
+        assert_eq!(
+            recovery_target(&[(2, vote(3, 2, false), 5)]),
+            None,
+            "a candidate may be behind"
+        );
+        assert_eq!(recovery_target(&[(1, current, 9)]), Some(RecoveryTarget(end(9))));
         let superseded = [(1, current, 5), (2, vote(3, 2, false), 9)];
-        assert_eq!(floor(&superseded), Some(LogFloor(end(9))), "the longest log");
+        assert_eq!(recovery_target(&superseded), Some(RecoveryTarget(end(9))), "the longest log");
     }
 }

@@ -1,6 +1,6 @@
 //! A write buffer in front of a table engine, which coalesces updates to frequently changed rows.
 //!
-//! A busy conversation rewrites its head, its producer state and the applied index with every
+//! A busy conversation rewrites its head, its sender state and the applied index with every
 //! entry, and the engine would write and compact each version. Here a batch is visible
 //! immediately but stays in memory, where a later value replaces an earlier one. The buffer is
 //! drained into the engine as a single atomic batch, so a crash still leaves a prefix of the

@@ -49,7 +49,7 @@ pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("replica_deleted_without_proof", &["placement: voter-deleted"]),
     ("removed_replica_kept", &["placement: replica-kept"]),
     ("read_before_subscribe", &["delivery: unseen"]),
-    ("changefeed_gap_ignored", &["delivery: unseen"]),
+    ("remote_events_gap_ignored", &["delivery: unseen"]),
     ("stalled_source_kept", &["delivery: stalled-source"]),
     ("min_index_ignored", &["reads: went-back"]),
     ("removal_overtakes_read", &["authz: after-left"]),

@@ -247,7 +247,11 @@ fn summarize_settings(settings: &Settings) -> String {
         if settings.resumes { ", resume tokens" } else { "" },
         if settings.splits_by_size { ", splits by size" } else { "" },
         if settings.has_channel { ", a channel" } else { "" },
-        if settings.changefeed_retention.is_some() { ", a short changefeed" } else { "" }
+        if settings.remote_events_retention.is_some() {
+            ", a short remote event buffer"
+        } else {
+            ""
+        }
     )
 }
 

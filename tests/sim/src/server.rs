@@ -188,7 +188,7 @@ impl Server {
             }),
             outgoing: Arc::new(node::NoOutgoingHttp),
             mailboxes: self.settings.mailboxes,
-            changefeed_retention: self.settings.changefeed_retention,
+            remote_events_retention: self.settings.remote_events_retention,
             digest_schedule: DIGEST_SCHEDULE,
         };
         let host = EmbeddedNode::open(self.config(), environment, CancellationToken::new())

@@ -16,9 +16,9 @@ use crate::network::{LatencyRange, MS, SECOND, Time};
 use crate::rng::SeededRng;
 use crate::world::Episode;
 
-/// How long replicas keep events for the changefeed, in runs that shorten it. A partition can
+/// How long replicas keep events for the remote event stream, in runs that shorten it. A partition can
 /// outlast this, but a poll cannot.
-pub(crate) const SHORT_CHANGEFEED_RETENTION: Time = 2 * SECOND;
+pub(crate) const SHORT_REMOTE_EVENTS_RETENTION: Time = 2 * SECOND;
 
 /// How many nodes the faults of a run may affect at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,8 +93,8 @@ pub(crate) struct Settings {
     pub(crate) splits_by_size: bool,
     /// Whether a channel is used beside the devices' conversations.
     pub(crate) has_channel: bool,
-    /// How long replicas keep events for the changefeed; `None` for the default.
-    pub(crate) changefeed_retention: Option<Duration>,
+    /// How long replicas keep events for the remote event stream; `None` for the default.
+    pub(crate) remote_events_retention: Option<Duration>,
     /// What is played after the final read.
     pub(crate) episodes: &'static [Episode],
     /// The length of the fault phase.
@@ -186,7 +186,7 @@ impl Settings {
             splits_by_size: false,
             // One remainder with partial replication, and one without.
             has_channel: matches!(plan.seed % 13, 10 | 11),
-            changefeed_retention: None,
+            remote_events_retention: None,
             episodes: &[],
             fault_phase: rng.between(5, 14) * SECOND,
             faults: Vec::new(),
@@ -233,7 +233,8 @@ impl Settings {
             *rng.pick(&[NoFaults, Minority, Minority, Minority, Unrestricted, Unrestricted]);
         (self.episodes, self.resumes) = (episodes, rng.chance(700));
         if rng.chance(500) || episodes.contains(&Episode::GatewayCutOff) {
-            self.changefeed_retention = Some(Duration::from_micros(SHORT_CHANGEFEED_RETENTION));
+            self.remote_events_retention =
+                Some(Duration::from_micros(SHORT_REMOTE_EVENTS_RETENTION));
         }
         self.splits_by_size = rng.chance(350);
         if self.nodes > 5 {

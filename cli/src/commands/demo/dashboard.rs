@@ -49,7 +49,7 @@ pub(crate) struct NodeRow {
 
 impl NodeRow {
     /// Returns the number of shards that the node holds, and the number in the cluster.
-    pub(crate) fn held_and_total_shards(&self) -> (usize, usize) {
+    pub(crate) fn local_and_total_shards(&self) -> (usize, usize) {
         let held = self.shards.saturating_sub(1);
         (held, held + self.remote_shards)
     }

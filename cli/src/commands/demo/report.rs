@@ -43,7 +43,7 @@ impl FinalReport<'_> {
         let nodes: Vec<Value> = dashboard
             .nodes
             .iter()
-            .map(|node| json!({ "node": node.id, "shards_held": node.held_and_total_shards().0 }))
+            .map(|node| json!({ "node": node.id, "shards_held": node.local_and_total_shards().0 }))
             .collect();
         let reason = match (self.failure, self.verdict) {
             (Some(failure), _) => Some(failure),

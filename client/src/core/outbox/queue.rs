@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use chat::{ConversationId, Fingerprint, Order};
+use chat::{ConversationId, Fingerprint, OrderNumber};
 use proto::ProblemCode;
 use proto::frame::SendRequest;
 use proto::frames::{Problem, Stored};
@@ -36,7 +36,7 @@ pub(super) struct PendingSend {
     /// The generation of the queue's numbering that its order number belongs to.
     generation: u64,
     /// The order number that was last passed to the store.
-    persisted_order: Option<Order>,
+    persisted_order: Option<OrderNumber>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,7 +132,7 @@ impl SendQueue {
 
     /// Restores the order number of the message that was pushed last. It is reused only if the
     /// numbering is still known.
-    pub(super) fn restore_order(&mut self, order: Option<Order>) {
+    pub(super) fn restore_order(&mut self, order: Option<OrderNumber>) {
         let numbering_known = self.next_order.is_some();
         let index = self.sends.len().checked_sub(1).expect("a message was just pushed");
         self.sends[index].persisted_order = order;
@@ -207,7 +207,7 @@ impl SendQueue {
                         // A retry keeps its number.
                         Some(_) if send.request.order.is_some() => {}
                         Some(next) => {
-                            send.request.order = Some(Order(*next));
+                            send.request.order = Some(OrderNumber(*next));
                             *next += 1;
                         }
                         None if index > 0 => return None,

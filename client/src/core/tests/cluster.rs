@@ -1,7 +1,8 @@
 //! A fake cluster with one conversation, backed by the real chat state machine.
 
 use chat::{
-    Command, CommitInfo, Conversation, Fence, Outcome, PrefetchedRows, SendDedupRecord, SendMessage,
+    Command, CommitInfo, Conversation, GrantEpoch, Outcome, PrefetchedRows, SendDedupRecord,
+    SendMessage,
 };
 
 use super::*;
@@ -26,7 +27,7 @@ impl FakeCluster {
             predecessor: request.predecessor,
             message_id: request.message_id,
             body: request.body,
-            fence: Fence::default(),
+            grant_epoch: GrantEpoch::default(),
         });
         let earlier = self.by_message_id.get(&send.message_id).copied();
         let known = PrefetchedRows { prior_send: earlier, ..PrefetchedRows::default() };

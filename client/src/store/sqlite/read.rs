@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use chat::{CanonicalId, ConversationId, DeviceId, Order, Seq, UserId};
+use chat::{CanonicalId, ConversationId, DeviceId, OrderNumber, Seq, UserId};
 use proto::frame::{
     ClientFrame, SendRequest, ServerFrame, decode_client_frame, decode_server_frame,
 };
@@ -34,7 +34,7 @@ pub(super) fn stored_state(connection: &Connection) -> Result<StoredState, Store
     let row = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?));
     let (last_ticket, resume_token) = connection.query_row(sql, [], row).map_err(store_error)?;
     let outbox = outbox(connection)?;
-    let mut last: Option<(ConversationId, Order)> = None;
+    let mut last: Option<(ConversationId, OrderNumber)> = None;
     let mut sorted: Vec<&OutboxMessage> = outbox.iter().collect();
     sorted.sort_by_key(|send| (send.conversation, send.ticket));
     for send in sorted {
@@ -135,7 +135,7 @@ fn decode_outbox_message(row: &Row<'_>) -> Result<OutboxMessage, StoreError> {
     let frame = decode_client_frame(Bytes::from(bytes)).map_err(|e| corrupt("outbox", e))?;
     let ClientFrame::Send(send) = frame else { return Err(corrupt("outbox", "not a Send frame")) };
     let mut request = SendRequest::try_from(send).map_err(|e| corrupt("outbox", e))?;
-    request.order = row.get::<_, Option<u64>>(3).map_err(store_error)?.map(Order);
+    request.order = row.get::<_, Option<u64>>(3).map_err(store_error)?.map(OrderNumber);
     let ticket = row.get(0).map_err(store_error)?;
     Ok(OutboxMessage { ticket, conversation: decode_conversation_id(row, 1)?, request })
 }

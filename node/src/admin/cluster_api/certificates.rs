@@ -114,7 +114,7 @@ pub(super) async fn renew(
     ApiJson(request): ApiJson<RenewCertificatesRequest>,
 ) -> Result<(StatusCode, Json<RequestedRenewals>), ApiError> {
     let node = request.node.map(NodeId);
-    admin.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
+    admin.meta.read_barrier().await.map_err(|error| problems::from_route(&error))?;
     let all = || admin.meta.config().nodes.keys().copied().collect();
     let nodes: Vec<NodeId> = node.map_or_else(all, |node| vec![node]);
     for (done, node) in nodes.iter().enumerate() {
@@ -148,7 +148,7 @@ pub(super) async fn rotate(
 ) -> Result<(StatusCode, Json<CaRotationResponse>), ApiError> {
     let dry_run = request.dry_run;
     let generation = request.generation;
-    admin.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
+    admin.meta.read_barrier().await.map_err(|error| problems::from_route(&error))?;
     let config = admin.meta.config();
     if generation.is_some_and(|generation| is_superseded(&config.admission.trust, generation)) {
         return Ok(rotation_response(&admin, &config, dry_run));

@@ -67,7 +67,7 @@ async fn read_shard(
     shards: Shards,
     slots: Range<u16>,
 ) -> Result<(Vec<DeadLetterInfo>, bool), Problem> {
-    let is_current = shards.router().linearize(slots.start).await.is_ok();
+    let is_current = shards.router().read_barrier(slots.start).await.is_ok();
     match push::list_dead_letters(&shards, slots).await {
         Err(problem) if problem.code == ProblemCode::Unavailable => Ok((Vec::new(), false)),
         result => Ok((result?, is_current)),
@@ -172,8 +172,8 @@ mod tests {
         fake.create_user(name, 2);
         let recipient = user(name);
         let conversation = ConversationId::direct(&user(from), &recipient);
-        let to = chat::LinkTarget::Peer(user(from));
-        let link = UserCommand::Link { conversation, to, joined: chat::ChangeNumber(0) };
+        let to = chat::ListTarget::Peer(user(from));
+        let link = UserCommand::AddToList { conversation, to, joined: chat::ChangeNumber(0) };
         let target =
             PushTarget::Webhook { url: "https://example.org/".to_owned(), secret: [7; 32] };
         let pushes = [

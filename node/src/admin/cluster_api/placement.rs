@@ -316,7 +316,7 @@ fn prefer_leader_command(
 
 /// Returns the cluster config after a linearizable read.
 pub(super) async fn latest_config(admin: &AdminState) -> Result<Arc<ClusterConfig>, ApiError> {
-    admin.meta.linearize().await.map_err(|error| problems::from_route(&error))?;
+    admin.meta.read_barrier().await.map_err(|error| problems::from_route(&error))?;
     Ok(admin.meta.config())
 }
 

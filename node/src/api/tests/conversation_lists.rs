@@ -52,7 +52,7 @@ async fn adding_user_with_full_list_is_rejected_without_side_effects() {
     for number in 0..2 {
         let conversation = ConversationId::direct(&user("bob"), &user(&format!("peer{number}")));
         let left = chat::ChangeNumber(0);
-        fake.apply_user(&user("bob"), &UserCommand::Unlink { conversation, left });
+        fake.apply_user(&user("bob"), &UserCommand::RemoveFromList { conversation, left });
     }
     wait_for_cache_expiry().await;
     assert_eq!(add("new").await.status, StatusCode::OK, "the list has capacity again");

@@ -47,20 +47,20 @@ impl Fixture {
         self.assets.upload(incoming, body).await.expect("accepted").id
     }
 
-    async fn grant(&self, asset: AssetId) -> Fence {
+    async fn grant(&self, asset: AssetId) -> GrantEpoch {
         let granted = self
             .assets
             .grant_to_conversation(&self.anna.user, &[asset].into(), conversation())
             .await;
-        granted.expect("anna owns the asset").fence
+        granted.expect("anna owns the asset").grant_epoch
     }
 
-    /// Sends a message from anna to ben that references an asset granted at `fence`.
-    fn send(&self, name: &str, asset: AssetId, fence: Fence) -> Outcome {
-        self.fake.apply(conversation(), &self.message(name, asset, fence))
+    /// Sends a message from anna to ben that references an asset granted at `grant_epoch`.
+    fn send(&self, name: &str, asset: AssetId, grant_epoch: GrantEpoch) -> Outcome {
+        self.fake.apply(conversation(), &self.message(name, asset, grant_epoch))
     }
 
-    fn message(&self, name: &str, asset: AssetId, fence: Fence) -> Command {
+    fn message(&self, name: &str, asset: AssetId, grant_epoch: GrantEpoch) -> Command {
         Command::Send(SendMessage {
             sender: self.anna.user.clone(),
             device: self.anna.device,
@@ -69,7 +69,7 @@ impl Fixture {
             predecessor: None,
             message_id: MessageId::parse(name).expect("valid"),
             body: Body { attachment_uris: vec![format!("/asset/{asset}")], ..Body::default() },
-            fence,
+            grant_epoch,
         })
     }
 
@@ -102,8 +102,8 @@ async fn grant_is_revoked_after_last_referencing_message_is_deleted() {
     let fixture = Fixture::new();
     let (once, twice) = (fixture.upload().await, fixture.upload().await);
     for (name, asset) in [("m1", twice), ("m2", once), ("m3", twice)] {
-        let fence = fixture.grant(asset).await;
-        assert!(matches!(fixture.send(name, asset, fence), Outcome::Accepted(_)));
+        let grant_epoch = fixture.grant(asset).await;
+        assert!(matches!(fixture.send(name, asset, grant_epoch), Outcome::Accepted(_)));
     }
     fixture.delete(2);
     fixture.assets.revoke_all().await;
@@ -135,9 +135,9 @@ async fn recipient_has_access_only_while_a_message_references_the_asset() {
             .err();
         [read, back, onward].map(|problem| problem.map(|problem| problem.code))
     };
-    let fence = fixture.grant(asset).await;
-    fixture.send("m1", asset, fence);
-    fixture.send("m2", asset, fence);
+    let grant_epoch = fixture.grant(asset).await;
+    fixture.send("m1", asset, grant_epoch);
+    fixture.send("m2", asset, grant_epoch);
     fixture.delete(1);
     assert_eq!(refusals().await, [None; 3], "the second message still references it");
     fixture.delete(2);
@@ -164,15 +164,15 @@ async fn message_with_stale_grant_is_refused_and_its_retry_accepted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn message_committed_just_before_the_fence_keeps_its_grant() {
+async fn message_committed_just_before_the_epoch_rises_keeps_its_grant() {
     let fixture = Fixture::new();
     let (referenced, unreferenced) = (fixture.upload().await, fixture.upload().await);
-    let fence = fixture.grant(referenced).await;
+    let grant_epoch = fixture.grant(referenced).await;
     fixture.grant(unreferenced).await;
     fixture.advance_past_ttl();
-    // The round's first command raises the fence. The message commits right before it, so the first
+    // The round's first command raises the grant epoch. The message commits right before it, so the first
     // lookup misses it.
-    let message = Box::new(fixture.message("m1", referenced, fence));
+    let message = Box::new(fixture.message("m1", referenced, grant_epoch));
     fixture.fake.faults.lock().push_back(InjectedFault::AppliedLate(conversation(), message));
     fixture.assets.revoke_all().await;
     assert!(!fixture.is_granted(unreferenced), "the round reached the revocation step");
@@ -183,10 +183,10 @@ async fn message_committed_just_before_the_fence_keeps_its_grant() {
 async fn shard_that_does_not_answer_proves_neither_absence_nor_lack_of_references() {
     let fixture = Fixture::new();
     let (asset, absent) = (fixture.upload().await, AssetId::new([7; 16]));
-    let fence = fixture.grant(asset).await;
+    let grant_epoch = fixture.grant(asset).await;
     for partitioned in [true, false] {
         fixture.fake.partitioned.store(partitioned, Ordering::Relaxed);
-        let grants = [(conversation(), [(asset, fence)].into())].into();
+        let grants = [(conversation(), [(asset, grant_epoch)].into())].into();
         let unreferenced = fixture.assets.unreferenced(Recency::Linearizable, grants).await;
         assert_eq!(unreferenced.is_empty(), partitioned);
         assert_eq!(fixture.assets.is_known_absent(absent).await, !partitioned);

@@ -65,7 +65,7 @@ impl BackupCapture {
         now_ms: impl Fn() -> u64,
     ) -> Result<(BackupRepository, Manifest), Error> {
         let (conversations, users) = (self.shard_positions().await?, self.shard_positions().await?);
-        let meta = self.linearized_meta_group().await?.status();
+        let meta = self.meta_group_after_barrier().await?.status();
         let meta = AppliedPosition { term: meta.term, index: meta.applied_index.unwrap_or(0) };
         let config = self.check_shards()?;
         let ended_at_ms = now_ms();
@@ -109,7 +109,7 @@ impl BackupCapture {
     async fn shard_positions(&self) -> Result<Vec<AppliedPosition>, Error> {
         let mut reads = Vec::with_capacity(self.config.shards.len());
         for (id, shard) in &self.config.shards {
-            reads.push(self.replicas.linearized_position(*id, shard.slots.clone()));
+            reads.push(self.replicas.position_after_barrier(*id, shard.slots.clone()));
         }
         try_join_all(reads).await
     }

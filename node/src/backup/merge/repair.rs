@@ -11,7 +11,7 @@ use bytes::Bytes;
 use chat::limits::GRANTS_MAX;
 use chat::{
     AccountOrigin, AccountState, Asset, AssetId, ChangeNumber, ConversationHead, ConversationId,
-    ConversationKind, ConversationListEntry, Holder, LinkTarget, Timestamp, UserId,
+    ConversationKind, ConversationListEntry, Holder, ListTarget, Timestamp, UserId,
 };
 use cluster_config::{ClusterConfig, NodeId};
 use proto::keys::{self, Key};
@@ -120,9 +120,9 @@ impl Repairer<'_> {
         for (user, peer) in [(low, high), (high, low)] {
             let account = row::decode_account(&self.ensure_account(user, repairs)?);
             let has_list = account.is_ok_and(|account| account.state != AccountState::Deleted);
-            let key = keys::link(user, id);
+            let key = keys::list_entry(user, id);
             if has_list && tables.get(&key)?.is_none() {
-                let (to, at) = (LinkTarget::Peer(peer.clone()), head.created_at);
+                let (to, at) = (ListTarget::Peer(peer.clone()), head.created_at);
                 let entry = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
                 put_row(tables, key, row::encode_list_entry(&entry))?;
                 repairs.list_entries += 1;
@@ -144,9 +144,10 @@ impl Repairer<'_> {
             Some(asset) if asset.grants.contains_key(&conversation) => {}
             Some(mut asset) if asset.grants.len() < GRANTS_MAX => {
                 let tables = &*self.storage.tables;
-                let fence = tables.get(&keys::fence(conversation))?;
-                let fence = fence.and_then(|fence| row::decode_fence(&fence).ok());
-                asset.grants.insert(conversation, fence.unwrap_or_default());
+                let grant_epoch = tables.get(&keys::grant_epoch(conversation))?;
+                let grant_epoch =
+                    grant_epoch.and_then(|grant_epoch| row::decode_grant_epoch(&grant_epoch).ok());
+                asset.grants.insert(conversation, grant_epoch.unwrap_or_default());
                 put_row(tables, keys::asset(id), row::encode_asset(&asset))?;
                 repairs.grants += 1;
             }

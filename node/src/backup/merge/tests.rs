@@ -4,8 +4,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use chat::{
-    AccountOrigin, AccountState, Asset, AssetId, Body, ConversationId, DeviceId, Digest, Fence,
-    Holder, MessageId, SendMessage, Seq, Timestamp, UserCommand, UserId,
+    AccountOrigin, AccountState, Asset, AssetId, Body, ConversationId, DeviceId, Digest,
+    GrantEpoch, Holder, MessageId, SendMessage, Seq, Timestamp, UserCommand, UserId,
 };
 use cluster_config::{AdmissionState, ClusterId, NodeId, Slot, TokenKey};
 use proto::backup::{Chunk, GroupSection, Manifest};
@@ -110,7 +110,7 @@ impl Disaster {
             predecessor: None,
             message_id: MessageId::parse("m1").expect("valid"),
             body: Body { text: "hello".to_owned(), ..Body::default() },
-            fence: Fence::default(),
+            grant_epoch: GrantEpoch::default(),
         };
         let send = Command::Conversation {
             id: self.conversation(),
@@ -197,7 +197,7 @@ fn shard_without_a_survivor_comes_from_the_backup_or_is_given_up_explicitly() {
     assert_eq!((result.node.history_epoch, result.node.report.users), (1, 2));
     assert_eq!(read(&tables, keys::user(receiver)), account);
     read(&tables, keys::message(disaster.conversation(), Seq(1)));
-    read(&tables, keys::link(receiver, disaster.conversation()));
+    read(&tables, keys::list_entry(receiver, disaster.conversation()));
     assert!(!result.node.data.join(SCRATCH_DIR).exists());
 }
 
@@ -225,7 +225,7 @@ fn asset_is_granted_to_each_conversation_that_references_it() {
         grants: BTreeMap::new(),
     };
     put(keys::asset(id), row::encode_asset(&asset));
-    put(keys::fence(after), row::encode_fence(Fence(3)));
+    put(keys::grant_epoch(after), row::encode_grant_epoch(GrantEpoch(3)));
     for (conversation, asset, seq) in [(before, id, 1), (before, id, 2), (after, id, 1)] {
         put(keys::attachment(conversation, asset, Seq(seq)), Bytes::new());
     }
@@ -238,7 +238,7 @@ fn asset_is_granted_to_each_conversation_that_references_it() {
     assert_eq!((repairs.grants, repairs.attachments_unavailable), (2, 1));
     let record = storage.tables.get(&keys::asset(id)).expect("readable").expect("it exists");
     let grants = row::decode_asset(&record).expect("valid").grants;
-    assert_eq!(grants, BTreeMap::from([(before, Fence(0)), (after, Fence(3))]));
+    assert_eq!(grants, BTreeMap::from([(before, GrantEpoch(0)), (after, GrantEpoch(3))]));
     storage.journal.close();
 }
 

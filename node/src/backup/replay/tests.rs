@@ -2,8 +2,8 @@
 //! tests.
 
 use chat::{
-    AssetId, Body, ConversationId, DeviceId, Digest, Fence, MessageId, SendMessage, Seq, Timestamp,
-    UserId,
+    AssetId, Body, ConversationId, DeviceId, Digest, GrantEpoch, MessageId, SendMessage, Seq,
+    Timestamp, UserId,
 };
 use proto::backup::{AssetSection, BackupTotals, ChunkRef, FORMAT_VERSION, SCHEMA};
 use proto::{keys, row};
@@ -44,7 +44,7 @@ fn send(id: &str) -> Command {
         predecessor: None,
         message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: id.to_owned(), ..Body::default() },
-        fence: Fence::default(),
+        grant_epoch: GrantEpoch::default(),
     };
     Command::Conversation { id: direct(), command: chat::Command::Send(message) }
 }

@@ -86,7 +86,7 @@ impl MembershipController {
 
     /// Returns the cluster config after a linearizable read, or `None` if the read fails.
     pub(super) async fn latest_config(&self) -> Option<Arc<ClusterConfig>> {
-        self.meta.linearize().await.ok()?;
+        self.meta.read_barrier().await.ok()?;
         Some(self.meta.config())
     }
 

@@ -24,7 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(600);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReplicaProgress {
     pub(super) applied_index: u64,
-    /// See [`HeldShard::growth_bytes`](crate::shard::local_shards::HeldShard::growth_bytes).
+    /// See [`LocalShard::growth_bytes`](crate::shard::local_shards::LocalShard::growth_bytes).
     pub(super) growth_bytes: i64,
 }
 

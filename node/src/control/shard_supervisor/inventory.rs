@@ -96,7 +96,7 @@ impl Inventory {
     ) -> Result<Self, FatalError> {
         // In this order: a split stores the new group before its parent gives up the slots, and only
         // active replicas change what is on the disk.
-        let active = owners.held_slots();
+        let active = owners.local_slots();
         let stored = read_stored(config, tables)?;
         Ok(Self { active, stored, logs: raft.log_summaries() })
     }

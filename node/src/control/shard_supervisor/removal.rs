@@ -124,7 +124,7 @@ impl ShardSupervisor {
     }
 
     async fn delete_replica(&self, id: GroupId, removed_at: Position) -> Result<(), raft::Error> {
-        let slots = self.owners.held_slots().remove(&id).unwrap_or_default();
+        let slots = self.owners.local_slots().remove(&id).unwrap_or_default();
         tracing::info!(group = %id, ?slots, index = removed_at.index, "the shard has moved away; deleting this node's replica");
         self.publish.on_removed(id, slots);
         let tables = Arc::clone(&self.tables);
@@ -161,7 +161,7 @@ impl ShardSupervisor {
         if planted::bug(planted::Bug::ReplicaDeletedWithoutProof) {
             return self.raft.log_summary(id).last;
         }
-        self.membership.meta.linearize().await.ok()?;
+        self.membership.meta.read_barrier().await.ok()?;
         let config = self.membership.meta.config();
         if !is_placed_elsewhere(&config, id, self.membership.node) {
             return None;

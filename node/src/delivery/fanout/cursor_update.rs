@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use chat::{ConversationId, DeviceId, ReceiptFloors, Seq, UserId};
+use chat::{ConversationId, DeviceId, ReceiptWatermarks, Seq, UserId};
 use serde::{Deserialize, Serialize};
 
 use crate::shard::history::SeqRanges;
@@ -35,14 +35,21 @@ pub(crate) struct CursorUpdate {
     /// remaining members now have a message.
     pub(crate) has_left: bool,
     /// The seqs up to which all members have received and read the conversation.
-    pub(crate) floors: Arc<ReceiptFloors>,
+    pub(crate) watermarks: Arc<ReceiptWatermarks>,
 }
 
 impl CursorUpdate {
     /// Extracts the update from a cursor event. Returns `None` for other events.
     pub(crate) fn from_event(event: &ShardEvent) -> Option<Self> {
-        let ShardEvent::Cursors { conversation, user, delivered, read, read_on, audience, floors } =
-            event
+        let ShardEvent::Cursors {
+            conversation,
+            user,
+            delivered,
+            read,
+            read_on,
+            audience,
+            watermarks,
+        } = event
         else {
             return None;
         };
@@ -54,17 +61,18 @@ impl CursorUpdate {
             read_on: *read_on,
             members: audience.members.len(),
             has_left: !audience.members.contains_key(user),
-            floors: Arc::clone(floors),
+            watermarks: Arc::clone(watermarks),
         })
     }
 
     /// Returns the messages whose delivery status has changed for `user`, another member. In a
     /// large group, or after a member left, only those that all members have now reached.
     pub(crate) fn affected_ranges(&self, user: &UserId) -> SeqRanges {
-        let reached = |to: Seq, floor: Seq| if self.reports_counts() { to } else { to.min(floor) };
+        let reached =
+            |to: Seq, watermark: Seq| if self.reports_counts() { to } else { to.min(watermark) };
         let mut ranges = SeqRanges::default();
-        ranges.insert(self.delivered.0, reached(self.delivered.1, self.floors.delivered(user)));
-        ranges.insert(self.read.0, reached(self.read.1, self.floors.read(user)));
+        ranges.insert(self.delivered.0, reached(self.delivered.1, self.watermarks.delivered(user)));
+        ranges.insert(self.read.0, reached(self.read.1, self.watermarks.read(user)));
         ranges
     }
 
@@ -75,23 +83,23 @@ impl CursorUpdate {
             return self.read_on.is_some();
         }
         (wants_counts && self.reports_counts())
-            || self.raises_floor((self.floors.delivered(user), self.floors.read(user)))
+            || self.raises_watermark((self.watermarks.delivered(user), self.watermarks.read(user)))
     }
 
     /// Returns the users, at most three, who may need this update, or `None` if all members may.
     pub(crate) fn limited_recipients(&self) -> Option<BTreeSet<&UserId>> {
-        let affects_all = self.reports_counts() || self.raises_floor(self.floors.overall());
-        (!affects_all).then(|| self.floors.furthest_behind().chain([&self.user]).collect())
+        let affects_all = self.reports_counts() || self.raises_watermark(self.watermarks.overall());
+        (!affects_all).then(|| self.watermarks.furthest_behind().chain([&self.user]).collect())
     }
 
     fn reports_counts(&self) -> bool {
         self.members <= COUNTED_MEMBERS_MAX && !self.has_left
     }
 
-    /// Returns whether this update raised one of the given floors. Before it, no floor was above
+    /// Returns whether this update raised one of the given watermarks. Before it, no watermark was above
     /// this user's old cursor.
-    fn raises_floor(&self, (delivered, read): (Seq, Seq)) -> bool {
-        let passes = |(from, to): (Seq, Seq), floor: Seq| from < to.min(floor);
+    fn raises_watermark(&self, (delivered, read): (Seq, Seq)) -> bool {
+        let passes = |(from, to): (Seq, Seq), watermark: Seq| from < to.min(watermark);
         passes(self.delivered, delivered) || passes(self.read, read)
     }
 }

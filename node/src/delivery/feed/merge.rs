@@ -13,7 +13,7 @@ use raft::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::{PageQuery, covers_all_slots, cursor, unavailable};
-use crate::shard::query::{HeldShard, Query, QueryError, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Shards};
 use crate::shard::state::ShardFeed;
 
 /// Rows per scan of a local shard's feed.
@@ -43,7 +43,7 @@ impl Query for ReadEvents {
         self.slot
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         // The slot was split off since the bounds were read.
         if shard.group() != self.group {
             return Err(unavailable().into());
@@ -84,7 +84,8 @@ impl ShardStream<'_> {
     /// Reads ahead, but no further than a page with room for `limit` more events can use.
     async fn fill(&mut self, shards: &Shards, limit: usize) -> Result<(), Problem> {
         let (slot, group, after) = (self.feed.slots.start, self.feed.group, self.position);
-        let rows_max = if shards.held(slot).is_some() { LOCAL_ROWS_MAX } else { REMOTE_ROWS_MAX };
+        let rows_max =
+            if shards.local_shard(slot).is_some() { LOCAL_ROWS_MAX } else { REMOTE_ROWS_MAX };
         let end = self.end.min(after.saturating_add(limit as u64));
         let query = ReadEvents { slot, group, after, end, rows_max: rows_max.min(limit) };
         let events = shards.query(query).await?;

@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use api_types::scalars::Custom;
 use chat::{
     CanonicalId, ChangeNumber, ConversationId, ConversationKind, EventSubject, EventType,
-    FeedEvent, Message, Overlay, Seq, UserId,
+    FeedEvent, Message, MessagePatch, Seq, UserId,
 };
 use futures::future::try_join_all;
 use proto::spec_json::{self, DeliveryStatus, MessageDetail, MessageView, rfc3339};
@@ -22,7 +22,7 @@ use store::StoreError;
 use super::merge::NumberedEvent;
 use super::{FeedPage, PageQuery, unavailable};
 use crate::shard::history::{DeliveryStatuses, MessageRange};
-use crate::shard::query::{HeldShard, Query, QueryError, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Shards};
 use crate::shard::state::{ShardFeed, ShardReader};
 
 /// Messages per range read.
@@ -200,7 +200,7 @@ impl Query for RenderEvents {
         self.events.first().map_or(0, |event| event.subject.slot())
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<RenderedEvents, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<RenderedEvents, QueryError> {
         let mut renderer = Renderer::new(shard, &self.events);
         let (slots, mut data, mut bytes) = (shard.slots(), Vec::new(), 0);
         for event in self.events.iter().take_while(|event| slots.contains(&event.subject.slot())) {
@@ -234,7 +234,7 @@ struct Renderer<'a> {
     loaded_members: usize,
     /// The last new message of each conversation in the batch.
     last_created: BTreeMap<ConversationId, Seq>,
-    read_ahead: BTreeMap<CanonicalId, (Message, Option<Overlay>)>,
+    read_ahead: BTreeMap<CanonicalId, (Message, Option<MessagePatch>)>,
     read_ahead_bytes: usize,
 }
 
@@ -324,7 +324,7 @@ impl<'a> Renderer<'a> {
             _ => None,
         };
         let status = found.as_ref().map(|(message, _)| self.status_of(message)).transpose()?;
-        let (Some((message, overlay)), Some(status), Some(state)) =
+        let (Some((message, patch)), Some(status), Some(state)) =
             (found, status, self.load(id.conversation)?)
         else {
             let data = json!({
@@ -338,7 +338,7 @@ impl<'a> Renderer<'a> {
         };
         let view = MessageView {
             message: &message,
-            overlay: overlay.as_ref(),
+            patch: patch.as_ref(),
             to: Destination::for_sender(&state.kind, &message.sender),
             status,
         };
@@ -358,13 +358,13 @@ impl<'a> Renderer<'a> {
         Ok(statuses.status_of(message))
     }
 
-    /// Reads a message with its overlay and, for a new one, those that follow it in the batch.
+    /// Reads a message with its patch and, for a new one, those that follow it in the batch.
     fn read_message(
         &mut self,
         id: CanonicalId,
         kind: EventType,
         has_changes: bool,
-    ) -> Result<Option<(Message, Option<Overlay>)>, StoreError> {
+    ) -> Result<Option<(Message, Option<MessagePatch>)>, StoreError> {
         let CanonicalId { conversation, seq } = id;
         if !self.read_ahead.contains_key(&id) {
             let may_read_ahead =
@@ -376,20 +376,20 @@ impl<'a> Renderer<'a> {
                 conversation,
                 MessageRange { before: Some(last.next()), ..MessageRange::after(after, limit) },
             )?;
-            let mut overlays = match has_changes {
-                true => self.reader.overlays(conversation, seq, last)?,
+            let mut patches = match has_changes {
+                true => self.reader.patches(conversation, seq, last)?,
                 false => BTreeMap::new(),
             };
             for message in messages {
                 self.read_ahead_bytes += message.body.byte_len();
-                let overlay = overlays.remove(&message.seq);
-                self.read_ahead_bytes += overlay.as_ref().map_or(0, Overlay::byte_len);
-                self.read_ahead.insert(message.canonical_id(), (message, overlay));
+                let patch = patches.remove(&message.seq);
+                self.read_ahead_bytes += patch.as_ref().map_or(0, MessagePatch::byte_len);
+                self.read_ahead.insert(message.canonical_id(), (message, patch));
             }
         }
-        Ok(self.read_ahead.remove(&id).inspect(|(message, overlay)| {
+        Ok(self.read_ahead.remove(&id).inspect(|(message, patch)| {
             self.read_ahead_bytes -=
-                message.body.byte_len() + overlay.as_ref().map_or(0, Overlay::byte_len);
+                message.body.byte_len() + patch.as_ref().map_or(0, MessagePatch::byte_len);
         }))
     }
 

@@ -21,7 +21,7 @@ use super::{EventFeed, FeedCursor, FeedTrimmer, PageQuery};
 use crate::runtime::clock::ManualClock;
 use crate::shard::cluster_view::ClusterView;
 use crate::shard::meta::MetaGroup;
-use crate::shard::query::{HeldShard, Shards, TestPlacement};
+use crate::shard::query::{LocalShard, Shards, TestPlacement};
 use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend, SlotOwners};
 use crate::shard::state::{ShardReader, ShardStateMachine};
 use crate::shard::testing::commands::{
@@ -86,7 +86,7 @@ impl TestFeed {
             let slots = reader.feed(group, slot).expect("the owner has the slot").slots;
             slot = slots.end;
             let shards = if group == GROUP { &mut placement.held } else { &mut placement.remote };
-            shards.push(HeldShard::for_test(group, slots, Arc::clone(&self.tables)));
+            shards.push(LocalShard::for_test(group, slots, Arc::clone(&self.tables)));
         }
         placement
     }
@@ -99,7 +99,7 @@ impl RouterBackend for TestFeed {
         Box::pin(ready(Ok(Outcome::Accepted(chat::CommitInfo::default()))))
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         let has_leader = !self.leaderless.lock().contains(&slot);
         Box::pin(ready(has_leader.then_some(()).ok_or(RouteError::Stopped)))
     }
@@ -118,7 +118,7 @@ impl MetaGroup for TestFeed {
         Box::pin(ready(Err(RouteError::Stopped)))
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<(), RouteError>> {
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), RouteError>> {
         Box::pin(ready(Ok(())))
     }
 }

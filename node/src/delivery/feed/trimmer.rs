@@ -41,7 +41,7 @@ impl FeedTrimmer {
         let (shards, store_error) = (&self.feed.shards, |error| problems::from_store(&error));
         let mut has_trimmed = true;
         while std::mem::take(&mut has_trimmed) {
-            for shard in shards.all_held() {
+            for shard in shards.all_local() {
                 let (group, slot) = (shard.group(), shard.slots().start);
                 if !self.cluster.is_leader(slot) {
                     continue;

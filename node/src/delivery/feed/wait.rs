@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::EventFeed;
-use crate::shard::query::{HeldShard, QueryError, QueryServer, Recency, ShardRequest};
+use crate::shard::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequest};
 use crate::shard::state::ShardFeed;
 
 /// Shortest time between two checks of a waiting reader. Most log entries have no events.
@@ -48,14 +48,16 @@ impl EventFeed {
         sleep(CHECK_INTERVAL_MIN).await;
         let (mut local, mut remote) = (Vec::new(), FuturesUnordered::new());
         for feed in feeds {
-            match self.shards.held(feed.slots.start) {
+            match self.shards.local_shard(feed.slots.start) {
                 Some(_) => local.push(feed),
                 None => remote.push(self.wait_for_remote_change(feed)),
             }
         }
         let has_local_change = || {
             local.iter().any(|feed| {
-                self.shards.held(feed.slots.start).is_none_or(|shard| has_changed(&shard, feed))
+                self.shards
+                    .local_shard(feed.slots.start)
+                    .is_none_or(|shard| has_changed(&shard, feed))
             })
         };
         tokio::select! {
@@ -74,7 +76,7 @@ impl EventFeed {
 
 async fn wait_at_replica(
     applied: watch::Receiver<()>,
-    shard: HeldShard,
+    shard: LocalShard,
     known: ShardFeed,
 ) -> Result<bool, QueryError> {
     let change = wait_until(applied, move || has_changed(&shard, &known));
@@ -97,7 +99,7 @@ async fn wait_until(mut applied: watch::Receiver<()>, condition: impl Fn() -> bo
 }
 
 /// An error counts as a change, so that the next read of the feed reports it.
-fn has_changed(shard: &HeldShard, known: &ShardFeed) -> bool {
+fn has_changed(shard: &LocalShard, known: &ShardFeed) -> bool {
     let feed = shard.feed(shard.group(), known.slots.start);
     !feed.is_ok_and(|feed| feed.slots == known.slots && feed.bounds.last <= known.bounds.last)
 }

@@ -73,8 +73,11 @@ impl WebhookSender {
 
     /// Returns the webhooks to which this node should deliver.
     fn assigned_webhooks(&self) -> chat::Webhooks {
-        let shard =
-            self.feed.shards.held(WEBHOOK_SLOT).filter(|_| self.cluster.is_leader(WEBHOOK_SLOT));
+        let shard = self
+            .feed
+            .shards
+            .local_shard(WEBHOOK_SLOT)
+            .filter(|_| self.cluster.is_leader(WEBHOOK_SLOT));
         let Some(shard) = shard else { return chat::Webhooks::new() };
         shard.webhooks().unwrap_or_else(|error| {
             if !shard.is_released() {

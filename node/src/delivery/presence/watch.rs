@@ -8,7 +8,7 @@
 //! miss them, so moving between nodes does not show as a disconnect.
 //!
 //! Only contacts may be watched, as for single presence queries. This is checked when a list is
-//! set, and again when a membership or a setting changes. The changefeed carries those events
+//! set, and again when a membership or a setting changes. The remote event stream carries those events
 //! to every node that has sessions. Updates never delay messages: each
 //! connection has a separate buffer that holds only the latest update per user.
 

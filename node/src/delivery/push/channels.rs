@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::shard::query::{HeldShard, Query, QueryError, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Shards};
 
 /// The members that one query reads.
 pub(super) const PAGE_MEMBERS: usize = 256;
@@ -224,7 +224,7 @@ impl Query for FindMembersBehind {
         self.channel.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<MemberPage, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<MemberPage, QueryError> {
         let Some(head) = shard.head(self.channel)? else { return Ok(MemberPage::default()) };
         let mut members = shard.channel_members(self.channel, self.after.as_ref(), PAGE_MEMBERS)?;
         let next = members.get(PAGE_MEMBERS - 1).map(|(user, _)| user.clone());

@@ -11,7 +11,7 @@ use proto::Problem;
 use proto::spec_json::rfc3339;
 use serde::{Deserialize, Serialize};
 
-use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency, Shards};
 
 /// Maximum number of dead letters in one response. The dead-letter metric has the total.
 pub(crate) const LISTED_MAX: usize = 1000;
@@ -78,7 +78,7 @@ impl Query for ListDeadLetters {
         self.slots.start
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let (mut letters, mut slot, mut reads) = (Vec::new(), self.slots.start, 0);
         let end = self.slots.end.min(shard.slots().end);
         while slot < end && reads < QUERY_READS_MAX {
@@ -133,7 +133,7 @@ impl Query for DeadLetterId {
         self.slot
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<UserId>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<UserId>, QueryError> {
         for user in shard.push_users(self.slot)? {
             let pushes = shard.push_registrations(&user)?;
             let push = pushes.get(&self.push);

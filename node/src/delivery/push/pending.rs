@@ -14,7 +14,7 @@ use store::StoreError;
 
 use crate::shard::history::scan::find_message;
 use crate::shard::history::{self, Direction, MessageRange};
-use crate::shard::query::{HeldShard, Query, QueryError, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Shards};
 use crate::shard::state::ShardReader;
 
 /// How many of the newest messages are searched for one from another user. A user who has sent this
@@ -149,7 +149,8 @@ impl<'a> PendingScan<'a> {
             tokio::task::yield_now().await;
         }
         let shards = self.shards;
-        let local = self.remaining.iter().position(|ids| shards.held(ids[0].slot()).is_some());
+        let local =
+            self.remaining.iter().position(|ids| shards.local_shard(ids[0].slot()).is_some());
         let asked: Vec<Vec<ConversationId>> = match local {
             Some(index) => self.remaining.remove(index).into_iter().collect(),
             None => self.remaining.drain(..).collect(),
@@ -204,7 +205,7 @@ fn group_by_shard(shards: &Shards, mut ids: Vec<ConversationId>) -> VecDeque<Vec
     ids.sort_by_key(ConversationId::slot);
     let (mut groups, mut rest) = (VecDeque::new(), &ids[..]);
     while let Some(first) = rest.first() {
-        let end = match shards.held(first.slot()) {
+        let end = match shards.local_shard(first.slot()) {
             Some(shard) => shard.slots().end,
             None => shards.router().shard_end(first.slot()),
         };
@@ -247,7 +248,7 @@ impl Query for FindPending {
         self.conversations.first().map_or(0, |(id, _)| id.slot())
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<PendingMessages, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<PendingMessages, QueryError> {
         let (slots, mut output) = (shard.slots(), PendingMessages::default());
         let in_shard = self.conversations.iter().take_while(|(id, _)| slots.contains(&id.slot()));
         for (id, marks) in in_shard {
@@ -351,7 +352,7 @@ impl Query for CheckNotification {
         self.conversation.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<u64>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<u64>, QueryError> {
         let (user, id) = (&self.user, self.conversation);
         let Some(view) = shard.view(id, &[user])? else {
             return Ok(self.while_pending.is_none().then_some(0));

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 
 use super::channels::NewPosts;
 use crate::shard::history::{Direction, MessageRange};
-use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency, Shards};
 use crate::shard::state::ShardReader;
 
 /// How often each remote shard is asked.
@@ -86,7 +86,7 @@ impl Query for FindRecipients {
         self.slot
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<RecipientPage, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<RecipientPage, QueryError> {
         let feed = shard.feed(shard.group(), self.slot)?;
         let (group, end) = (feed.group, feed.bounds.last);
         let user_slots = self.user_slots.clone();
@@ -257,10 +257,10 @@ impl RemoteMessages {
 
     /// Returns the first slot of each shard that this node does not serve.
     fn remote_first_slots(&self) -> BTreeSet<u16> {
-        let held = self.shards.all_held();
+        let held = self.shards.all_local();
         let (mut remote, mut slot) = (BTreeSet::new(), 0);
         while slot < SLOTS {
-            let local = held.iter().map(HeldShard::slots).find(|slots| slots.contains(&slot));
+            let local = held.iter().map(LocalShard::slots).find(|slots| slots.contains(&slot));
             slot = match local {
                 Some(slots) => slots.end,
                 None => {

@@ -10,7 +10,7 @@ use store::StoreError;
 use tokio::sync::Semaphore;
 
 use crate::shard::history::{Direction, MessageRange};
-use crate::shard::query::{HeldShard, Shards};
+use crate::shard::query::{LocalShard, Shards};
 
 /// Maximum number of commands for one conversation per check, after which others get their turn.
 const COMMANDS_PER_CHECK_MAX: usize = 64;
@@ -52,12 +52,12 @@ impl RetentionChecker {
         now: Timestamp,
         cluster_retention: Option<Retention>,
     ) -> CheckResult {
-        let result = match self.shards.held(id.slot()) {
+        let result = match self.shards.local_shard(id.slot()) {
             Some(shard) => self.check_in(&shard, id, now, cluster_retention).await,
-            None => Err(StoreError::NotHeld { slot: id.slot() }),
+            None => Err(StoreError::NotLocal { slot: id.slot() }),
         };
         result.unwrap_or_else(|error| {
-            if matches!(error, StoreError::NotHeld { .. }) {
+            if matches!(error, StoreError::NotLocal { .. }) {
                 return CheckResult { next: Some(retry_time(now)), overdue_since: None };
             }
             // Logging is enough: the shard's state machine uses the same tables and stops the
@@ -69,7 +69,7 @@ impl RetentionChecker {
 
     async fn check_in(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
         now: Timestamp,
         cluster_retention: Option<Retention>,
@@ -121,7 +121,7 @@ impl RetentionChecker {
     /// scanning its tombstones. Returns the last user, or `None` if nothing is known to be deleted.
     async fn purge_members(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
         after: Option<UserId>,
     ) -> Result<Option<UserId>, StoreError> {
@@ -137,7 +137,7 @@ impl RetentionChecker {
     /// `last_seq` are left alone, because the period may have changed since the head was read.
     async fn expire_span(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
         span: RetentionSpan,
         last_seq: Seq,
@@ -174,7 +174,7 @@ impl RetentionChecker {
 
     /// Returns the seq and timestamp of the first `limit` messages after `after`.
     fn message_times(
-        shard: &HeldShard,
+        shard: &LocalShard,
         id: ConversationId,
         after: Seq,
         limit: usize,

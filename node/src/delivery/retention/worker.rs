@@ -168,7 +168,7 @@ impl RetentionWorker {
                     match has_cluster_period {
                         // Left to a later scan, in case this node leads the shard again.
                         _ if !schedule.leader_slots.contains(slot) => {
-                            Err(StoreError::NotHeld { slot })
+                            Err(StoreError::NotLocal { slot })
                         }
                         true => shard.conversations_in_slot(slot),
                         false => shard.conversations_with_retention(slot),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chat::{Change, ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
+use chat::{Change, ChangeNumber, ConversationId, ConversationKind, Message, MessagePatch, Seq};
 use proto::frame::{
     ChangeRequest, ClientFrame, HistoryRequest, HistoryTarget, RequestIds, SendRequest,
     ServerFrame, decode_client_frame, encode_changed_message, encode_deliver_frame, encode_message,
@@ -98,14 +98,14 @@ impl BinaryCodec {
     pub(super) fn encode(&mut self, output: SessionOutput, out: &mut FrameBuffer) {
         let frame = match output {
             SessionOutput::Live(delivery) => return out.push(delivery.binary(live_frame)),
-            SessionOutput::Messages { kind, messages, overlays, catching_up, .. } => {
-                return push_messages(&kind, (&messages, &overlays), catching_up, out);
+            SessionOutput::Messages { kind, messages, patches, catching_up, .. } => {
+                return push_messages(&kind, (&messages, &patches), catching_up, out);
             }
-            SessionOutput::Status(update) if !update.floors_moved => return,
+            SessionOutput::Status(update) if !update.watermarks_moved => return,
             SessionOutput::Status(update) => ServerFrame::Status(frames::Status {
                 conversation: id_bytes(update.conversation),
-                delivered: update.floors.delivered.0,
-                read: update.floors.read.0,
+                delivered: update.watermarks.delivered.0,
+                read: update.watermarks.read.0,
                 unreadable: unreadable_to_wire(&update.unreadable),
             }),
             SessionOutput::Welcome { connection_id, identity, resume, reset } => {
@@ -457,7 +457,7 @@ fn push_changes(all: &[Arc<Change>], out: &mut FrameBuffer) {
 /// Encodes messages into frames of bounded size.
 fn push_messages(
     kind: &ConversationKind,
-    (messages, overlays): (&[Message], &BTreeMap<Seq, Overlay>),
+    (messages, patches): (&[Message], &BTreeMap<Seq, MessagePatch>),
     catching_up: bool,
     out: &mut FrameBuffer,
 ) {
@@ -465,8 +465,8 @@ fn push_messages(
     let mut bytes = 0;
     for message in messages {
         let to = Destination::for_sender(kind, &message.sender);
-        let message = match overlays.get(&message.seq) {
-            Some(overlay) => encode_changed_message(message, to, overlay),
+        let message = match patches.get(&message.seq) {
+            Some(patch) => encode_changed_message(message, to, patch),
             None => encode_message(message, to),
         };
         if bytes + message.len() > BATCH_BYTES_MAX && !batch.is_empty() {
@@ -492,11 +492,11 @@ fn page_frame(tag: u64, result: Result<HistoryPage, Problem>) -> frames::History
     };
     let to_frame = |message: &Message| {
         let kind = page.kind.as_ref().expect("a conversation with messages has a kind");
-        let overlay = page.overlays.get(&message.seq);
+        let patch = page.patches.get(&message.seq);
         frames::Message::from_message(
             message,
             Destination::for_sender(kind, &message.sender),
-            overlay,
+            patch,
         )
     };
     frames::HistoryPage {
@@ -600,9 +600,9 @@ mod tests {
     }
 
     #[test]
-    fn status_is_encoded_only_if_floors_moved() {
+    fn status_is_encoded_only_if_watermarks_moved() {
         let group = GroupId::parse("team").expect("valid");
-        let update = |floors_moved| crate::session::protocol::StatusUpdate {
+        let update = |watermarks_moved| crate::session::protocol::StatusUpdate {
             user: UserId::parse("alice").expect("valid"),
             conversation: chat::ConversationId::group(&group),
             kind: Arc::new(ConversationKind::Group {
@@ -610,9 +610,9 @@ mod tests {
                 name: String::new(),
                 history: chat::HistoryVisibility::All,
             }),
-            floors: Watermarks::default(),
+            watermarks: Watermarks::default(),
             unreadable: chat::UnreadableRanges::default(),
-            floors_moved,
+            watermarks_moved,
             affected: crate::shard::history::SeqRanges::default(),
         };
         let mut codec = codec();

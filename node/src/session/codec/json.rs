@@ -14,7 +14,9 @@ mod statuses;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use chat::{CanonicalId, ChangeNumber, ConversationId, ConversationKind, Message, Overlay, Seq};
+use chat::{
+    CanonicalId, ChangeNumber, ConversationId, ConversationKind, Message, MessagePatch, Seq,
+};
 use proto::spec_json::{
     self, InboundFrame, InvalidItem, JsonError, MessageEcho, PayloadBuilder, PayloadItem, Recipient,
 };
@@ -39,8 +41,8 @@ const PAYLOAD_SUFFIX: &[u8] = b"]}";
 pub(in crate::session) type AckStatuses =
     BTreeMap<(ConversationId, Seq), Result<spec_json::DeliveryStatus, Problem>>;
 
-/// Stored messages with their overlays and statuses.
-type Page<'a> = (&'a [Message], &'a BTreeMap<Seq, Overlay>, &'a DeliveryStatuses);
+/// Stored messages with their patches and statuses.
+type Page<'a> = (&'a [Message], &'a BTreeMap<Seq, MessagePatch>, &'a DeliveryStatuses);
 
 #[derive(Default)]
 pub(in crate::session) struct JsonCodec {
@@ -153,8 +155,8 @@ impl JsonCodec {
     pub(super) fn encode(&mut self, output: SessionOutput, now: Instant, out: &mut FrameBuffer) {
         match output {
             SessionOutput::Live(delivery) => return self.encode_live(&delivery, out),
-            SessionOutput::Messages { kind, messages, overlays, statuses, catching_up: true } => {
-                return self.encode_backlog(&kind, (&messages, &overlays, &statuses), out);
+            SessionOutput::Messages { kind, messages, patches, statuses, catching_up: true } => {
+                return self.encode_backlog(&kind, (&messages, &patches, &statuses), out);
             }
             SessionOutput::Status(updates) => return self.queue_status(updates),
             _ => self.flush_messages(out),
@@ -170,8 +172,8 @@ impl JsonCodec {
                 self.connection_id = connection_id;
                 identity.user.as_str().clone_into(&mut self.user);
             }
-            SessionOutput::Messages { kind, messages, overlays, statuses, .. } => {
-                self.encode_stored(&kind, (&messages, &overlays, &statuses), out);
+            SessionOutput::Messages { kind, messages, patches, statuses, .. } => {
+                self.encode_stored(&kind, (&messages, &patches, &statuses), out);
             }
             SessionOutput::ChangeResult { tag, result, .. } => {
                 self.encode_change_result(tag, result, out)
@@ -326,15 +328,15 @@ impl JsonCodec {
     fn encode_backlog(
         &mut self,
         kind: &ConversationKind,
-        (messages, overlays, statuses): Page<'_>,
+        (messages, patches, statuses): Page<'_>,
         out: &mut FrameBuffer,
     ) {
         for message in messages {
             let payload = || PayloadBuilder::catching_up(&self.connection_id);
             let payload = self.backlog.get_or_insert_with(payload);
-            let (to, overlay) =
-                (Destination::for_sender(kind, &message.sender), overlays.get(&message.seq));
-            payload.add_message(message, overlay, to, statuses.status_of(message));
+            let (to, patch) =
+                (Destination::for_sender(kind, &message.sender), patches.get(&message.seq));
+            payload.add_message(message, patch, to, statuses.status_of(message));
             // Measure the encoded size: the message may have been edited, and escaping can turn one
             // byte into six.
             if payload.size_bytes() > BATCH_BYTES_MAX {
@@ -346,14 +348,14 @@ impl JsonCodec {
     fn encode_stored(
         &self,
         kind: &ConversationKind,
-        (messages, overlays, statuses): Page<'_>,
+        (messages, patches, statuses): Page<'_>,
         out: &mut FrameBuffer,
     ) {
         let mut payload = PayloadBuilder::new(&self.connection_id);
         for message in messages {
-            let (to, overlay) =
-                (Destination::for_sender(kind, &message.sender), overlays.get(&message.seq));
-            payload.add_message(message, overlay, to, statuses.status_of(message));
+            let (to, patch) =
+                (Destination::for_sender(kind, &message.sender), patches.get(&message.seq));
+            payload.add_message(message, patch, to, statuses.status_of(message));
             if payload.size_bytes() > BATCH_BYTES_MAX {
                 let full =
                     std::mem::replace(&mut payload, PayloadBuilder::new(&self.connection_id));

@@ -1,7 +1,7 @@
 //! The outbound half of a session: delivers messages in seq order, and reports the delivery status
 //! of the user's own messages.
 //!
-//! Status is derived from a conversation's floors: the seqs up to which all other members have
+//! Status is derived from a conversation's watermarks: the seqs up to which all other members have
 //! received and read it.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{
-    ChangeNumber, ConversationId, ConversationKind, DeviceId, Message, ReceiptFloors, Seq,
+    ChangeNumber, ConversationId, ConversationKind, DeviceId, Message, ReceiptWatermarks, Seq,
     Timestamp, UnreadableRanges, UserId,
 };
 
@@ -53,7 +53,7 @@ impl Session {
         let unread = unlisted.chain(self.early_progress.keys().copied());
         self.actions.extend(unread.filter(is_affected).map(Action::RefreshPosition));
         let deferred = self.freshness.deferred_conversations();
-        self.actions.extend(deferred.filter(is_affected).map(Action::ReadFloors));
+        self.actions.extend(deferred.filter(is_affected).map(Action::ReadWatermarks));
         self.emit_caught_up();
     }
 
@@ -110,7 +110,7 @@ impl Session {
         for action in &self.actions {
             match action {
                 Action::LoadPositions => return None,
-                Action::RefreshPosition(conversation) | Action::ReadFloors(conversation) => {
+                Action::RefreshPosition(conversation) | Action::ReadWatermarks(conversation) => {
                     unconfirmed.insert(*conversation);
                 }
                 _ => {}
@@ -125,7 +125,7 @@ impl Session {
     /// Whether a status update for the user's own messages is still waiting to be sent.
     pub(crate) fn has_unsent_status(&self) -> bool {
         let is_status = |action: &Action| {
-            matches!(action, Action::ReadFloors(_) | Action::Emit(SessionOutput::Status(_)))
+            matches!(action, Action::ReadWatermarks(_) | Action::Emit(SessionOutput::Status(_)))
         };
         !self.early_progress.is_empty()
             || self.freshness.deferred_conversations().next().is_some()
@@ -251,7 +251,7 @@ impl Session {
                 for conversation in conversations {
                     self.actions.push_back(Action::RefreshPosition(conversation));
                     if !self.deliveries.is_channel(conversation) {
-                        self.actions.push_back(Action::ReadFloors(conversation));
+                        self.actions.push_back(Action::ReadWatermarks(conversation));
                     }
                 }
             }
@@ -278,8 +278,8 @@ impl Session {
         let must_wait = |message: &Message| may_lag && message.sender == identity.user;
         if let Some(batch) = self.deliveries.accept_page(conversation, page, should_skip, must_wait)
         {
-            let DeliveryBatch { kind, messages, overlays, statuses, catching_up } = batch;
-            self.emit(SessionOutput::Messages { kind, messages, overlays, statuses, catching_up });
+            let DeliveryBatch { kind, messages, patches, statuses, catching_up } = batch;
+            self.emit(SessionOutput::Messages { kind, messages, patches, statuses, catching_up });
         }
         if self.deliveries.is_paused(conversation) {
             self.wait_until_fresh(conversation);
@@ -301,25 +301,30 @@ impl Session {
         for conversation in self.freshness.mark_fresh(slots) {
             self.deliveries.unpause(conversation);
             if self.freshness.has_deferred(conversation) {
-                self.request_floors(conversation);
+                self.request_watermarks(conversation);
             }
         }
     }
 
-    /// Requests a read of the conversation's floors, which are then sent to the client.
-    pub(crate) fn request_floors(&mut self, conversation: ConversationId) {
-        self.actions.push_back(Action::ReadFloors(conversation));
+    /// Requests a read of the conversation's watermarks, which are then sent to the client.
+    pub(crate) fn request_watermarks(&mut self, conversation: ConversationId) {
+        self.actions.push_back(Action::ReadWatermarks(conversation));
     }
 
-    /// Handles the result of [`Action::ReadFloors`].
-    pub(crate) fn handle_floors(&mut self, conversation: ConversationId, floors: &ReceiptFloors) {
+    /// Handles the result of [`Action::ReadWatermarks`].
+    pub(crate) fn handle_watermarks(
+        &mut self,
+        conversation: ConversationId,
+        watermarks: &ReceiptWatermarks,
+    ) {
         let Some(user) = self.identity().map(|identity| identity.user.clone()) else { return };
-        let unreadable = floors.unreadable(&user);
-        let floors = Watermarks { delivered: floors.delivered(&user), read: floors.read(&user) };
+        let unreadable = watermarks.unreadable(&user);
+        let watermarks =
+            Watermarks { delivered: watermarks.delivered(&user), read: watermarks.read(&user) };
         if self.ensure_fresh(conversation, &SeqRanges::default()) {
             let affected = self.freshness.take_deferred(conversation);
-            self.emit_status(conversation, floors, unreadable, affected);
-            self.deliveries.mark_floors_read(conversation);
+            self.emit_status(conversation, watermarks, unreadable, affected);
+            self.deliveries.mark_watermarks_read(conversation);
         }
     }
 
@@ -329,9 +334,9 @@ impl Session {
         if self.deliveries.is_channel(id) {
             return;
         }
-        if self.deliveries.has_floors(id) {
-            // Comparing the current floors with the ones last sent shows what changed.
-            self.request_floors(id);
+        if self.deliveries.has_watermarks(id) {
+            // Comparing the current watermarks with the ones last sent shows what changed.
+            self.request_watermarks(id);
         } else if self.deliveries.kind(id).is_none() {
             self.buffer_early_progress(id, affected);
         } else if self.ensure_fresh(id, affected) {
@@ -354,31 +359,31 @@ impl Session {
     /// Handles a cursor move by a member other than `user`, the owner of this connection.
     fn handle_progress(&mut self, user: &UserId, progress: &CursorUpdate) {
         let id = progress.conversation;
-        let floors = Watermarks {
-            delivered: progress.floors.delivered(user),
-            read: progress.floors.read(user),
+        let watermarks = Watermarks {
+            delivered: progress.watermarks.delivered(user),
+            read: progress.watermarks.read(user),
         };
         let affected = progress.affected_ranges(user);
         if self.deliveries.kind(id).is_none() {
             self.buffer_early_progress(id, &affected);
-        } else if self.deliveries.has_floors(id) {
-            self.emit_status(id, floors, progress.floors.unreadable(user), affected);
+        } else if self.deliveries.has_watermarks(id) {
+            self.emit_status(id, watermarks, progress.watermarks.unreadable(user), affected);
         } else {
-            self.report_after_floors_read(id, &affected);
+            self.report_after_watermarks_read(id, &affected);
         }
     }
 
-    /// Buffers `affected` and reports it once the floors have been read from the replica. The first
+    /// Buffers `affected` and reports it once the watermarks have been read from the replica. The first
     /// hint of a conversation cannot be trusted: it may have been queued before the slot became
     /// fresh.
-    fn report_after_floors_read(&mut self, id: ConversationId, affected: &SeqRanges) {
+    fn report_after_watermarks_read(&mut self, id: ConversationId, affected: &SeqRanges) {
         if !self.ensure_fresh(id, affected) {
             return;
         }
         let already_requested = self.freshness.has_deferred(id);
         self.freshness.defer(id, affected);
         if !already_requested {
-            self.request_floors(id);
+            self.request_watermarks(id);
         }
     }
 
@@ -395,7 +400,7 @@ impl Session {
 
     fn wait_until_fresh(&mut self, id: ConversationId) {
         if !self.freshness.has_waiters(id.slot()) {
-            self.actions.push_back(Action::Linearize(id.slot()));
+            self.actions.push_back(Action::ReadBarrier(id.slot()));
         }
         self.freshness.add_waiter(id);
     }
@@ -418,42 +423,42 @@ impl Session {
     fn report_early_progress(&mut self, id: ConversationId) {
         let Some(affected) = self.early_progress.remove(&id) else { return };
         if self.identity().is_some() && self.deliveries.kind(id).is_some() {
-            self.report_after_floors_read(id, &affected);
+            self.report_after_watermarks_read(id, &affected);
         }
     }
 
-    /// Emits a status update if `affected` is not empty or the floors rose above those last sent.
+    /// Emits a status update if `affected` is not empty or the watermarks rose above those last sent.
     ///
-    /// Messages between the old and new floors count as affected only if the old floors had been
+    /// Messages between the old and new watermarks count as affected only if the old watermarks had been
     /// read from the replica.
     pub(super) fn emit_status(
         &mut self,
         id: ConversationId,
-        floors: Watermarks,
+        watermarks: Watermarks,
         unreadable: UnreadableRanges,
         mut affected: SeqRanges,
     ) {
-        let had_floors = self.deliveries.has_floors(id);
-        let before = self.deliveries.raise_floors(id, floors, unreadable);
-        let current = self.deliveries.floors(id);
-        if let Some(before) = before.filter(|_| had_floors) {
+        let had_watermarks = self.deliveries.has_watermarks(id);
+        let before = self.deliveries.raise_watermarks(id, watermarks, unreadable);
+        let current = self.deliveries.watermarks(id);
+        if let Some(before) = before.filter(|_| had_watermarks) {
             affected.insert(before.delivered, current.delivered);
             affected.insert(before.read, current.read);
         }
-        let floors_moved = before.is_some();
+        let watermarks_moved = before.is_some();
         let (Some(kind), Some(identity)) = (self.deliveries.kind(id), self.identity()) else {
             return;
         };
-        let has_changed = floors_moved || !affected.is_empty();
+        let has_changed = watermarks_moved || !affected.is_empty();
         if has_changed && !planted::bug(planted::Bug::ReceiptNotSent) {
             let (user, kind) = (identity.user.clone(), Arc::clone(kind));
             let update = StatusUpdate {
                 user,
                 conversation: id,
                 kind,
-                floors: current,
+                watermarks: current,
                 unreadable: self.deliveries.unreadable_ranges(id),
-                floors_moved,
+                watermarks_moved,
                 affected,
             };
             self.emit(SessionOutput::Status(update));

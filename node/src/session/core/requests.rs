@@ -168,7 +168,7 @@ impl Session {
         let result = commit_or_problem(result).map(|commit| {
             self.deliveries.record_ack(conversation, commit.seq);
             if planted::bug(planted::Bug::PrematureReceipt) {
-                let read = self.deliveries.floors(conversation).read;
+                let read = self.deliveries.watermarks(conversation).read;
                 let mut affected = SeqRanges::default();
                 affected.insert(Seq(commit.seq.0 - 1), commit.seq);
                 self.emit_status(
@@ -178,17 +178,17 @@ impl Session {
                     affected,
                 );
             }
-            let mut floors = self.deliveries.floors(conversation);
+            let mut watermarks = self.deliveries.watermarks(conversation);
             // With no other members, a message counts as delivered and read at once.
-            floors.raise(Watermarks { delivered: commit.delivered, read: commit.read });
+            watermarks.raise(Watermarks { delivered: commit.delivered, read: commit.read });
             SendAck {
                 seq: commit.seq,
                 at: commit.at,
                 order: commit.order,
                 duplicate,
                 contiguous: self.deliveries.is_at(conversation, commit.seq),
-                delivered: commit.seq <= floors.delivered,
-                read: commit.seq <= floors.read
+                delivered: commit.seq <= watermarks.delivered,
+                read: commit.seq <= watermarks.read
                     && !self.deliveries.unreadable_ranges(conversation).contains(commit.seq),
             }
         });

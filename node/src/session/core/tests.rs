@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chat::{
     Body, Chain, ChangeNumber, Command, CommitInfo, ConversationId, ConversationKind, DeviceId,
-    Message, MessageId, Order, Outcome, Refusal, Seq, Timestamp,
+    Message, MessageId, OrderNumber, Outcome, Refusal, Seq, Timestamp,
 };
 use proto::frame::{SendRequest, SendTarget};
 
@@ -52,7 +52,7 @@ fn message(seq: u64, from: &str, device: u64, id: &str) -> Message {
         seq: Seq(seq),
         sender: user(from),
         device: DeviceId(device),
-        order: Order(seq),
+        order: OrderNumber(seq),
         message_id: MessageId::parse(id).expect("valid"),
         at: Timestamp(seq),
         body: Body::default(),
@@ -87,7 +87,11 @@ fn position_at(next: u64, last: u64) -> DevicePosition {
 }
 
 fn accepted(seq: u64) -> Result<Outcome, ProposalError> {
-    Ok(Outcome::Accepted(CommitInfo { seq: Seq(seq), order: Order(1), ..CommitInfo::default() }))
+    Ok(Outcome::Accepted(CommitInfo {
+        seq: Seq(seq),
+        order: OrderNumber(1),
+        ..CommitInfo::default()
+    }))
 }
 
 impl Script {
@@ -125,14 +129,14 @@ impl Script {
         script
     }
 
-    /// Expects a read of the floors and answers it with `floors`.
-    fn answer_floors(&mut self, floors: &chat::ReceiptFloors) {
+    /// Expects a read of the watermarks and answers it with `watermarks`.
+    fn answer_watermarks(&mut self, watermarks: &chat::ReceiptWatermarks) {
         let action = self.session.poll_action();
         assert!(
-            matches!(action, Some(Action::ReadFloors(id)) if id == conversation()),
+            matches!(action, Some(Action::ReadWatermarks(id)) if id == conversation()),
             "{action:?}"
         );
-        self.session.handle_floors(conversation(), floors);
+        self.session.handle_watermarks(conversation(), watermarks);
     }
 
     /// A session that has caught up.
@@ -370,7 +374,7 @@ async fn outcomes_are_sent_in_completion_order_with_their_tags() {
     let tickets: Vec<Ticket> = (1..=3).map(|tag| script.send(tag, &format!("m{tag}"))).collect();
     script.session.handle_outcome(tickets[2], accepted(1));
     assert_eq!(script.expect_send_result(3).map(|stored| stored.seq), Ok(Seq(1)));
-    let expected = Order(2);
+    let expected = OrderNumber(2);
     let refused = Outcome::Refused(Refusal::OutOfOrder { expected });
     script.session.handle_outcome(tickets[0], Ok(refused));
     let problem = script.expect_send_result(1).expect_err("it was refused");

@@ -187,9 +187,9 @@ impl Driver {
             None => self.session.handle_positions(positions, &fresh),
         }
         self.note_missed_status(missed, confirmed);
-        // JSON reports status only when it changes. It has no frame for a conversation's floors.
+        // JSON reports status only when it changes. It has no frame for a conversation's watermarks.
         if self.binary || is_reload {
-            recent.into_iter().for_each(|id| self.session.request_floors(id));
+            recent.into_iter().for_each(|id| self.session.request_watermarks(id));
         }
         self.reload_lagging_slots();
     }

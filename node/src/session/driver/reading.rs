@@ -21,7 +21,7 @@ use crate::delivery::fanout::TypingEvent;
 use crate::runtime::cost::paced_timeout;
 use crate::session::reads::batch::{READ_TIMEOUT, read_conversations};
 use crate::session::reads::positions::{ReadChannelPositions, read_position};
-use crate::session::reads::{ReadChanges, ReadFloors, ReadMessages, is_permanent};
+use crate::session::reads::{ReadChanges, ReadMessages, ReadWatermarks, is_permanent};
 use crate::session::setup;
 use crate::shard::query::Recency;
 
@@ -38,7 +38,7 @@ impl Driver {
         read: impl Future<Output = Result<T, Problem>>,
     ) -> Option<T> {
         if !self.is_unavailable(slot) {
-            self.should_yield |= self.context.shards.held(slot).is_none();
+            self.should_yield |= self.context.shards.local_shard(slot).is_none();
             match paced_timeout(READ_TIMEOUT, read).await {
                 Ok(Ok(output)) => return Some(output),
                 Ok(Err(problem)) if is_permanent(&problem) => {
@@ -149,7 +149,7 @@ impl Driver {
         }
         let (context, read) = (Arc::clone(&self.context), ReadChannelPositions(identity));
         self.should_yield |=
-            readable.iter().any(|(id, ())| context.shards.held(id.slot()).is_none());
+            readable.iter().any(|(id, ())| context.shards.local_shard(id.slot()).is_none());
         let positions =
             match read_conversations(&context, Recency::Monotonic, &read, readable).await {
                 Ok(result) => BTreeMap::from_iter(result.outputs),
@@ -166,10 +166,11 @@ impl Driver {
         self.session.handle_channels(channels, positions);
     }
 
-    pub(super) async fn read_floors(&mut self, id: ConversationId) {
+    pub(super) async fn read_watermarks(&mut self, id: ConversationId) {
         let shards = self.context.shards.clone();
-        if let Some(Some(floors)) = self.read(id.slot(), shards.query(ReadFloors(id))).await {
-            self.session.handle_floors(id, &floors);
+        if let Some(Some(watermarks)) = self.read(id.slot(), shards.query(ReadWatermarks(id))).await
+        {
+            self.session.handle_watermarks(id, &watermarks);
         }
     }
 

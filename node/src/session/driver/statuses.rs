@@ -1,6 +1,6 @@
 //! Reads the delivery statuses that a JSON client is sent.
 //!
-//! A binary status frame carries absolute floors (how far all members have received and read). JSON
+//! A binary status frame carries absolute watermarks (how far all members have received and read). JSON
 //! has one item for each message whose status changed, so missed updates are recovered from the
 //! shard's record of recent changes. If that is incomplete, the client gets the current status of a
 //! [selection](crate::session::status_resend) of its messages.

@@ -18,7 +18,7 @@ use crate::delivery::resume::RecentChanges;
 use crate::runtime::cost::{self, paced_timeout};
 use crate::session::SessionContext;
 use crate::shard::problems;
-use crate::shard::query::{HeldShard, QueryError, QueryServer, Recency, ShardRequest};
+use crate::shard::query::{LocalShard, QueryError, QueryServer, Recency, ShardRequest};
 use crate::shard::router::UNAVAILABLE;
 
 /// How long a session waits for one read. After a linearizable one it reads any replica, so that a
@@ -40,7 +40,7 @@ pub(in crate::session) trait ConversationRead:
 
     fn read(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         recent: &RecentChanges,
         id: ConversationId,
         input: &Self::Input,
@@ -68,7 +68,7 @@ impl<R: ConversationRead> ShardRequest for ConversationBatch<R> {
 impl<R: ConversationRead> ConversationBatch<R> {
     async fn answer(
         &self,
-        shard: HeldShard,
+        shard: LocalShard,
         recent: &RecentChanges,
     ) -> Result<Vec<R::Output>, QueryError> {
         let mut outputs = Vec::new();
@@ -166,7 +166,7 @@ pub(super) async fn call<R: ShardRequest, F>(
     context: &SessionContext,
     recency: &mut Recency,
     request: &R,
-    answer: impl Fn(HeldShard) -> F + Copy,
+    answer: impl Fn(LocalShard) -> F + Copy,
 ) -> Result<R::Output, Problem>
 where
     F: Future<Output = Result<R::Output, QueryError>>,

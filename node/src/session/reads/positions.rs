@@ -19,7 +19,7 @@ use crate::session::deliveries::DevicePosition;
 use crate::session::protocol::Watermarks;
 use crate::shard::history::{self, DeviceStart, MessageRange};
 use crate::shard::query::{
-    HeldShard, Query, QueryError, QueryServer, Recency, ShardRequest, Shards,
+    LocalShard, Query, QueryError, QueryServer, Recency, ShardRequest, Shards,
 };
 use crate::shard::state::ShardReader;
 
@@ -64,7 +64,7 @@ impl ShardRequest for ReadList {
 impl ReadList {
     fn answer(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         recent: &RecentChanges,
     ) -> Result<ConversationList, QueryError> {
         let (Identity { user, device }, since) = (&self.identity, self.since.as_deref());
@@ -95,7 +95,7 @@ pub(in crate::session) async fn read_list(
 ) -> Result<(ConversationList, bool), Problem> {
     let (read, mut recency) =
         (ReadList { identity: identity.clone(), since }, Recency::Linearizable);
-    let answer = |shard: HeldShard| ready(read.answer(&shard, &context.recent_activity));
+    let answer = |shard: LocalShard| ready(read.answer(&shard, &context.recent_activity));
     let list = batch::call(context, &mut recency, &read, answer).await?;
     Ok((list, recency == Recency::Linearizable))
 }
@@ -116,7 +116,7 @@ impl ShardRequest for IsTracked {
 }
 
 impl IsTracked {
-    fn answer(&self, shard: &HeldShard, recent: &RecentChanges) -> bool {
+    fn answer(&self, shard: &LocalShard, recent: &RecentChanges) -> bool {
         recent.covers(shard.group(), &self.since)
     }
 }
@@ -132,7 +132,7 @@ pub(in crate::session) async fn is_tracked(
     since: AppliedIndexes,
 ) -> Result<bool, Problem> {
     let read = IsTracked { slot, since };
-    let answer = |shard: HeldShard| ready(Ok(read.answer(&shard, &context.recent_activity)));
+    let answer = |shard: LocalShard| ready(Ok(read.answer(&shard, &context.recent_activity)));
     context.shards.call(Recency::Monotonic, &read, answer).await
 }
 
@@ -147,7 +147,7 @@ impl ConversationRead for ReadLastSeqs {
 
     fn read(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         _recent: &RecentChanges,
         id: ConversationId,
         _input: &(),
@@ -192,7 +192,7 @@ impl ConversationRead for ReadPositions {
 
     fn read(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         recent: &RecentChanges,
         id: ConversationId,
         request: &PositionRequest,
@@ -225,7 +225,7 @@ impl ConversationRead for ReadChannelPositions {
 
     fn read(
         &self,
-        shard: &HeldShard,
+        shard: &LocalShard,
         _recent: &RecentChanges,
         id: ConversationId,
         _input: &(),
@@ -279,7 +279,7 @@ impl Query for ReadStart {
         self.identity.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<DeviceStart, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<DeviceStart, QueryError> {
         let device = shard.device(&self.identity.user, self.identity.device)?;
         Ok(device.map(|device| DeviceStart::new(&device, self.id)).unwrap_or_default())
     }
@@ -300,7 +300,7 @@ impl Query for ReadPosition {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<DevicePosition>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<DevicePosition>, QueryError> {
         Ok(position(shard, &self.identity, self.id, self.start)?.map(|(position, _)| position))
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of messages with attachments: deleted assets, too many attachments, and the grant limit.
 
 use chat::limits::{ATTACHMENTS_MAX, GRANTS_MAX};
-use chat::{AssetCommand, AssetId, Fence, Outcome, Timestamp};
+use chat::{AssetCommand, AssetId, GrantEpoch, Outcome, Timestamp};
 use futures::stream;
 
 use super::*;
@@ -45,7 +45,7 @@ async fn retry_is_a_duplicate_even_if_its_asset_was_deleted() {
     sender.request(send(1, "m1")).await;
     assert_eq!(sender.expect_stored(1).await.seq, 1);
 
-    let revoke = AssetCommand::Revoke { conversation: direct(), below: Fence(1) };
+    let revoke = AssetCommand::Revoke { conversation: direct(), below: GrantEpoch(1) };
     let delete = AssetCommand::Delete { created_before: Timestamp(u64::MAX) };
     for command in [revoke, delete] {
         apply_to_asset(&context, asset, &command).await;
@@ -89,8 +89,9 @@ async fn asset_at_grant_limit_cannot_be_sent_to_new_conversation() {
     let asset = upload(&context, &alice).await;
     for number in 0..GRANTS_MAX {
         let conversation = ConversationId::direct(&alice.user, &user(&format!("peer{number}")));
-        let (by, fence) = (alice.user.clone(), Fence::default());
-        apply_to_asset(&context, asset, &AssetCommand::Grant { conversation, by, fence }).await;
+        let (by, grant_epoch) = (alice.user.clone(), GrantEpoch::default());
+        apply_to_asset(&context, asset, &AssetCommand::Grant { conversation, by, grant_epoch })
+            .await;
     }
     sender.request(message_with_assets(1, "m1", &[asset])).await;
     let frames::sent::Result::Problem(problem) = sender.expect_send_result(1).await else {

@@ -1,7 +1,7 @@
 //! Tests of delivery in channels, and of its races with removals, lost events and late list
 //! entries.
 
-use chat::{ChangeNumber, Command, GroupId, HistoryVisibility, LinkTarget};
+use chat::{ChangeNumber, Command, GroupId, HistoryVisibility, ListTarget};
 use tokio::time::sleep;
 
 use super::*;
@@ -39,13 +39,13 @@ impl Channel {
     }
 
     fn add_list_entry(&self) {
-        let to = LinkTarget::Group(GroupId::parse("news").expect("valid"));
-        let link = UserCommand::Link { conversation: self.id, to, joined: ChangeNumber(0) };
+        let to = ListTarget::Group(GroupId::parse("news").expect("valid"));
+        let link = UserCommand::AddToList { conversation: self.id, to, joined: ChangeNumber(0) };
         self.fake.apply_user(&self.bob.user, &link);
     }
 
     fn remove_list_entry(&self) {
-        let unlink = UserCommand::Unlink { conversation: self.id, left: ChangeNumber(0) };
+        let unlink = UserCommand::RemoveFromList { conversation: self.id, left: ChangeNumber(0) };
         self.fake.apply_user(&self.bob.user, &unlink);
     }
 

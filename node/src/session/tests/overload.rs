@@ -33,8 +33,8 @@ impl RouterBackend for FixedCapacityRoute {
         sleep_until(done_at).then(|()| outcome).boxed()
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        self.fake.linearize(slot)
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        self.fake.read_barrier(slot)
     }
 
     fn fresh_at(&self, slot: u16) -> Option<Instant> {

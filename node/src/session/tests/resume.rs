@@ -235,9 +235,9 @@ impl RouterBackend for SplittingRoute {
         self.fake.submit(slot, command)
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         self.linearized.lock().push(slot);
-        self.fake.linearize(slot)
+        self.fake.read_barrier(slot)
     }
 }
 
@@ -249,7 +249,7 @@ async fn resume_across_split_catches_up_with_both_shards() {
     let mut context = session_context(&fake, SessionRegistry::default(), route.clone());
     context.recent_activity.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
     context.recent_activity.on_slots_reduced(raft::GroupId(1), 0..HALF);
-    let remote = vec![fake.held_shard(1, 0..HALF), fake.held_shard(2, HALF..chat::SLOTS)];
+    let remote = vec![fake.new_local_shard(1, 0..HALF), fake.new_local_shard(2, HALF..chat::SLOTS)];
     let placement = Arc::new(RwLock::new(TestPlacement { held: Vec::new(), remote }));
     context.shards = Shards::with_test_placement(placement, context.router.clone());
     // The token comes from a node that has already applied the split.

@@ -22,8 +22,8 @@ impl RouterBackend for TwoShardRoute {
         self.0.submit(slot, command)
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        self.0.linearize(slot)
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        self.0.read_barrier(slot)
     }
 
     fn shard_end(&self, slot: u16) -> u16 {
@@ -64,7 +64,7 @@ impl Fixture {
 
     /// Makes the first `count` of the shards available.
     fn set_available(&self, count: usize) {
-        let shards = self.slots.iter().map(|slots| self.fake.held_shard(1, slots.clone()));
+        let shards = self.slots.iter().map(|slots| self.fake.new_local_shard(1, slots.clone()));
         self.placement.write().remote = shards.take(count).collect();
     }
 
@@ -122,7 +122,7 @@ async fn gap_in_an_unavailable_shard_is_filled_when_it_returns() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn changefeed_gap_reloads_only_the_conversations_in_its_slots() {
+async fn remote_events_gap_reloads_only_the_conversations_in_its_slots() {
     let fixture = Fixture::new();
     fixture.fake.send_direct(&fixture.near, "bob", "near1");
     fixture.set_available(2);

@@ -71,7 +71,7 @@ impl NodeStatus for TestStatus {
         (self.leader_slots)()
     }
 
-    fn is_held(&self, _slot: u16) -> bool {
+    fn is_local(&self, _slot: u16) -> bool {
         true
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use chat::{
     ConversationId, ConversationKind, ConversationView, CustomData, DeviceId, EncryptedPayload,
-    Handshake, LinkTarget, Message, MlsContent, Overlay, Seq, Timestamp, UserId,
+    Handshake, ListTarget, Message, MessagePatch, MlsContent, Seq, Timestamp, UserId,
 };
 use proto::Problem;
 use proto::spec_json::DeliveryStatus;
@@ -22,7 +22,7 @@ use super::ConversationLists;
 use crate::shard::history::batch::{Batch, KeyRead, read_available};
 use crate::shard::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
 use crate::shard::history::{self, DeliveryStatuses, Direction, MessageRange};
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer, Recency};
 use crate::shard::state::ShardReader;
 
 /// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
@@ -133,7 +133,7 @@ pub(super) struct UserList {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListEntry {
     pub(crate) id: ConversationId,
-    pub(crate) to: LinkTarget,
+    pub(crate) to: ListTarget,
     /// When the entry was added or, once the list is sorted, the conversation's last activity.
     at: Timestamp,
     pub(crate) muted: bool,
@@ -153,7 +153,7 @@ impl Query for ReadUserList {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<UserList, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<UserList, QueryError> {
         let links = shard.links(&self.0)?.into_iter();
         Ok(UserList {
             entries: links
@@ -232,7 +232,7 @@ pub(crate) struct ConversationSummary {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LastMessage {
     pub(crate) message: Message,
-    pub(crate) overlay: Option<Overlay>,
+    pub(crate) patch: Option<MessagePatch>,
     pub(crate) status: DeliveryStatus,
 }
 
@@ -240,7 +240,7 @@ impl ConversationSummary {
     /// Returns about how many bytes its content takes in a response.
     fn response_bytes(&self) -> usize {
         let last = self.last_message.as_ref();
-        last.map_or(0, |last| message_bytes(&last.message, last.overlay.as_ref()))
+        last.map_or(0, |last| message_bytes(&last.message, last.patch.as_ref()))
             + self.custom.as_ref().map_or(0, |custom| custom.as_str().len())
     }
 
@@ -275,26 +275,26 @@ impl LastMessage {
     ) -> Result<Self, StoreError> {
         message.body.encrypted = message.body.encrypted.take().map(strip_key_material);
         let messages = std::slice::from_ref(&message);
-        let mut overlays = history::overlays(replica, message.conversation, &view.head, messages)?;
+        let mut patches = history::patches(replica, message.conversation, &view.head, messages)?;
         // Only a group's counts need the sender's progress.
         let statuses = match view.head.kind {
             ConversationKind::Direct { .. } => DeliveryStatuses::new(Some(view.clone())),
             ConversationKind::Group { .. } => DeliveryStatuses::read(replica, messages)?,
         };
-        let (overlay, status) = (overlays.remove(&message.seq), statuses.status_of(&message));
-        Ok(Self { message, overlay, status })
+        let (patch, status) = (patches.remove(&message.seq), statuses.status_of(&message));
+        Ok(Self { message, patch, status })
     }
 }
 
-fn strip_key_material(sealed: Arc<EncryptedPayload>) -> Arc<EncryptedPayload> {
-    match &sealed.content {
-        MlsContent::Message(_) => sealed,
+fn strip_key_material(payload: Arc<EncryptedPayload>) -> Arc<EncryptedPayload> {
+    match &payload.content {
+        MlsContent::Message(_) => payload,
         MlsContent::Handshake(handshake) => {
             let stripped = Handshake { change: handshake.change, ..Handshake::default() };
             Arc::new(EncryptedPayload {
-                epoch: sealed.epoch,
+                epoch: payload.epoch,
                 content: MlsContent::Handshake(stripped),
-                silent: sealed.silent,
+                silent: payload.silent,
             })
         }
     }

@@ -13,7 +13,7 @@ use tokio::sync::Mutex;
 
 use crate::runtime::cost::CpuStopwatch;
 use crate::shard::problems;
-use crate::shard::query::{HeldShard, Query, QueryError, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, Recency, Shards};
 use crate::shard::router::UNAVAILABLE;
 use crate::shard::rpc::encoded_len;
 use crate::shard::state::ShardReader;
@@ -63,7 +63,7 @@ impl<R: KeyRead> Query for Batch<R> {
         self.keys.first().map_or(0, |(slot, _)| *slot)
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Vec<R::Value>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Vec<R::Value>, QueryError> {
         let (mut values, mut bytes, stopwatch) = (Vec::new(), 0, CpuStopwatch::start());
         for (slot, key) in &self.keys {
             if bytes >= PART_BYTES || !shard.slots().contains(slot) {
@@ -166,9 +166,9 @@ async fn read_shard<R: KeyRead>(
     let mut recent_below = if recency == Recency::Linearizable { 0 } else { chat::SLOTS };
     while let Some(&(slot, _)) = keys.get(values.len()) {
         let rest = &keys[values.len()..];
-        let part = if shards.held(slot).is_some() {
+        let part = if shards.local_shard(slot).is_some() {
             if slot >= recent_below {
-                let barrier = shards.router().linearize(slot).await;
+                let barrier = shards.router().read_barrier(slot).await;
                 barrier.map_err(|error| problems::from_route(&error))?;
                 recent_below = shards.router().shard_end(slot);
             }

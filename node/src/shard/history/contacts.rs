@@ -11,7 +11,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use chat::{ConversationId, LinkTarget, Member, UserId};
+use chat::{ConversationId, ListTarget, Member, UserId};
 use futures::future::join;
 use proto::Problem;
 use serde::{Deserialize, Serialize};
@@ -60,14 +60,14 @@ pub(crate) async fn is_contact(
         return Ok(true);
     }
     let (router, direct) = (shards.router(), ConversationId::direct(user, other));
-    let settings = timeout(SETTINGS_TIMEOUT, router.linearize(other.slot()));
-    let (_, blocks) = join(settings, router.linearize(direct.slot())).await;
+    let settings = timeout(SETTINGS_TIMEOUT, router.read_barrier(other.slot()));
+    let (_, blocks) = join(settings, router.read_barrier(direct.slot())).await;
     blocks.map_err(|error| problems::from_route(&error))?;
     let mut search = ContactSearch::new([other.clone()].into());
     if !search.visit_direct(shards, user).await.is_empty() {
         return Ok(true);
     }
-    let linearized = router.linearize(user.slot()).await;
+    let linearized = router.read_barrier(user.slot()).await;
     let _scan = scans.lock(user).await;
     if !search.advance(shards, user, usize::MAX).await?.is_empty() {
         return Ok(true);
@@ -171,7 +171,7 @@ impl ContactSearch {
             return Ok(VecDeque::new());
         }
         let links = shards.links(user).await?.into_iter();
-        let groups = links.filter(|(_, link)| matches!(link.to, LinkTarget::Group(_)));
+        let groups = links.filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
         let ids: BTreeSet<_> =
             groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect();
         Ok(ids.into_iter().collect())

@@ -1,7 +1,7 @@
 //! Computes the delivery status of messages: whether they were delivered and read and, in groups,
 //! by how many members. A channel has no receipts, so its messages keep the status of a new one.
 
-use chat::{ConversationKind, ConversationView, Message, ReceiptFloors, UserId};
+use chat::{ConversationKind, ConversationView, Message, ReceiptWatermarks, UserId};
 use proto::spec_json::DeliveryStatus;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
@@ -10,15 +10,15 @@ use crate::shard::state::ShardReader;
 
 /// Computes delivery statuses from one read of a conversation's receipts.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct DeliveryStatuses(Option<(ConversationView, ReceiptFloors)>);
+pub(crate) struct DeliveryStatuses(Option<(ConversationView, ReceiptWatermarks)>);
 
 impl DeliveryStatuses {
     /// `view` must have been read for the senders of all messages whose status is asked for. With
     /// `None`, every message counts as undelivered.
     pub(crate) fn new(view: Option<ConversationView>) -> Self {
         Self(view.map(|view| {
-            let floors = view.floors();
-            (view, floors)
+            let watermarks = view.watermarks();
+            (view, watermarks)
         }))
     }
 
@@ -34,15 +34,15 @@ impl DeliveryStatuses {
 
     /// Returns the delivery status of `message`, not counting its sender.
     pub(crate) fn status_of(&self, message: &Message) -> DeliveryStatus {
-        let Some((view, floors)) = &self.0 else { return DeliveryStatus::default() };
+        let Some((view, watermarks)) = &self.0 else { return DeliveryStatus::default() };
         if view.head.is_channel() {
             return DeliveryStatus { delivered: false, read: false, counts: Some((0, 0)) };
         }
         let sender = &message.sender;
         let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
         DeliveryStatus {
-            delivered: message.seq <= floors.delivered(sender),
-            read: floors.is_read(message.seq, sender),
+            delivered: message.seq <= watermarks.delivered(sender),
+            read: watermarks.is_read(message.seq, sender),
             counts: is_group.then(|| view.receipt_counts(message.seq, sender)),
         }
     }

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::shard::problems;
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 use crate::shard::router::RouteError;
 
 /// Every node must reject a session within this time after it has ended.
@@ -40,7 +40,11 @@ pub(crate) async fn find_account(
     if let Some(account) = shards.user(user).await? {
         return Ok(Some(account));
     }
-    shards.router().linearize(user.slot()).await.map_err(|error| problems::from_route(&error))?;
+    shards
+        .router()
+        .read_barrier(user.slot())
+        .await
+        .map_err(|error| problems::from_route(&error))?;
     shards.user(user).await
 }
 
@@ -63,7 +67,7 @@ impl Query for ResolveName {
         self.0.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<NameOwner>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<NameOwner>, QueryError> {
         if shard.user(&self.0)?.is_some() {
             return Ok(Some(NameOwner::User));
         }
@@ -91,15 +95,15 @@ pub(crate) async fn resolve_name(
     shards.query_with(recency, ResolveName(name.clone())).await
 }
 
-/// Runs the read barrier `linearize`, and retries briefly while there seems to be no quorum.
+/// Runs `read_barrier`, and retries briefly while there seems to be no quorum.
 /// Concurrent callers share one request to the leader.
-pub(crate) async fn catch_up<F>(linearize: impl Fn() -> F) -> Result<(), RouteError>
+pub(crate) async fn catch_up<F>(read_barrier: impl Fn() -> F) -> Result<(), RouteError>
 where
     F: Future<Output = Result<(), RouteError>>,
 {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
     loop {
-        match linearize().await {
+        match read_barrier().await {
             Err(RouteError::Unavailable { .. }) if Instant::now() < deadline => {
                 sleep(QUORUM_RETRY_INTERVAL).await
             }

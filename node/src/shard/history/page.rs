@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chat::{
-    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, Overlay, Seq, UserId,
+    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, MessagePatch, Seq,
+    UserId,
 };
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
@@ -15,7 +16,7 @@ use super::{
     VisibleHistory, beyond_end, visible_history,
 };
 use crate::shard::problems;
-use crate::shard::query::{HeldShard, Query, QueryError};
+use crate::shard::query::{LocalShard, Query, QueryError};
 use crate::shard::state::ShardReader;
 
 /// Reads a page of history for a user.
@@ -41,7 +42,7 @@ impl Query for ReadPage {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let replica: &ShardReader = shard;
         let page = match visible_history(replica, &self.user, self.id)? {
             Some(visible) => PageReader { replica, visible: &visible, query: self }.read_page()?,
@@ -75,7 +76,7 @@ impl Query for ReadChanges {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Self::Output, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let visible = visible_history(shard, &self.user, self.id)?
             .ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         if self.after > visible.last_change {
@@ -101,7 +102,7 @@ fn empty_page(id: ConversationId, position: &PagePosition) -> Result<HistoryPage
                 conversation: id,
                 kind: None,
                 messages: Vec::new(),
-                overlays: BTreeMap::new(),
+                patches: BTreeMap::new(),
                 last_seq: Seq(0),
                 visible_from: Seq(1),
                 expired: Seq(0),
@@ -145,12 +146,12 @@ impl PageReader<'_> {
             }
         };
         let after = after.max(Seq(self.visible.visible_from.0.saturating_sub(1)));
-        let MessageScan { mut messages, overlays, .. } =
+        let MessageScan { mut messages, patches, .. } =
             self.scan(after, before, direction, self.query.bytes_max)?;
         if direction == Direction::NewestFirst {
             messages.reverse();
         }
-        Ok(self.build_page(messages, overlays))
+        Ok(self.build_page(messages, patches))
     }
 
     /// Reads the message at `seq` with half a page on each side. If one side has fewer messages,
@@ -166,11 +167,11 @@ impl PageReader<'_> {
         let mut messages: Vec<Message> = older.messages.into_iter().take(older_count).collect();
         messages.reverse();
         messages.extend(newer.messages.into_iter().take(limit - older_count));
-        let overlays = older.overlays.into_iter().chain(newer.overlays);
-        let overlays = overlays
+        let patches = older.patches.into_iter().chain(newer.patches);
+        let patches = patches
             .filter(|(seq, _)| messages.binary_search_by_key(seq, |kept| kept.seq).is_ok())
             .collect();
-        Ok(self.build_page(messages, overlays))
+        Ok(self.build_page(messages, patches))
     }
 
     /// Reads up to a page of the messages between `after` and `before`, both exclusive.
@@ -188,12 +189,16 @@ impl PageReader<'_> {
             .map_err(|error| problems::from_store(&error))
     }
 
-    fn build_page(&self, messages: Vec<Message>, overlays: BTreeMap<Seq, Overlay>) -> HistoryPage {
+    fn build_page(
+        &self,
+        messages: Vec<Message>,
+        patches: BTreeMap<Seq, MessagePatch>,
+    ) -> HistoryPage {
         HistoryPage {
             conversation: self.visible.id,
             kind: Some(Arc::clone(&self.visible.kind)),
             messages,
-            overlays,
+            patches,
             last_seq: self.visible.last_seq,
             visible_from: self.visible.visible_from,
             expired: self.visible.expired.1,

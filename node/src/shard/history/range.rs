@@ -4,7 +4,7 @@ use chat::{ChangeNumber, ConversationHead, ConversationKind, HistoryVisibility, 
 
 /// The order in which messages are read, which also decides from which end the limit counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum Direction {
     OldestFirst,
     NewestFirst,
 }
@@ -19,19 +19,19 @@ pub(crate) struct MessageRange {
     /// a snapshot writes the messages first.
     pub(crate) before: Option<Seq>,
     pub(crate) limit: usize,
-    pub(crate) direction: Order,
+    pub(crate) direction: Direction,
 }
 
 impl MessageRange {
     /// Returns the range of the first `limit` messages after `after`.
     pub(crate) fn after(after: Seq, limit: usize) -> Self {
-        Self { after, before: None, limit, direction: Order::OldestFirst }
+        Self { after, before: None, limit, direction: Direction::OldestFirst }
     }
 
     /// Returns the range that contains only `seq`.
     pub(crate) fn single(seq: Seq) -> Self {
         let (after, before) = (Seq(seq.0.saturating_sub(1)), Some(seq.next()));
-        Self { after, before, limit: 1, direction: Order::OldestFirst }
+        Self { after, before, limit: 1, direction: Direction::OldestFirst }
     }
 }
 

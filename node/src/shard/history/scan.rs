@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use chat::{Change, ChangeKind, ChangeNumber, ConversationId, Message, Overlay, Seq};
+use chat::{Change, ChangeKind, ChangeNumber, ConversationId, Message, MessagePatch, Seq};
 use store::StoreError;
 
-use super::{Direction, MessageRange, load_overlays};
+use super::{Direction, MessageRange, load_patches};
 use crate::shard::rpc::encoded_len;
 use crate::shard::state::ShardReader;
 
@@ -21,12 +21,12 @@ pub(crate) const SCAN_BYTES_MAX: usize = 4 << 20;
 pub(super) const ROWS_PER_STEP: usize = 16;
 
 /// Returns about how many bytes the content of a message takes in a response.
-pub(crate) fn message_bytes(message: &Message, overlay: Option<&Overlay>) -> usize {
+pub(crate) fn message_bytes(message: &Message, patch: Option<&MessagePatch>) -> usize {
     let body = &message.body;
     let texts = body.attachment_uris.iter().chain([&body.text]);
-    let texts = texts.chain(overlay.and_then(|overlay| overlay.text.as_ref()));
+    let texts = texts.chain(patch.and_then(|patch| patch.text.as_ref()));
     stored_bytes(message)
-        + overlay.map_or(0, Overlay::byte_len)
+        + patch.map_or(0, MessagePatch::byte_len)
         + texts.map(|text| escape_bytes(text)).sum::<usize>()
 }
 
@@ -70,13 +70,13 @@ impl PageSize {
 pub(crate) struct MessageScan {
     pub(crate) messages: Vec<Message>,
     /// Filled only by [`Self::read_page`].
-    pub(crate) overlays: BTreeMap<Seq, Overlay>,
+    pub(crate) patches: BTreeMap<Seq, MessagePatch>,
     /// The scan stopped at its limit on rows or bytes, so the range may have more messages.
     pub(crate) is_partial: bool,
 }
 
 impl MessageScan {
-    /// Reads up to `bytes_max` stored bytes of `range`, without overlays.
+    /// Reads up to `bytes_max` stored bytes of `range`, without patches.
     pub(crate) fn read(
         replica: &ShardReader,
         id: ConversationId,
@@ -86,7 +86,7 @@ impl MessageScan {
         Self::read_with(replica, id, range, ChangeNumber(0), bytes_max, |it, _| stored_bytes(it))
     }
 
-    /// Reads as much of `range`, with overlays, as takes `bytes_max` bytes in a response.
+    /// Reads as much of `range`, with patches, as takes `bytes_max` bytes in a response.
     /// `last_change` is that of the conversation's head.
     pub(crate) fn read_page(
         replica: &ShardReader,
@@ -104,7 +104,7 @@ impl MessageScan {
         mut range: MessageRange,
         last_change: ChangeNumber,
         bytes_max: usize,
-        measure: fn(&Message, Option<&Overlay>) -> usize,
+        measure: fn(&Message, Option<&MessagePatch>) -> usize,
     ) -> Result<Self, StoreError> {
         let (mut scan, mut size) = (Self::default(), PageSize::new(bytes_max));
         'scan: while scan.messages.len() < range.limit {
@@ -117,14 +117,14 @@ impl MessageScan {
             {
                 break;
             }
-            let mut overlays = load_overlays(replica, id, last_change, &step)?;
+            let mut patches = load_patches(replica, id, last_change, &step)?;
             for message in step {
-                let overlay = overlays.remove(&message.seq);
-                if !size.try_add(measure(&message, overlay.as_ref())) {
+                let patch = patches.remove(&message.seq);
+                if !size.try_add(measure(&message, patch.as_ref())) {
                     break 'scan;
                 }
                 skip_past(&mut range, message.seq);
-                scan.overlays.extend(overlay.map(|overlay| (message.seq, overlay)));
+                scan.patches.extend(patch.map(|patch| (message.seq, patch)));
                 scan.messages.push(message);
             }
             if is_last_step {

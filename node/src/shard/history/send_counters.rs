@@ -1,12 +1,14 @@
 //! Counts the messages that one user has sent in a conversation, from that user's own rows.
 //!
-//! Send counters ([`Producer`] rows) are keyed by device, so the user's own shard supplies the
+//! Send counters ([`SenderState`] rows) are keyed by device, so the user's own shard supplies the
 //! devices to look up: those signed in, those signed out but not yet cleaned up, and
 //! [`DeviceId::backend`]. A device is missed until that read sees its sign-in.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chat::{ConversationId, ConversationView, DeviceId, Order, Producer, UserId, UserRecord};
+use chat::{
+    ConversationId, ConversationView, DeviceId, MemberHistory, OrderNumber, SenderState, UserId,
+};
 use store::StoreError;
 
 use super::view_of_loaded;
@@ -32,9 +34,9 @@ pub(crate) fn device_ids(
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SendCounters {
     /// The order number of each device's last message, which is how many it has sent.
-    pub(super) last_orders: BTreeMap<DeviceId, Order>,
+    pub(super) last_orders: BTreeMap<DeviceId, OrderNumber>,
     /// The totals of the devices whose rows were removed.
-    pub(super) ended: UserRecord,
+    pub(super) ended: MemberHistory,
 }
 
 impl SendCounters {
@@ -59,8 +61,8 @@ impl SendCounters {
         }
         let Some(conversation) = replica.conversation(id)? else { return Ok(None) };
         let view = view_of_loaded(replica, id, &conversation, user)?;
-        let ended = conversation.user_records.get(user).cloned();
-        Ok(Some((view, Self::from_rows(user, conversation.producers, ended))))
+        let ended = conversation.member_histories.get(user).cloned();
+        Ok(Some((view, Self::from_rows(user, conversation.sender_states, ended))))
     }
 
     /// Returns the number of messages that the user has ever sent, from any device.
@@ -74,20 +76,23 @@ impl SendCounters {
         user: &UserId,
         devices: &BTreeSet<DeviceId>,
     ) -> Result<Self, StoreError> {
-        let mut producers = BTreeMap::new();
+        let mut sender_states = BTreeMap::new();
         for &device in devices {
-            producers.extend(replica.producer(id, device)?.map(|producer| (device, producer)));
+            sender_states.extend(
+                replica.sender_state(id, device)?.map(|sender_state| (device, sender_state)),
+            );
         }
-        Ok(Self::from_rows(user, producers, replica.user_record(id, user)?))
+        Ok(Self::from_rows(user, sender_states, replica.member_history(id, user)?))
     }
 
     fn from_rows(
         user: &UserId,
-        producers: BTreeMap<DeviceId, Producer>,
-        ended: Option<UserRecord>,
+        sender_states: BTreeMap<DeviceId, SenderState>,
+        ended: Option<MemberHistory>,
     ) -> Self {
-        let own = producers.into_iter().filter(|(_, producer)| producer.user == *user);
-        let last_orders = own.map(|(device, producer)| (device, producer.last_order)).collect();
+        let own = sender_states.into_iter().filter(|(_, sender_state)| sender_state.user == *user);
+        let last_orders =
+            own.map(|(device, sender_state)| (device, sender_state.last_order)).collect();
         Self { last_orders, ended: ended.unwrap_or_default() }
     }
 }

@@ -271,7 +271,7 @@ async fn removing_a_device_leaves_a_long_unread_count_unchanged() {
         for (_, removal) in state().device_removals(&alice.user) {
             fake.apply(id, &chat::Command::Cleanup(removal));
         }
-        assert_eq!((state().producers.len(), unread()), (1, 1100));
+        assert_eq!((state().sender_states.len(), unread()), (1, 1100));
         // The device returns under the same id, with a new counter.
         fake.send_direct(&alice, "bob", "back again");
         assert_eq!(unread(), 1100);
@@ -316,7 +316,7 @@ async fn pages_of_large_edits_end_at_the_size_limit_with_a_cursor() {
     let before = query("bob", PagePosition::Before(MessageRef::Seq(Seq(96))), 90);
     let page = history.page(&alice.user, &before).await.expect("alice is a member");
     assert_eq!(seqs(&page), (89..=95).collect::<Vec<_>>());
-    assert!(page.overlays.keys().map(|seq| seq.0).eq(89..=95));
+    assert!(page.patches.keys().map(|seq| seq.0).eq(89..=95));
     assert_eq!(page.next_before().map(|id| id.seq), Some(Seq(89)));
 }
 

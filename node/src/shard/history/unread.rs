@@ -20,7 +20,7 @@ use crate::shard::state::ShardReader;
 const SCAN_MAX: usize = 1000;
 /// Number of older messages with edits, deletions or reactions after which the search for
 /// deletions stops, which bounds the cost of one count.
-const OVERLAYS_MAX: usize = 10_000;
+const PATCHES_MAX: usize = 10_000;
 /// Maximum number of messages scanned for those of the user's ended (signed-out) devices, which no
 /// longer have a send counter each.
 const ENDED_SCAN_MAX: u64 = 10_000;
@@ -101,7 +101,7 @@ fn unread_count_from_counters(
 }
 
 /// Counts the deleted messages of other users between `after` and `before`, both exclusive. Scans
-/// [overlays](chat::Overlay), which exist only for messages with an edit, deletion or reaction, and
+/// [patches](chat::MessagePatch), which exist only for messages with an edit, deletion or reaction, and
 /// then each deleted message for its sender.
 fn count_deleted(
     replica: &ShardReader,
@@ -110,14 +110,14 @@ fn count_deleted(
     after: Seq,
     before: Seq,
 ) -> Result<u64, StoreError> {
-    let (mut deleted, mut overlays_read, mut bytes) = (0, 0, 0);
+    let (mut deleted, mut patches_read, mut bytes) = (0, 0, 0);
     let mut to = before.0 - 1;
-    while to > after.0 && overlays_read < OVERLAYS_MAX && bytes < SCAN_BYTES_MAX {
-        let overlays = replica.newest_overlays(id, after.next(), Seq(to), ROWS_PER_STEP)?;
-        let Some(oldest) = overlays.keys().next() else { break };
-        overlays_read += overlays.len();
-        bytes += overlays.values().map(chat::Overlay::byte_len).sum::<usize>();
-        for (seq, _) in overlays.iter().filter(|(_, overlay)| overlay.deleted.is_some()) {
+    while to > after.0 && patches_read < PATCHES_MAX && bytes < SCAN_BYTES_MAX {
+        let patches = replica.newest_patches(id, after.next(), Seq(to), ROWS_PER_STEP)?;
+        let Some(oldest) = patches.keys().next() else { break };
+        patches_read += patches.len();
+        bytes += patches.values().map(chat::MessagePatch::byte_len).sum::<usize>();
+        for (seq, _) in patches.iter().filter(|(_, patch)| patch.deleted.is_some()) {
             let message = replica.messages(id, MessageRange::single(*seq))?.pop();
             deleted += u64::from(message.is_some_and(|message| message.sender != *user));
         }

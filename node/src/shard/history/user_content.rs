@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chat::{
     ChangeNumber, CleanupCommand, ConversationId, ConversationView, Cursor, DeviceId, Message,
-    Overlay, Producer, Seq, UserId,
+    MessagePatch, SenderState, Seq, UserId,
 };
 use futures::stream::{self, Stream, TryStreamExt as _};
 use proto::Problem;
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::scan::{MessageScan, PAGE_BYTES_MAX};
 use super::{Direction, MessageRange, view_of_loaded};
-use crate::shard::query::{HeldShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::shard::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 
 /// Conversation ids read at once.
 const CONVERSATIONS_PER_PAGE: usize = 256;
@@ -39,7 +39,7 @@ impl Query for ReadEverJoined {
         self.user.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Vec<ConversationId>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Vec<ConversationId>, QueryError> {
         Ok(shard.conversations_ever_joined(&self.user, self.after, CONVERSATIONS_PER_PAGE)?)
     }
 }
@@ -67,7 +67,7 @@ pub(crate) struct Participation {
     /// The number of messages that the user has ever sent.
     sent: u64,
     /// The rows of each of the user's devices.
-    devices: Vec<(DeviceId, Option<Cursor>, Option<Producer>)>,
+    devices: Vec<(DeviceId, Option<Cursor>, Option<SenderState>)>,
 }
 
 impl Participation {
@@ -83,8 +83,11 @@ impl Participation {
 
     /// See [`chat::Conversation::device_removals`].
     pub(crate) fn device_removals(&self, user: &UserId) -> Vec<(DeviceId, CleanupCommand)> {
-        let removals = self.devices.iter().cloned().map(|(device, cursor, producer)| {
-            (device, CleanupCommand::RemoveDevice { user: user.clone(), device, cursor, producer })
+        let removals = self.devices.iter().cloned().map(|(device, cursor, sender_state)| {
+            (
+                device,
+                CleanupCommand::RemoveDevice { user: user.clone(), device, cursor, sender_state },
+            )
         });
         removals.collect()
     }
@@ -105,12 +108,12 @@ impl Query for ReadParticipation {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<Option<Participation>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Option<Participation>, QueryError> {
         let Some(conversation) = shard.conversation(self.id)? else { return Ok(None) };
         let removals = conversation.device_removals(&self.user).into_iter();
         let devices = removals.filter_map(|(device, removal)| match removal {
-            CleanupCommand::RemoveDevice { cursor, producer, .. } => {
-                Some((device, cursor, producer))
+            CleanupCommand::RemoveDevice { cursor, sender_state, .. } => {
+                Some((device, cursor, sender_state))
             }
             _ => None,
         });
@@ -140,7 +143,7 @@ pub(crate) struct SentMessages {
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SentPage {
     pub(crate) messages: Vec<Message>,
-    pub(crate) overlays: BTreeMap<Seq, Overlay>,
+    pub(crate) patches: BTreeMap<Seq, MessagePatch>,
 }
 
 impl SentMessages {
@@ -181,21 +184,21 @@ impl Query for SentMessages {
         self.id.slot()
     }
 
-    fn run(&self, shard: &HeldShard) -> Result<(SentPage, Self), QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<(SentPage, Self), QueryError> {
         let range = MessageRange {
             after: self.after,
             before: Some(self.last_seq.next()),
             limit: MESSAGES_PER_PAGE,
             direction: Direction::OldestFirst,
         };
-        let MessageScan { mut messages, mut overlays, .. } =
+        let MessageScan { mut messages, mut patches, .. } =
             MessageScan::read_page(shard, self.id, range, self.last_change, PAGE_BYTES_MAX)?;
         let last_read = messages.last().map(|last| last.seq);
         messages.retain(|message| message.sender == self.sender);
-        overlays.retain(|seq, _| messages.binary_search_by_key(seq, |own| own.seq).is_ok());
+        patches.retain(|seq, _| messages.binary_search_by_key(seq, |own| own.seq).is_ok());
         let after = last_read.unwrap_or(self.last_seq);
         let remaining = self.remaining.saturating_sub(messages.len() as u64);
         messages.retain(Message::has_content);
-        Ok((SentPage { messages, overlays }, Self { after, remaining, ..self.clone() }))
+        Ok((SentPage { messages, patches }, Self { after, remaining, ..self.clone() }))
     }
 }

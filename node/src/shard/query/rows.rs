@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 
 use chat::{
     Asset, AssetId, Blocks, ConversationHead, ConversationId, ConversationListEntry, Departure,
-    Device, DeviceId, Fence, Member, NameClaim, PushId, PushRegistration, StorageUsage, UserId,
+    Device, DeviceId, GrantEpoch, Member, NameClaim, PushId, PushRegistration, StorageUsage,
+    UserId,
 };
 use proto::Problem;
 use proto::row::{Account, Settings};
 use serde::{Deserialize, Serialize};
 
-use super::{HeldShard, Query, QueryError, QueryServer, Shards};
+use super::{LocalShard, Query, QueryError, QueryServer, Shards};
 
 /// Defines, for each method of `ShardReader`, a query and a method of [`Shards`] that runs it with
 /// `Recency::Monotonic`. The first argument determines the slot.
@@ -29,7 +30,7 @@ macro_rules! row_queries {
                     ($(&self.$arg,)+).0.slot()
                 }
 
-                fn run(&self, shard: &HeldShard) -> Result<$output, QueryError> {
+                fn run(&self, shard: &LocalShard) -> Result<$output, QueryError> {
                     Ok(shard.$method($(argument!($pass, pass self.$arg)),+)?)
                 }
             }
@@ -75,13 +76,13 @@ row_queries! {
     ReadMember => member(id: copied ConversationId, user: borrowed UserId) -> Option<Member>;
     ReadBlocks => blocks(id: copied ConversationId) -> Blocks;
     ReadDeparture => departure(id: copied ConversationId, user: borrowed UserId) -> Departure;
-    ReadFence => fence(id: copied ConversationId) -> Fence;
+    ReadGrantEpoch => grant_epoch(id: copied ConversationId) -> GrantEpoch;
     ReadUser => user(user: borrowed UserId) -> Option<Account>;
     ReadSettings => settings(user: borrowed UserId) -> Settings;
     ReadNameClaim => name_claim(lowercase: borrowed UserId) -> Option<NameClaim>;
     ReadDevice => device(user: borrowed UserId, device: copied DeviceId) -> Option<Device>;
     ReadDevices => devices(user: borrowed UserId) -> Vec<(DeviceId, Device)>;
-    ReadLinks => links(user: borrowed UserId) -> Vec<(ConversationId, ConversationListEntry)>;
+    ReadListEntries => links(user: borrowed UserId) -> Vec<(ConversationId, ConversationListEntry)>;
     ReadBlockedUsers => blocked_users(user: borrowed UserId) -> Vec<UserId>;
     ReadStorage => storage(user: borrowed UserId) -> StorageUsage;
     ReadPushRegistrations => push_registrations(user: borrowed UserId)

@@ -10,7 +10,7 @@ use raft::GroupId;
 use tokio::time::{Instant, sleep};
 use transport::peer::code;
 
-use super::{HeldShard, Query, QueryError, ShardRequest, Shards};
+use super::{LocalShard, Query, QueryError, ShardRequest, Shards};
 use crate::runtime::background::BackgroundRuntime;
 use crate::runtime::cost;
 use crate::shard::local_shards::{Holding, LocalShards};
@@ -60,7 +60,7 @@ impl QueryServer {
     /// [`Shards::call`] of that type on this node.
     pub(crate) fn register_with<R: ShardRequest, F>(
         &self,
-        answer: impl Fn(R, HeldShard) -> F + Send + Sync + 'static,
+        answer: impl Fn(R, LocalShard) -> F + Send + Sync + 'static,
     ) where
         F: Future<Output = Result<R::Output, QueryError>> + Send + 'static,
     {
@@ -74,7 +74,7 @@ impl QueryServer {
     fn register_encoded(
         &self,
         name: &'static str,
-        answer: impl Fn(&[u8], HeldShard) -> Option<EncodedAnswer> + Send + Sync + 'static,
+        answer: impl Fn(&[u8], LocalShard) -> Option<EncodedAnswer> + Send + Sync + 'static,
     ) {
         self.shards.0.registered.write().insert(name);
         let (server, answer): (_, Arc<Answer>) = (self.clone(), Arc::new(answer));
@@ -101,20 +101,20 @@ impl QueryServer {
     }
 
     /// Returns this node's replica for a request, once it is as recent as the request demands.
-    async fn find_replica(&self, header: RequestHeader) -> Option<HeldShard> {
-        let RequestHeader { slot, group, min_index, linearize } = header;
+    async fn find_replica(&self, header: RequestHeader) -> Option<LocalShard> {
+        let RequestHeader { slot, group, min_index, read_barrier } = header;
         let holding = || self.local.holding_for_peer(slot, GroupId(group), min_index);
-        if matches!(holding(), Holding::NotHeld) {
+        if matches!(holding(), Holding::NotLocal) {
             return None;
         }
-        if linearize {
-            self.shards.router().linearize_locally(slot).await.ok()?;
+        if read_barrier {
+            self.shards.router().local_read_barrier(slot).await.ok()?;
         }
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
         loop {
             match holding() {
-                Holding::Held(shard) => return Some(shard),
-                Holding::NotHeld => return None,
+                Holding::Local(shard) => return Some(shard),
+                Holding::NotLocal => return None,
                 Holding::Behind if Instant::now() >= deadline => return None,
                 Holding::Behind => sleep(CATCH_UP_POLL_INTERVAL).await,
             }
@@ -122,4 +122,4 @@ impl QueryServer {
     }
 }
 
-type Answer = dyn Fn(&[u8], HeldShard) -> Option<EncodedAnswer> + Send + Sync;
+type Answer = dyn Fn(&[u8], LocalShard) -> Option<EncodedAnswer> + Send + Sync;

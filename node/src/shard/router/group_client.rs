@@ -199,7 +199,7 @@ impl GroupClient {
 
     /// Waits until this node has applied all previously acknowledged writes. Reads have no side
     /// effects, so this retries as long as a leader can still be elected.
-    pub(crate) async fn linearize(self, deadline: Instant) -> Result<(), RouteError> {
+    pub(crate) async fn read_barrier(self, deadline: Instant) -> Result<(), RouteError> {
         let LeaderView::Replica(replica) = self.view() else { return Err(UNAVAILABLE) };
         loop {
             match tokio::time::timeout_at(deadline, replica.ensure_linearizable()).await {

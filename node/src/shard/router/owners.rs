@@ -163,7 +163,7 @@ impl SlotOwners {
     }
 
     /// Returns the slots that each local state machine holds.
-    pub(crate) fn held_slots(&self) -> BTreeMap<GroupId, Range<u16>> {
+    pub(crate) fn local_slots(&self) -> BTreeMap<GroupId, Range<u16>> {
         self.0.held.lock().clone()
     }
 

@@ -116,8 +116,8 @@ impl RaftRouter {
     }
 
     /// Runs a read barrier on the replica that queries of `slot` read.
-    async fn read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
-        let read = ShardRead { slot, name: READ_BARRIER, encode: &Bytes::new, linearize: true };
+    async fn run_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
+        let read = ShardRead { slot, name: READ_BARRIER, encode: &Bytes::new, read_barrier: true };
         let mut owner_changes = self.owners.subscribe();
         loop {
             if matches!(self.remote.route(&read, deadline).await?, Routed::Remote(_)) {
@@ -128,11 +128,11 @@ impl RaftRouter {
             let result = tokio::select! {
                 biased;
                 result = self.try_local_barrier(slot, deadline) => result,
-                () = self.wait_until_not_held(slot) => Ok(false),
+                () = self.wait_until_not_local(slot) => Ok(false),
             };
             // If the replica was moved away meanwhile, later queries read another one, for which
             // neither a success nor a failure here counts.
-            let is_held = !matches!(self.remote.local().holding(slot), Holding::NotHeld);
+            let is_held = !matches!(self.remote.local().holding(slot), Holding::NotLocal);
             if is_held && result? {
                 return Ok(());
             }
@@ -145,16 +145,16 @@ impl RaftRouter {
     }
 
     /// Resolves once this node no longer serves the shard of `slot`.
-    async fn wait_until_not_held(&self, slot: u16) {
+    async fn wait_until_not_local(&self, slot: u16) {
         let local = self.remote.local();
         let mut changes = local.subscribe();
-        while !matches!(local.holding(slot), Holding::NotHeld) {
+        while !matches!(local.holding(slot), Holding::NotLocal) {
             // The channel cannot close: `local` has its sender.
             let _ = changes.changed().await;
         }
     }
 
-    async fn local_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
+    async fn run_local_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
         let mut owner_changes = self.owners.subscribe();
         while !self.try_local_barrier(slot, deadline).await? {
             if Instant::now() >= deadline {
@@ -175,7 +175,7 @@ impl RaftRouter {
             return Ok(false);
         };
         let started_at = Instant::now();
-        client.linearize(deadline).await?;
+        client.read_barrier(deadline).await?;
         let owns =
             self.owners.holds(group, &(slot..slot + 1)) && self.owners.owner(slot) == Some(group);
         if owns {
@@ -198,12 +198,12 @@ impl RouterBackend for RaftRouter {
         Box::pin(self.clone().wait_for_outcome(slot, ticket, command, submitted, deadline))
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        Box::pin(self.clone().read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(self.clone().run_read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
     }
 
-    fn linearize_locally(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        Box::pin(self.clone().local_read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
+    fn local_read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(self.clone().run_local_read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
     }
 
     fn shard_end(&self, slot: u16) -> u16 {

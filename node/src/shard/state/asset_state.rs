@@ -1,4 +1,4 @@
-//! Applies the commands for assets, per-user storage usage and conversation fences.
+//! Applies the commands for assets, per-user storage usage and conversation grant epochs.
 //!
 //! These commands are rare compared with messages, so their rows are not cached between batches. A
 //! command reads the value left by an earlier command of the same batch, or else the tables.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use chat::{
-    Asset, AssetCharge, AssetCommand, AssetId, ConversationId, Fence, Outcome, StorageCommand,
+    Asset, AssetCharge, AssetCommand, AssetId, ConversationId, GrantEpoch, Outcome, StorageCommand,
     StorageUsage, Timestamp, UsageReport, UserId,
 };
 use proto::{keys, row};
@@ -18,14 +18,14 @@ use super::executor::CommandExecutor;
 use super::pending_batch::{PendingBatch, put_or_delete};
 use super::prefetch::read_row;
 
-/// The latest value of each asset, storage and fence row that the batch changed.
+/// The latest value of each asset, storage and grant epoch row that the batch changed.
 #[derive(Default)]
 pub(super) struct PendingAssetWrites {
     assets: BTreeMap<AssetId, Option<Asset>>,
     pub(super) usage: BTreeMap<UserId, StorageUsage>,
     charges: BTreeMap<(UserId, AssetId), Option<AssetCharge>>,
     reports: BTreeMap<(UserId, ConversationId), UsageReport>,
-    fences: BTreeMap<ConversationId, Fence>,
+    grant_epochs: BTreeMap<ConversationId, GrantEpoch>,
 }
 
 impl PendingAssetWrites {
@@ -45,8 +45,8 @@ impl PendingAssetWrites {
         for ((user, id), report) in &self.reports {
             batch.put(keys::usage_report(user, *id), row::encode_usage_report(*report));
         }
-        for (id, fence) in &self.fences {
-            batch.put(keys::fence(*id), row::encode_fence(*fence));
+        for (id, grant_epoch) in &self.grant_epochs {
+            batch.put(keys::grant_epoch(*id), row::encode_grant_epoch(*grant_epoch));
         }
     }
 }
@@ -143,31 +143,34 @@ impl CommandExecutor {
         Ok(stored.unwrap_or_default())
     }
 
-    pub(super) fn apply_raise_fence(
+    pub(super) fn apply_raise_grant_epoch(
         &self,
         id: ConversationId,
         at: Timestamp,
-        to: Fence,
+        to: GrantEpoch,
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
-        let before = current_fence(&*self.tables, pending, id)?;
-        let mut fence = before;
-        let outcome = chat::raise_fence(&mut fence, at, to);
-        if fence != before {
-            pending.assets.fences.insert(id, fence);
+        let before = current_grant_epoch(&*self.tables, pending, id)?;
+        let mut grant_epoch = before;
+        let outcome = chat::raise_grant_epoch(&mut grant_epoch, at, to);
+        if grant_epoch != before {
+            pending.assets.grant_epochs.insert(id, grant_epoch);
         }
         Ok(outcome)
     }
 }
 
-/// Returns a conversation's fence, including changes made by the pending batch.
-pub(super) fn current_fence(
+/// Returns a conversation's grant epoch, including changes made by the pending batch.
+pub(super) fn current_grant_epoch(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,
-) -> Result<Fence, FatalError> {
-    match pending.assets.fences.get(&id) {
-        Some(fence) => Ok(*fence),
-        None => Ok(read_row(tables, &keys::fence(id), row::decode_fence)?.unwrap_or_default()),
+) -> Result<GrantEpoch, FatalError> {
+    match pending.assets.grant_epochs.get(&id) {
+        Some(grant_epoch) => Ok(*grant_epoch),
+        None => {
+            Ok(read_row(tables, &keys::grant_epoch(id), row::decode_grant_epoch)?
+                .unwrap_or_default())
+        }
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use chat::{
     Change, ConversationId, ConversationKind, DeviceId, Member, MemberDeparture, Message,
-    ReceiptFloors, Seq, UserEvent, UserId,
+    ReceiptWatermarks, Seq, UserEvent, UserId,
 };
 use raft::GroupId;
 use serde::{Deserialize, Serialize};
@@ -40,8 +40,8 @@ pub(crate) enum ShardEvent {
         read_on: Option<(DeviceId, Seq)>,
         /// The conversation's members.
         audience: Arc<Audience>,
-        /// The receipt floors after the move.
-        floors: Arc<ReceiptFloors>,
+        /// The receipt watermarks after the move.
+        watermarks: Arc<ReceiptWatermarks>,
     },
     /// A change (such as an edit, a reaction or a rename) was recorded.
     Change {
@@ -92,19 +92,19 @@ pub(crate) enum ShardEvent {
 
 impl ShardEvent {
     /// Returns a `Cursors` event for the messages that became delivered or read because a member
-    /// left, as if that member's cursors had advanced to the remaining members' floors. Returns
+    /// left, as if that member's cursors had advanced to the remaining members' watermarks. Returns
     /// `None` if there are no such messages.
     pub(crate) fn receipts_after_departure(
         id: ConversationId,
         left: &MemberDeparture,
         audience: &Arc<Audience>,
     ) -> Option<Self> {
-        let advance = |floor: fn(&ReceiptFloors, &UserId) -> Seq, from: Seq| {
-            let floors = audience.members.keys().map(|user| floor(&left.floors, user));
-            (from, floors.fold(from, Seq::max))
+        let advance = |watermark: fn(&ReceiptWatermarks, &UserId) -> Seq, from: Seq| {
+            let watermarks = audience.members.keys().map(|user| watermark(&left.watermarks, user));
+            (from, watermarks.fold(from, Seq::max))
         };
-        let delivered = advance(ReceiptFloors::delivered, left.delivered);
-        let read = advance(ReceiptFloors::read, left.read);
+        let delivered = advance(ReceiptWatermarks::delivered, left.delivered);
+        let read = advance(ReceiptWatermarks::read, left.read);
         let has_advanced = delivered.0 < delivered.1 || read.0 < read.1;
         has_advanced.then(|| Self::Cursors {
             conversation: id,
@@ -113,7 +113,7 @@ impl ShardEvent {
             read,
             read_on: None,
             audience: Arc::clone(audience),
-            floors: Arc::new(left.floors.clone()),
+            watermarks: Arc::new(left.watermarks.clone()),
         })
     }
 }

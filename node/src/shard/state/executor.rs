@@ -40,9 +40,9 @@ impl CacheWeight for CachedConversation {
     fn row_count(&self) -> usize {
         let rows = |conversation: &Conversation| {
             conversation.members.len()
-                + conversation.producers.len()
+                + conversation.sender_states.len()
                 + conversation.cursors.len()
-                + conversation.user_records.len()
+                + conversation.member_histories.len()
         };
         1 + self.state.as_ref().map_or(0, |state| rows(state) + state.usage.len())
     }
@@ -176,8 +176,8 @@ impl CommandExecutor {
                 proto::Command::ReportUsage { user, conversation, report } => {
                     self.apply_usage_report((user, conversation), at, report, pending)?
                 }
-                proto::Command::RaiseFence { conversation, to } => {
-                    self.apply_raise_fence(conversation, at, to, pending)?
+                proto::Command::RaiseGrantEpoch { conversation, to } => {
+                    self.apply_raise_grant_epoch(conversation, at, to, pending)?
                 }
                 proto::Command::ClaimName { name, unused } => {
                     self.apply_name_claim(at, &name, unused.as_ref(), pending)?
@@ -377,11 +377,11 @@ fn record_cleanup(
     pending: &mut PendingBatch,
 ) {
     // A link that was refused counts too: the user is a member all the same.
-    if let UserCommand::Link { conversation, .. } | UserCommand::Unlink { conversation, .. } =
-        command
+    if let UserCommand::AddToList { conversation, .. }
+    | UserCommand::RemoveFromList { conversation, .. } = command
         && !user.conversations.contains_key(conversation)
     {
-        pending.put_former_link(id, *conversation);
+        pending.put_former_list_entry(id, *conversation);
     }
     if applied.writes.cleanup {
         record_pending_cleanup(id, user, pending);
@@ -403,7 +403,7 @@ pub(super) fn record_pending_cleanup(id: &UserId, user: &User, pending: &mut Pen
 fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
     if let Some(message) = &applied.writes.message
         && !applied.writes.members.is_empty()
-        && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::Link { .. }))
+        && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::AddToList { .. }))
     {
         let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
         pending.events.push(ShardEvent::User { user, event });
@@ -446,7 +446,7 @@ fn record_blocks(
 fn slot_of(command: &proto::Command) -> Option<u16> {
     match command {
         proto::Command::Conversation { id, .. }
-        | proto::Command::RaiseFence { conversation: id, .. } => Some(id.slot()),
+        | proto::Command::RaiseGrantEpoch { conversation: id, .. } => Some(id.slot()),
         proto::Command::User { user, .. }
         | proto::Command::Storage { user, .. }
         | proto::Command::KeyBackup { user, .. }
@@ -520,7 +520,7 @@ fn push_shard_events(
             device,
             progress_before: best_before,
             progress_after: best_after,
-            floors,
+            watermarks,
             ..
         } => {
             let has_read = best_before.read < best_after.read;
@@ -531,7 +531,7 @@ fn push_shard_events(
                 read: (best_before.public_read, best_after.public_read),
                 read_on: has_read.then_some((device, best_after.read)),
                 audience,
-                floors: Arc::new(floors),
+                watermarks: Arc::new(watermarks),
             });
         }
         Event::GroupDeleted { members: former } => {

@@ -115,11 +115,11 @@ pub(crate) struct ShardFeed {
 }
 
 impl ShardReader {
-    /// Returns the feed of `group`. Fails with `NotHeld` unless that shard has `slot`.
+    /// Returns the feed of `group`. Fails with `NotLocal` unless that shard has `slot`.
     pub(crate) fn feed(&self, group: GroupId, slot: u16) -> Result<ShardFeed, StoreError> {
         let value = self.tables.get(&keys::applied(group))?;
         let feed = value.map(|value| decode_shard_feed(group, &value)).transpose()?.flatten();
-        feed.filter(|feed| feed.slots.contains(&slot)).ok_or(StoreError::NotHeld { slot })
+        feed.filter(|feed| feed.slots.contains(&slot)).ok_or(StoreError::NotLocal { slot })
     }
 
     /// Returns the events numbered `after + 1 ..= end` with their times, as far as `rows_max` rows

@@ -302,13 +302,13 @@ impl AtomicUnit {
             | Key::Member(id, _)
             // Otherwise a removed member could read up to the new head.
             | Key::ChannelMember(id, _)
-            | Key::Producer(id, _)
+            | Key::SenderState(id, _)
             | Key::Cursor(id, _)
             | Key::Blocks(id)
             | Key::Receipts(id)
-            | Key::UserRecord(id, _)
+            | Key::MemberHistory(id, _)
             | Key::Usage(id, _) => Some(Self::Conversation(*id)),
-            Key::User(user) | Key::Device(user, _) | Key::Link(user, _) => {
+            Key::User(user) | Key::Device(user, _) | Key::ListEntry(user, _) => {
                 Some(Self::User(user.clone()))
             }
             _ => None,

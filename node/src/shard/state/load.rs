@@ -29,7 +29,7 @@ pub(super) fn conversation(
     let rows = scan_all(tables, keys::conversation_range(id))?;
     let (mut head, mut blocks) = (None, Blocks::default());
     let mut usage = Vec::new();
-    let (mut members, mut producers, mut cursors) =
+    let (mut members, mut sender_states, mut cursors) =
         (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     let mut ended = BTreeMap::new();
     for (key, value) in rows {
@@ -41,11 +41,12 @@ pub(super) fn conversation(
             Key::Member(_, user) => {
                 members.insert(user, row::decode_member(&value).map_err(corrupt_row)?);
             }
-            Key::Producer(_, device) => {
-                producers.insert(device, row::decode_producer(&value).map_err(corrupt_row)?);
+            Key::SenderState(_, device) => {
+                sender_states
+                    .insert(device, row::decode_sender_state(&value).map_err(corrupt_row)?);
             }
-            Key::UserRecord(_, user) => {
-                ended.insert(user, row::decode_user_record(&value).map_err(corrupt_row)?);
+            Key::MemberHistory(_, user) => {
+                ended.insert(user, row::decode_member_history(&value).map_err(corrupt_row)?);
             }
             Key::Usage(_, user) => {
                 usage.push((user, row::decode_usage(&value).map_err(corrupt_row)?));
@@ -59,11 +60,11 @@ pub(super) fn conversation(
     match head {
         Some(head) => {
             let mut conversation =
-                Conversation::from_parts(head, members, producers, cursors, ended);
+                Conversation::from_parts(head, members, sender_states, cursors, ended);
             usage.into_iter().for_each(|(user, stored)| conversation.load_usage(&user, stored));
             Ok((Some(conversation), blocks))
         }
-        None if members.is_empty() && producers.is_empty() && cursors.is_empty() => {
+        None if members.is_empty() && sender_states.is_empty() && cursors.is_empty() => {
             Ok((None, blocks))
         }
         None => {
@@ -94,7 +95,7 @@ pub(super) fn user(tables: &dyn Tables, id: &UserId) -> Result<Option<User>, Sto
             Key::BlockListEntry(_, other) => {
                 blocks.insert(other, row::decode_block_list_entry(&value).map_err(corrupt_row)?);
             }
-            Key::Link(_, conversation) => {
+            Key::ListEntry(_, conversation) => {
                 conversations
                     .insert(conversation, row::decode_list_entry(&value).map_err(corrupt_row)?);
             }

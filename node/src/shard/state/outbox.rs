@@ -229,7 +229,7 @@ impl Outbox {
                     for (number, op, result) in std::iter::once(first).chain(others) {
                         // Any outcome completes the item, even a refusal (unknown user, full list).
                         if let Ok(outcome) = result {
-                            report_refused_link(&op, &outcome);
+                            report_refused_list_entry(&op, &outcome);
                             progress.pending.remove(&number);
                         } else {
                             let delay = sleep(progress.record_failure(number));
@@ -310,16 +310,19 @@ impl Outbox {
                 let (user, conversation, report) = (user.clone(), *conversation, *report);
                 return Ok(proto::Command::ReportUsage { user, conversation, report }.encode());
             }
-            OutboxOp::Link { user, conversation, to } => {
+            OutboxOp::AddToList { user, conversation, to } => {
                 let (joined, _) = self.membership_bounds(user, *conversation)?;
-                (user, UserCommand::Link { conversation: *conversation, to: to.clone(), joined })
+                (
+                    user,
+                    UserCommand::AddToList { conversation: *conversation, to: to.clone(), joined },
+                )
             }
             OutboxOp::ListBlock { user, other, entry, .. } => {
                 (user, UserCommand::ListBlock { other: other.clone(), entry: *entry })
             }
-            OutboxOp::Unlink { user, conversation } => {
+            OutboxOp::RemoveFromList { user, conversation } => {
                 let (_, left) = self.membership_bounds(user, *conversation)?;
-                (user, UserCommand::Unlink { conversation: *conversation, left })
+                (user, UserCommand::RemoveFromList { conversation: *conversation, left })
             }
         };
         Ok(proto::encode_user_command(user, &command))
@@ -365,8 +368,10 @@ fn corrupt_row(error: proto::DecodeError) -> FatalError {
 }
 
 /// Counts and logs a refused link, which leaves a conversation missing from a member's list.
-fn report_refused_link(op: &OutboxOp, outcome: &Outcome) {
-    if let (OutboxOp::Link { user, conversation, .. }, Outcome::Refused(refusal)) = (op, outcome) {
+fn report_refused_list_entry(op: &OutboxOp, outcome: &Outcome) {
+    if let (OutboxOp::AddToList { user, conversation, .. }, Outcome::Refused(refusal)) =
+        (op, outcome)
+    {
         metrics::counter!("synod_conversations_unlisted_total").increment(1);
         tracing::warn!(%user, %conversation, %refusal, "cannot add a conversation to a member's list: the member will not be notified of it");
     }

@@ -1,7 +1,7 @@
 //! Accumulates the writes and events of one apply batch.
 //!
 //! Rows that are written once (messages, deduplication records, outbox items) are encoded
-//! immediately. Rows that may change many times within a batch (heads, producers, cursors) are only
+//! immediately. Rows that may change many times within a batch (heads, sender states, cursors) are only
 //! marked dirty, and their final values are encoded once, at the end.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use chat::{
     ApplyResult, Change, ChangeDedupRecord, ChangeNumber, ChangeWriteSet, Conversation,
     ConversationId, Departure, DeviceId, Event, ExpiryWriteSet, MEMBERS_WITHOUT_SUMMARY_MAX,
-    Message, MessageWithOverlay, OutboxOp, Overlay, PushId, PushRegistration, PushWriteSet,
+    Message, MessagePatch, MessageWithPatch, OutboxOp, PushId, PushRegistration, PushWriteSet,
     SendDedupRecord, Seq, Usage, User, UserId, UserWriteSet, WriteSet,
 };
 use proto::row::Account;
@@ -41,7 +41,7 @@ pub(super) struct PendingBatch {
     /// Change deduplication records written by this batch.
     change_dedup: BTreeMap<Bytes, ChangeDedupRecord>,
     changes: BTreeMap<(ConversationId, ChangeNumber), Change>,
-    overlays: BTreeMap<(ConversationId, Seq), Overlay>,
+    patches: BTreeMap<(ConversationId, Seq), MessagePatch>,
     /// Messages to be rewritten without their content.
     erased: BTreeMap<(ConversationId, Seq), Arc<Message>>,
     /// Bytes of the rows of new messages, their deduplication records and key backup entries.
@@ -50,16 +50,16 @@ pub(super) struct PendingBatch {
     pub(super) erased_bytes: u64,
     /// Conversations in which a message was edited or deleted, or has expired.
     pub(super) text_changed: BTreeSet<ConversationId>,
-    /// Messages whose overlay is to be deleted.
-    removed_overlays: BTreeSet<(ConversationId, Seq)>,
+    /// Messages whose patch is to be deleted.
+    removed_patches: BTreeSet<(ConversationId, Seq)>,
     /// Conversations whose retention period changed.
     retention_changed: BTreeSet<ConversationId>,
     members: BTreeSet<(ConversationId, UserId)>,
     /// Groups whose receipt summary changed.
     receipts: BTreeSet<ConversationId>,
-    producers: BTreeSet<(ConversationId, DeviceId)>,
+    sender_states: BTreeSet<(ConversationId, DeviceId)>,
     cursors: BTreeSet<(ConversationId, DeviceId)>,
-    user_records: BTreeSet<(ConversationId, UserId)>,
+    member_histories: BTreeSet<(ConversationId, UserId)>,
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
@@ -67,7 +67,7 @@ pub(super) struct PendingBatch {
     block_list_entries: BTreeSet<(UserId, UserId)>,
     /// Rows that commands read from the tables every time, by key; `None` deletes one.
     pub(super) uncached_rows: BTreeMap<Bytes, Option<Bytes>>,
-    /// Changes to assets, storage usage and fences.
+    /// Changes to assets, storage usage and grant epochs.
     pub(super) assets: PendingAssetWrites,
     pushes: BTreeMap<UserId, PushWriteSet>,
     pub(super) events: Vec<ShardEvent>,
@@ -116,9 +116,9 @@ impl PendingBatch {
         self.changes.get(&(id, number)).cloned()
     }
 
-    /// Returns a message's overlay if this batch writes it.
-    pub(super) fn overlay(&self, id: ConversationId, seq: Seq) -> Option<Overlay> {
-        self.overlays.get(&(id, seq)).cloned()
+    /// Returns a message's patch if this batch writes it.
+    pub(super) fn patch(&self, id: ConversationId, seq: Seq) -> Option<MessagePatch> {
+        self.patches.get(&(id, seq)).cloned()
     }
 
     /// Returns a message, without its content, if this batch erases it.
@@ -170,9 +170,9 @@ impl PendingBatch {
         }
         self.retention_changed.extend(changed.retention.then_some(id));
         self.members.extend(changed.members.iter().map(|user| (id, user.clone())));
-        self.producers.extend(changed.producer.map(|device| (id, device)));
+        self.sender_states.extend(changed.sender_state.map(|device| (id, device)));
         self.cursors.extend(changed.cursor.map(|device| (id, device)));
-        self.user_records.extend(changed.user_record.clone().map(|user| (id, user)));
+        self.member_histories.extend(changed.member_history.clone().map(|user| (id, user)));
         *self.conversations.entry(id).or_default() |= changed.head;
     }
 
@@ -264,12 +264,12 @@ impl PendingBatch {
 
     /// Removes the attachment index rows of a message that is being deleted or is expiring, and
     /// counts its content as erased. `original` is the message before the erasure.
-    pub(super) fn erase_content(&mut self, original: &MessageWithOverlay) {
-        let MessageWithOverlay { message, overlay } = original;
+    pub(super) fn erase_content(&mut self, original: &MessageWithPatch) {
+        let MessageWithPatch { message, patch } = original;
         for asset in message.body.assets() {
             self.encoded.delete(keys::attachment(message.conversation, asset, message.seq));
         }
-        self.erased_bytes += (message.body.byte_len() + overlay.byte_len()).max(1) as u64;
+        self.erased_bytes += (message.body.byte_len() + patch.byte_len()).max(1) as u64;
     }
 
     fn record_change(
@@ -289,10 +289,10 @@ impl PendingBatch {
             );
         }
         let Some(seq) = record_change.change.kind.seq() else { return };
-        let writes_overlay =
+        let writes_patch =
             record_change.erased_message.is_some() || !planted::bug(planted::Bug::EditNotStored);
-        let overlay = record_change.overlay.clone().filter(|_| writes_overlay);
-        self.overlays.extend(overlay.map(|overlay| ((id, seq), overlay)));
+        let patch = record_change.patch.clone().filter(|_| writes_patch);
+        self.patches.extend(patch.map(|patch| ((id, seq), patch)));
         let erased = record_change.erased_message.clone();
         let erased = erased.filter(|_| !planted::bug(planted::Bug::DeletedContentRetained));
         self.erased.extend(erased.map(|message| ((id, seq), message)));
@@ -301,9 +301,9 @@ impl PendingBatch {
     fn record_expiry(&mut self, id: ConversationId, record_expiry: &ExpiryWriteSet) {
         let erased = record_expiry.messages.iter().cloned();
         self.erased.extend(erased.map(|message| ((id, message.seq), message)));
-        for seq in &record_expiry.removed_overlays {
-            self.overlays.remove(&(id, *seq));
-            self.removed_overlays.insert((id, *seq));
+        for seq in &record_expiry.removed_patches {
+            self.patches.remove(&(id, *seq));
+            self.removed_patches.insert((id, *seq));
         }
     }
 
@@ -333,8 +333,8 @@ impl PendingBatch {
     }
 
     /// Records that `user` was in a conversation that is not on their list.
-    pub(super) fn put_former_link(&mut self, user: &UserId, conversation: ConversationId) {
-        self.encoded.put(keys::former_link(user, conversation), Bytes::new());
+    pub(super) fn put_former_list_entry(&mut self, user: &UserId, conversation: ConversationId) {
+        self.encoded.put(keys::former_list_entry(user, conversation), Bytes::new());
     }
 
     /// Adds `user` to the index of pending cleanups, or removes them from it.
@@ -428,17 +428,18 @@ impl PendingBatch {
             let summary = state.map(|state| row::encode_receipts(&state.receipt_summary()));
             put_or_delete(&mut batch, keys::receipts(*id), summary);
         }
-        for (id, device) in &self.producers {
-            let producer = conversation(id).producers.get(device).map(row::encode_producer);
-            put_or_delete(&mut batch, keys::producer(*id, *device), producer);
+        for (id, device) in &self.sender_states {
+            let sender_state =
+                conversation(id).sender_states.get(device).map(row::encode_sender_state);
+            put_or_delete(&mut batch, keys::sender_state(*id, *device), sender_state);
         }
         for (id, device) in &self.cursors {
             let cursor = conversation(id).cursors.get(device).map(row::encode_cursor);
             put_or_delete(&mut batch, keys::cursor(*id, *device), cursor);
         }
-        for (id, user) in &self.user_records {
-            let ended = conversation(id).user_records.get(user).map(row::encode_user_record);
-            put_or_delete(&mut batch, keys::user_record(*id, user), ended);
+        for (id, user) in &self.member_histories {
+            let ended = conversation(id).member_histories.get(user).map(row::encode_member_history);
+            put_or_delete(&mut batch, keys::member_history(*id, user), ended);
         }
         for id in &self.retention_changed {
             let retained = conversation(id).head.pending_retention().map(row::encode_retention);
@@ -459,11 +460,11 @@ impl PendingBatch {
         for ((id, number), change) in &self.changes {
             batch.put(keys::change(*id, *number), row::encode_change(change));
         }
-        for ((id, seq), overlay) in &self.overlays {
-            batch.put(keys::overlay(*id, *seq), row::encode_overlay(overlay));
+        for ((id, seq), patch) in &self.patches {
+            batch.put(keys::patch(*id, *seq), row::encode_patch(patch));
         }
-        for (id, seq) in &self.removed_overlays {
-            batch.delete(keys::overlay(*id, *seq));
+        for (id, seq) in &self.removed_patches {
+            batch.delete(keys::patch(*id, *seq));
         }
         for ((id, seq), message) in &self.erased {
             batch.put(keys::message(*id, *seq), row::encode_message(message));
@@ -490,7 +491,7 @@ impl PendingBatch {
         }
         for (id, conversation) in &self.links {
             let value = user(id).conversations.get(conversation).map(row::encode_list_entry);
-            put_or_delete(batch, keys::link(id, *conversation), value);
+            put_or_delete(batch, keys::list_entry(id, *conversation), value);
         }
         for (id, other) in &self.block_list_entries {
             let value = user(id).blocks.get(other).map(row::encode_block_list_entry);

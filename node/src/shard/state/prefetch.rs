@@ -9,7 +9,7 @@ use bytes::Bytes;
 use chat::limits::EXPIRE_MAX;
 use chat::{
     Change, ChangeMessage, ChangeNumber, Command, Conversation, ConversationId, Message,
-    MessageWithOverlay, Overlay, PrefetchedRows, SendMessage, Seq,
+    MessagePatch, MessageWithPatch, PrefetchedRows, SendMessage, Seq,
 };
 use proto::{keys, row};
 use raft::FatalError;
@@ -58,7 +58,7 @@ fn load_max_dedup_key(
 }
 
 /// Prefetches for a send: the deduplication record of its message id and, if it references assets,
-/// the conversation's fence.
+/// the conversation's grant epoch.
 pub(super) fn for_send(
     tables: &dyn Tables,
     pending: &mut PendingBatch,
@@ -72,8 +72,8 @@ pub(super) fn for_send(
     let state = cached.state.as_ref();
     let has_sent = state.is_some_and(|state| {
         // The device may be among the ended ones, whose message ids stay used.
-        state.producers.contains_key(&message.device)
-            || state.user_records.contains_key(&message.sender)
+        state.sender_states.contains_key(&message.device)
+            || state.member_histories.contains_key(&message.sender)
     });
     if state.is_none_or(|state| state.head.last_seq == Seq(0)) {
         // An empty conversation has no deduplication keys, so its second message needs no scan.
@@ -95,13 +95,13 @@ pub(super) fn for_send(
         }
     }
     if message.body.references_assets() {
-        prefetched.fence = asset_state::current_fence(tables, pending, id)?;
+        prefetched.grant_epoch = asset_state::current_grant_epoch(tables, pending, id)?;
     }
     Ok(PrefetchResult { prefetched, dedup_key: Some(key) })
 }
 
 /// Prefetches for a change of a message: the deduplication record of its change id, and the current
-/// message with its overlay.
+/// message with its patch.
 pub(super) fn for_change(
     tables: &dyn Tables,
     pending: &PendingBatch,
@@ -151,12 +151,12 @@ fn read_target(
     pending: &PendingBatch,
     id: ConversationId,
     seq: Seq,
-) -> Result<Option<MessageWithOverlay>, FatalError> {
+) -> Result<Option<MessageWithPatch>, FatalError> {
     let Some(message) = read_message(tables, pending, id, seq)? else { return Ok(None) };
-    Ok(Some(MessageWithOverlay { message, overlay: read_overlay(tables, pending, id, seq)? }))
+    Ok(Some(MessageWithPatch { message, patch: read_patch(tables, pending, id, seq)? }))
 }
 
-/// Prefetches the messages that are to expire, with their overlays. Reads nothing if the command
+/// Prefetches the messages that are to expire, with their patches. Reads nothing if the command
 /// will be refused anyway.
 pub(super) fn for_expiry(
     tables: &dyn Tables,
@@ -177,8 +177,7 @@ pub(super) fn for_expiry(
                 "message {seq} of conversation {id} is missing from the tables"
             ))
         })?;
-        expiring
-            .push(MessageWithOverlay { message, overlay: read_overlay(tables, pending, id, seq)? });
+        expiring.push(MessageWithPatch { message, patch: read_patch(tables, pending, id, seq)? });
     }
     Ok(PrefetchResult {
         prefetched: PrefetchedRows { expiring, ..PrefetchedRows::default() },
@@ -246,16 +245,16 @@ fn read_message(
     Ok(message.map_err(decode_failure)?.map(Arc::new))
 }
 
-fn read_overlay(
+fn read_patch(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,
     seq: Seq,
-) -> Result<Overlay, FatalError> {
-    if let Some(overlay) = pending.overlay(id, seq) {
-        return Ok(overlay);
+) -> Result<MessagePatch, FatalError> {
+    if let Some(patch) = pending.patch(id, seq) {
+        return Ok(patch);
     }
-    let stored = read_row(tables, &keys::overlay(id, seq), row::decode_overlay)?;
+    let stored = read_row(tables, &keys::patch(id, seq), row::decode_patch)?;
     Ok(stored.unwrap_or_default())
 }
 

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use chat::{
     Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
     ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
-    DeviceId, Fence, Member, Message, MessageId, NameClaim, Overlay, Producer, PushId,
-    PushRegistration, SendDedupRecord, Seq, StorageUsage, UserId, UserProgress, UserRecord,
+    DeviceId, GrantEpoch, Member, MemberHistory, Message, MessageId, MessagePatch, NameClaim,
+    PushId, PushRegistration, SendDedupRecord, SenderState, Seq, StorageUsage, UserId,
+    UserProgress,
 };
 use proto::DecodeError;
 use proto::keys;
@@ -201,21 +202,21 @@ impl ShardReader {
     }
 
     /// Returns a device's send state, or `None` if it has sent no message in the conversation.
-    pub(crate) fn producer(
+    pub(crate) fn sender_state(
         &self,
         id: ConversationId,
         device: DeviceId,
-    ) -> Result<Option<Producer>, StoreError> {
-        self.read_row(&keys::producer(id, device), row::decode_producer)
+    ) -> Result<Option<SenderState>, StoreError> {
+        self.read_row(&keys::sender_state(id, device), row::decode_sender_state)
     }
 
     /// Returns a user's record, with the progress and message count of their removed devices.
-    pub(crate) fn user_record(
+    pub(crate) fn member_history(
         &self,
         id: ConversationId,
         user: &UserId,
-    ) -> Result<Option<UserRecord>, StoreError> {
-        self.read_row(&keys::user_record(id, user), row::decode_user_record)
+    ) -> Result<Option<MemberHistory>, StoreError> {
+        self.read_row(&keys::member_history(id, user), row::decode_member_history)
     }
 
     /// Returns the messages in `range`, in its order. A read of more than a few on behalf of a
@@ -257,26 +258,26 @@ impl ShardReader {
         Ok(!self.tables.scan(range, Direction::Ascending, 1)?.is_empty())
     }
 
-    /// Returns the overlays of those messages in `from..=to` that have one. Only worth calling if
+    /// Returns the patches of those messages in `from..=to` that have one. Only worth calling if
     /// the conversation has changes; see [`ConversationHead::last_change`].
-    pub(crate) fn overlays(
+    pub(crate) fn patches(
         &self,
         id: ConversationId,
         from: Seq,
         to: Seq,
-    ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
-        self.newest_overlays(id, from, to, load::ROWS_MAX)
+    ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
+        self.newest_patches(id, from, to, load::ROWS_MAX)
     }
 
-    /// Returns the last `limit` overlays of the messages in `from..=to`.
-    pub(crate) fn newest_overlays(
+    /// Returns the last `limit` patches of the messages in `from..=to`.
+    pub(crate) fn newest_patches(
         &self,
         id: ConversationId,
         from: Seq,
         to: Seq,
         limit: usize,
-    ) -> Result<BTreeMap<Seq, Overlay>, StoreError> {
-        let range = keys::overlay_range(id, from, to.next());
+    ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
+        let range = keys::patch_range(id, from, to.next());
         let rows = self.tables.scan(
             KeyRange::new(range.start, range.end),
             Direction::Descending,
@@ -284,8 +285,8 @@ impl ShardReader {
         )?;
         rows.iter()
             .map(|(key, value)| {
-                let (_, seq) = keys::decode_overlay(key).map_err(corrupt_row)?;
-                Ok((seq, row::decode_overlay(value).map_err(corrupt_row)?))
+                let (_, seq) = keys::decode_patch(key).map_err(corrupt_row)?;
+                Ok((seq, row::decode_patch(value).map_err(corrupt_row)?))
             })
             .collect()
     }
@@ -419,10 +420,10 @@ impl ShardReader {
         &self,
         user: &UserId,
     ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {
-        let rows = load::scan_all(&*self.tables, keys::link_range(user))?;
+        let rows = load::scan_all(&*self.tables, keys::list_entry_range(user))?;
         rows.iter()
             .map(|(key, value)| {
-                let (_, conversation) = keys::decode_link(key).map_err(corrupt_row)?;
+                let (_, conversation) = keys::decode_list_entry(key).map_err(corrupt_row)?;
                 Ok((conversation, row::decode_list_entry(value).map_err(corrupt_row)?))
             })
             .collect()
@@ -441,10 +442,10 @@ impl ShardReader {
             self.tables.scan(KeyRange::new(start, range.end), Direction::Ascending, limit)
         };
         // The list is read first, so that an entry that leaves it meanwhile is found as a former one.
-        let listed = scan(keys::link_range(user), keys::link)?;
-        let former = scan(keys::former_link_range(user), keys::former_link)?;
-        let listed = listed.iter().map(|(key, _)| keys::decode_link(key));
-        let found = listed.chain(former.iter().map(|(key, _)| keys::decode_former_link(key)));
+        let listed = scan(keys::list_entry_range(user), keys::list_entry)?;
+        let former = scan(keys::former_list_entry_range(user), keys::former_list_entry)?;
+        let listed = listed.iter().map(|(key, _)| keys::decode_list_entry(key));
+        let found = listed.chain(former.iter().map(|(key, _)| keys::decode_former_list_entry(key)));
         let found = found.map(|key| key.map(|(_, id)| id).map_err(corrupt_row));
         let found = found.collect::<Result<BTreeSet<_>, _>>()?;
         Ok(found.into_iter().take(limit).collect())
@@ -461,9 +462,9 @@ impl ShardReader {
         self.read_row(&keys::asset(id), row::decode_asset)
     }
 
-    /// Returns a conversation's fence: its messages rely on no asset grant older than this.
-    pub(crate) fn fence(&self, id: ConversationId) -> Result<Fence, StoreError> {
-        Ok(self.read_row(&keys::fence(id), row::decode_fence)?.unwrap_or_default())
+    /// Returns a conversation's grant epoch: its messages rely on no asset grant older than this.
+    pub(crate) fn grant_epoch(&self, id: ConversationId) -> Result<GrantEpoch, StoreError> {
+        Ok(self.read_row(&keys::grant_epoch(id), row::decode_grant_epoch)?.unwrap_or_default())
     }
 
     /// Returns a user's total storage usage.

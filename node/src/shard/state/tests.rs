@@ -7,7 +7,7 @@ mod batch_visibility;
 mod costs;
 mod crashes;
 mod erasure;
-mod fences;
+mod grant_epochs;
 mod key_backup;
 mod moderation;
 mod outbox_delivery;
@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use chat::{
-    Body, ChangeMessage, ChangeNumber, ConversationId, DeviceId, Fence, LinkTarget, MessageId,
+    Body, ChangeMessage, ChangeNumber, ConversationId, DeviceId, GrantEpoch, ListTarget, MessageId,
     MessageOp, Outcome, PushCommand, PushId, PushTarget, SendMessage, Seq, Timestamp, UserCommand,
     UserId,
 };
@@ -299,10 +299,10 @@ impl CommandGenerator {
             },
             2 => UserCommand::EndSession { device },
             3 => {
-                let to = LinkTarget::Peer(user(self.name()));
-                UserCommand::Link { conversation, to, joined: ChangeNumber(device.0 % 3) }
+                let to = ListTarget::Peer(user(self.name()));
+                UserCommand::AddToList { conversation, to, joined: ChangeNumber(device.0 % 3) }
             }
-            4 => UserCommand::Unlink { conversation, left: ChangeNumber(device.0 % 3) },
+            4 => UserCommand::RemoveFromList { conversation, left: ChangeNumber(device.0 % 3) },
             _ => UserCommand::MarkSeen { at: Timestamp(self.below(9)), device: None },
         }
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use chat::{
-    Body, ConversationId, DeviceId, Fence, GroupId, HistoryVisibility, MessageId, Order,
+    Body, ConversationId, DeviceId, GrantEpoch, GroupId, HistoryVisibility, MessageId, OrderNumber,
     SendMessage, UserCommand, UserId,
 };
 use proto::Command;
@@ -52,11 +52,11 @@ pub(crate) fn message(from: &str, device: u64, id: &str, order: Option<u64>) -> 
         sender: user(from),
         device: DeviceId(device),
         receiver: None,
-        order: order.map(Order),
+        order: order.map(OrderNumber),
         predecessor: None,
         message_id: MessageId::parse(id).expect("valid"),
         body: Body { text: format!("text of {id}"), ..Body::default() },
-        fence: Fence::default(),
+        grant_epoch: GrantEpoch::default(),
     }
 }
 

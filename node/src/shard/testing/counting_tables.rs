@@ -58,8 +58,9 @@ impl CountingTables {
 /// Returns whether `start` is where the conversation list of some user starts.
 fn starts_list(start: &[u8]) -> bool {
     let alice = user("alice");
-    let conversation = keys::link(&alice, team()).slice(keys::link_range(&alice).start.len()..);
-    matches!(keys::parse(&[start, &conversation].concat()), Ok(Key::Link(..)))
+    let conversation =
+        keys::list_entry(&alice, team()).slice(keys::list_entry_range(&alice).start.len()..);
+    matches!(keys::parse(&[start, &conversation].concat()), Ok(Key::ListEntry(..)))
 }
 
 impl Tables for CountingTables {

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use chat::{
-    ChangeNumber, Command, ConversationId, DeviceId, Digest, Fence, GroupId, HistoryVisibility,
-    LinkTarget, MessageId, Outcome, Seq, UserCommand, UserId,
+    ChangeNumber, Command, ConversationId, DeviceId, Digest, GrantEpoch, GroupId,
+    HistoryVisibility, ListTarget, MessageId, Outcome, Seq, UserCommand, UserId,
 };
 
 use super::{FakeCluster, user};
@@ -76,12 +76,12 @@ impl FakeCluster {
             ..Default::default()
         };
         let content = chat::MlsContent::Handshake(handshake);
-        let sealed = Some(Arc::new(chat::EncryptedPayload {
+        let payload = Some(Arc::new(chat::EncryptedPayload {
             epoch: chat::Epoch(epoch),
             content,
             silent: false,
         }));
-        let body = chat::Body { encrypted: sealed, ..Default::default() };
+        let body = chat::Body { encrypted: payload, ..Default::default() };
         self.send_body(id, from, receiver, (&format!("keys{epoch}"), body))
     }
 
@@ -94,7 +94,7 @@ impl FakeCluster {
     ) -> Seq {
         let message_id = MessageId::parse(name).expect("tests use short texts");
         let (sender, device) = (from.user.clone(), from.device);
-        let (order, fence) = (None, Fence::default());
+        let (order, grant_epoch) = (None, GrantEpoch::default());
         let message = chat::SendMessage {
             sender,
             device,
@@ -103,7 +103,7 @@ impl FakeCluster {
             predecessor: None,
             message_id,
             body,
-            fence,
+            grant_epoch,
         };
         match self.apply(id, &Command::Send(message)) {
             Outcome::Accepted(position) => position.seq,
@@ -117,7 +117,7 @@ impl FakeCluster {
         let me = user(name);
         for number in numbers {
             let peer = user(&format!("peer{number}"));
-            self.add_to_list(&me, ConversationId::direct(&me, &peer), LinkTarget::Peer(peer));
+            self.add_to_list(&me, ConversationId::direct(&me, &peer), ListTarget::Peer(peer));
         }
     }
 
@@ -125,7 +125,7 @@ impl FakeCluster {
     pub(crate) fn add_groups(&self, name: &str, numbers: Range<usize>) {
         for number in numbers {
             let group = GroupId::parse(&format!("group{number}")).expect("valid");
-            self.add_to_list(&user(name), ConversationId::group(&group), LinkTarget::Group(group));
+            self.add_to_list(&user(name), ConversationId::group(&group), ListTarget::Group(group));
         }
     }
 
@@ -192,8 +192,8 @@ impl FakeCluster {
         }));
     }
 
-    fn add_to_list(&self, user: &UserId, conversation: ConversationId, to: LinkTarget) {
-        let link = UserCommand::Link { conversation, to, joined: ChangeNumber(0) };
+    fn add_to_list(&self, user: &UserId, conversation: ConversationId, to: ListTarget) {
+        let link = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
         let outcome = self.apply_user(user, &link);
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
     }

@@ -49,12 +49,12 @@ impl MetaGroup for FakeCluster {
         command: &'a Command,
     ) -> BoxFuture<'a, Result<Outcome, RouteError>> {
         Box::pin(async move {
-            MetaGroup::linearize(self).await?;
+            MetaGroup::read_barrier(self).await?;
             Ok(self.apply_to_meta(actor, command))
         })
     }
 
-    fn linearize(&self) -> BoxFuture<'_, Result<(), RouteError>> {
-        RouterBackend::linearize(self, 0)
+    fn read_barrier(&self) -> BoxFuture<'_, Result<(), RouteError>> {
+        RouterBackend::read_barrier(self, 0)
     }
 }

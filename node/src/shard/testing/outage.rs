@@ -34,11 +34,11 @@ impl RouterBackend for LeaderlessSlot {
         RouterBackend::submit(&*self.fake, slot, command)
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         if slot == self.slot {
             return Box::pin(async { Err(UNAVAILABLE) });
         }
-        RouterBackend::linearize(&*self.fake, slot)
+        RouterBackend::read_barrier(&*self.fake, slot)
     }
 
     fn shard_end(&self, slot: u16) -> u16 {
@@ -49,9 +49,10 @@ impl RouterBackend for LeaderlessSlot {
 impl FakeCluster {
     /// Returns the shards of this cluster while the one that consists of `slot` has an `outage`.
     pub(crate) fn shards_during(self: &Arc<Self>, outage: Outage, slot: u16) -> Shards {
-        let mut held = vec![self.held_shard(1, 0..slot), self.held_shard(2, slot + 1..SLOTS)];
+        let mut held =
+            vec![self.new_local_shard(1, 0..slot), self.new_local_shard(2, slot + 1..SLOTS)];
         if outage == Outage::NoLeader {
-            held.push(self.held_shard(3, slot..slot + 1));
+            held.push(self.new_local_shard(3, slot..slot + 1));
         }
         let placement = Arc::new(RwLock::new(TestPlacement { held, remote: Vec::new() }));
         let router = Router::new(Arc::new(LeaderlessSlot { fake: Arc::clone(self), slot }));

@@ -57,7 +57,7 @@ impl RouterBackend for FakeCluster {
         async move { result }.boxed()
     }
 
-    fn linearize(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+    fn read_barrier(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         let result = match self.partitioned.load(Ordering::Relaxed) {
             true => Err(UNAVAILABLE),
             false => {
@@ -85,7 +85,7 @@ impl RouterBackend for StoppedRoute {
         Box::pin(async { Err(RouteError::Stopped) })
     }
 
-    fn linearize(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+    fn read_barrier(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
         Box::pin(async { Err(RouteError::Stopped) })
     }
 }

@@ -1,12 +1,12 @@
 //! Samples of the binary client protocol.
 
 use bytes::Bytes;
-use chat::Order;
+use chat::OrderNumber;
 use proto::{frame, frames};
 
 use super::{
-    Sample, body, body_with_references, change, changes, direct, encrypted_bodies, message,
-    overlay, sample, user,
+    Sample, body, body_with_references, change, changes, direct, encrypted_bodies, message, patch,
+    sample, user,
 };
 
 pub(super) fn samples() -> Vec<Sample> {
@@ -16,7 +16,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let send = frame::SendRequest {
         tag: 5,
         to,
-        order: Some(Order(17)),
+        order: Some(OrderNumber(17)),
         predecessor: None,
         message_id: message().message_id,
         body: body(),
@@ -147,7 +147,7 @@ fn change_frames() -> Vec<(&'static str, frame::ServerFrame)> {
     let changed = frames::Message::from_message(
         &message(),
         proto::Destination::Receiver("bob"),
-        Some(&overlay()),
+        Some(&patch()),
     );
     vec![
         (

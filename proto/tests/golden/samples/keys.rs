@@ -17,7 +17,7 @@ pub(super) fn samples() -> Vec<Sample> {
         ("member", Key::Member(id, alice.clone()), keys::member(id, &alice)),
         ("channel_member", Key::ChannelMember(id, alice.clone()), keys::channel_member(id, &alice)),
         ("channel_usage", Key::ChannelUsage(id, alice.clone()), keys::channel_usage(id, &alice)),
-        ("producer", Key::Producer(id, device), keys::producer(id, device)),
+        ("sender_state", Key::SenderState(id, device), keys::sender_state(id, device)),
         ("cursor", Key::Cursor(id, device), keys::cursor(id, device)),
         ("message", Key::Message(id, Seq(300)), keys::message(id, Seq(300))),
         ("message_ref", Key::MessageRef(id, message_id.clone(), device), {
@@ -25,10 +25,10 @@ pub(super) fn samples() -> Vec<Sample> {
         }),
         ("user", Key::User(alice.clone()), keys::user(&alice)),
         ("device", Key::Device(alice.clone(), device), keys::device(&alice, device)),
-        ("link", Key::Link(alice.clone(), id), keys::link(&alice, id)),
+        ("link", Key::ListEntry(alice.clone(), id), keys::list_entry(&alice, id)),
         ("settings", Key::Settings(alice.clone()), keys::settings(&alice)),
         ("change", Key::Change(id, ChangeNumber(9)), keys::change(id, ChangeNumber(9))),
-        ("overlay", Key::Overlay(id, Seq(300)), keys::overlay(id, Seq(300))),
+        ("patch", Key::MessagePatch(id, Seq(300)), keys::patch(id, Seq(300))),
         ("change_ref", Key::ChangeRef(id, message_id.clone(), device), {
             keys::change_ref(id, &message_id, device)
         }),
@@ -68,7 +68,7 @@ pub(super) fn samples() -> Vec<Sample> {
             Key::Attachment(id, asset_id, Seq(300)),
             keys::attachment(id, asset_id, Seq(300)),
         ),
-        ("fence", Key::Fence(id), keys::fence(id)),
+        ("grant_epoch", Key::GrantEpoch(id), keys::grant_epoch(id)),
         ("name_claim", Key::NameClaim(user("alice")), keys::name_claim(&user("alice"))),
         ("applied", Key::Applied(group), keys::applied(group)),
         ("outbox", Key::Outbox(group, 41), keys::outbox(group, 41)),

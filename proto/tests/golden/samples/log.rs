@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use chat::{
     AssetCommand, AssetId, ChangeMessage, ChangeNumber, CommitInfo, Conflict, ConversationId,
-    Digest, Fence, HistoryVisibility, Holder, LinkTarget, MessageId, MessageOp, Order, Outcome,
-    PushCommand, PushId, Refusal, Role, SendMessage, Seq, StorageCommand, Timestamp, UserCommand,
+    Digest, GrantEpoch, HistoryVisibility, Holder, ListTarget, MessageId, MessageOp, OrderNumber,
+    Outcome, PushCommand, PushId, Refusal, Role, SendMessage, Seq, StorageCommand, Timestamp,
+    UserCommand,
 };
 use proto::Command;
 
@@ -30,7 +31,7 @@ pub(super) fn samples() -> Vec<Sample> {
             predecessor: None,
             message_id,
             body: body(),
-            fence: Fence::default(),
+            grant_epoch: GrantEpoch::default(),
         })
     };
     let create = chat::Command::CreateGroup {
@@ -80,7 +81,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let with_references = {
         let (sender, message_id, body) =
             (user("alice"), message().message_id, body_with_references());
-        let (receiver, order, fence) = (None, None, Fence::default());
+        let (receiver, order, grant_epoch) = (None, None, GrantEpoch::default());
         let send = SendMessage {
             sender,
             device,
@@ -89,21 +90,24 @@ pub(super) fn samples() -> Vec<Sample> {
             predecessor: None,
             message_id,
             body,
-            fence,
+            grant_epoch,
         };
         chat::Command::Send(send)
     };
-    let fenced = match send(None, None) {
-        chat::Command::Send(send) => chat::Command::Send(SendMessage { fence: Fence(3), ..send }),
+    let with_epoch = match send(None, None) {
+        chat::Command::Send(send) => {
+            chat::Command::Send(SendMessage { grant_epoch: GrantEpoch(3), ..send })
+        }
         other => other,
     };
     let link = |conversation, to, joined| {
-        for_alice(UserCommand::Link { conversation, to, joined: ChangeNumber(joined) })
+        for_alice(UserCommand::AddToList { conversation, to, joined: ChangeNumber(joined) })
     };
     let link_team =
-        |joined| link(ConversationId::group(&team()), LinkTarget::Group(team()), joined);
-    let unlink =
-        |left| for_alice(UserCommand::Unlink { conversation: direct(), left: ChangeNumber(left) });
+        |joined| link(ConversationId::group(&team()), ListTarget::Group(team()), joined);
+    let unlink = |left| {
+        for_alice(UserCommand::RemoveFromList { conversation: direct(), left: ChangeNumber(left) })
+    };
     let to_push = |command| {
         let push = PushId(0x0123_4567_89ab_cdef);
         Command::User { user: user("alice"), command: UserCommand::Push { push, command } }
@@ -123,7 +127,7 @@ pub(super) fn samples() -> Vec<Sample> {
             "remove_member",
             conversation(chat::Command::RemoveMember { by: alice, member: bob.clone() }),
         ),
-        ("send_direct", conversation(send(Some(Order(17)), Some(bob)))),
+        ("send_direct", conversation(send(Some(OrderNumber(17)), Some(bob)))),
         ("send_group_uncounted", conversation(send(None, None))),
         ("confirm", conversation(confirm)),
         (
@@ -172,7 +176,7 @@ pub(super) fn samples() -> Vec<Sample> {
             }),
         ),
         ("end_session", for_alice(UserCommand::EndSession { device })),
-        ("link_direct", link(direct(), LinkTarget::Peer(user("bob")), 0)),
+        ("link_direct", link(direct(), ListTarget::Peer(user("bob")), 0)),
         ("link_group", link_team(0)),
         ("link_joined", link_team(300)),
         ("unlink", unlink(0)),
@@ -227,7 +231,7 @@ pub(super) fn samples() -> Vec<Sample> {
         ("outbox_done", Command::OutboxDone(41)),
         ("split", Command::Split { to: cluster_config::GroupId(17), slots: 512..1024 }),
         ("send_referring", conversation(with_references)),
-        ("send_behind_a_fence", conversation(fenced)),
+        ("send_with_grant_epoch", conversation(with_epoch)),
         ("confirm_hidden", conversation(hidden)),
         ("change_edit", conversation(change(MessageOp::Edit("Hello!".into())))),
         ("change_delete", conversation(change(MessageOp::Delete))),
@@ -284,7 +288,7 @@ pub(super) fn samples() -> Vec<Sample> {
     ];
     let sealed = encrypted_bodies().map(|(name, body)| {
         let (sender, message_id) = (user("alice"), message().message_id);
-        let (receiver, order, fence) = (None, None, Fence::default());
+        let (receiver, order, grant_epoch) = (None, None, GrantEpoch::default());
         let send = SendMessage {
             sender,
             device,
@@ -293,7 +297,7 @@ pub(super) fn samples() -> Vec<Sample> {
             predecessor: None,
             message_id,
             body,
-            fence,
+            grant_epoch,
         };
         (name, conversation(chat::Command::Send(send)))
     });
@@ -321,19 +325,22 @@ fn assets() -> Vec<(&'static str, Command)> {
         media_type: "image/png".into(),
         holders: BTreeSet::from([Holder(1), Holder(3)]),
     };
-    let grant = |fence| {
+    let grant = |grant_epoch| {
         let (conversation, by) = (direct(), user("alice"));
-        AssetCommand::Grant { conversation, by, fence: Fence(fence) }
+        AssetCommand::Grant { conversation, by, grant_epoch: GrantEpoch(grant_epoch) }
     };
     let created_before = Timestamp(1_600_000_000_000);
     vec![
         ("create_asset", to_asset(create)),
         ("grant_asset", to_asset(grant(0))),
-        ("grant_asset_behind_a_fence", to_asset(grant(3))),
+        ("grant_asset_with_epoch", to_asset(grant(3))),
         ("revoke_asset", {
-            to_asset(AssetCommand::Revoke { conversation: direct(), below: Fence(4) })
+            to_asset(AssetCommand::Revoke { conversation: direct(), below: GrantEpoch(4) })
         }),
-        ("raise_fence", Command::RaiseFence { conversation: direct(), to: Fence(4) }),
+        (
+            "raise_grant_epoch",
+            Command::RaiseGrantEpoch { conversation: direct(), to: GrantEpoch(4) },
+        ),
         ("add_holder", to_asset(AssetCommand::AddHolder { holder: Holder(2) })),
         ("delete_asset_by_owner", to_asset(AssetCommand::DeleteByOwner { by: user("alice") })),
         (
@@ -357,7 +364,7 @@ fn outcomes() -> Vec<Sample> {
     let commit_info = CommitInfo {
         seq: Seq(300),
         at: message().at,
-        order: Order(17),
+        order: OrderNumber(17),
         delivered: Seq(299),
         read: Seq(298),
         change: ChangeNumber(0),
@@ -371,7 +378,7 @@ fn outcomes() -> Vec<Sample> {
         ("conflict_change", Outcome::Conflict(Conflict::ChangeIdUsed)),
         ("refused_deleted", refused(Refusal::MessageDeleted)),
         ("refused", refused(Refusal::NotAMember)),
-        ("refused_with_number", refused(Refusal::OutOfOrder { expected: Order(18) })),
+        ("refused_with_number", refused(Refusal::OutOfOrder { expected: OrderNumber(18) })),
         ("conflict", Outcome::Conflict(Conflict::OrderUsed)),
     ];
     let outcomes = outcomes.into_iter().map(|(name, outcome)| {

@@ -6,15 +6,15 @@ use bytes::Bytes;
 use chat::{
     Asset, AssetCharge, Body, Chain, ChangeDedupRecord, ChangeNumber, ConversationHead,
     ConversationKind, ConversationListEntry, Cursor, DeadLetter, Device, Digest, EncryptionState,
-    Epoch, Fence, HistoryVisibility, Holder, LinkTarget, Member, Message, Order, OutboxOp,
-    Producer, PushNotification, PushRegistration, Retention, Role, SendDedupRecord, Seq,
-    StorageUsage, Timestamp,
+    Epoch, GrantEpoch, HistoryVisibility, Holder, ListTarget, Member, Message, OrderNumber,
+    OutboxOp, PushNotification, PushRegistration, Retention, Role, SendDedupRecord, SenderState,
+    Seq, StorageUsage, Timestamp,
 };
 use proto::{row, rows};
 
 use super::{
-    Sample, body, body_with_references, change, changes, direct, encrypted_bodies, message,
-    overlay, sample, team, user,
+    Sample, body, body_with_references, change, changes, direct, encrypted_bodies, message, patch,
+    sample, team, user,
 };
 
 pub(super) fn samples() -> Vec<Sample> {
@@ -44,9 +44,9 @@ pub(super) fn samples() -> Vec<Sample> {
     let joined_change = ChangeNumber(0);
     let member = Member { role: Role::Owner, joined_at: Seq(3), joined_change, passive: false };
     let in_channel = channel_samples(&group_head, member);
-    let producer = Producer {
+    let sender_state = SenderState {
         user: user("alice"),
-        last_order: Order(17),
+        last_order: OrderNumber(17),
         last_message: chat::Fingerprint(5),
         usage: chat::Usage::default(),
     };
@@ -63,7 +63,7 @@ pub(super) fn samples() -> Vec<Sample> {
     let message_ref = SendDedupRecord {
         seq: Seq(300),
         at: message().at,
-        order: Order(17),
+        order: OrderNumber(17),
         digest: Some(body().digest()),
     };
     let account = row::Account {
@@ -100,18 +100,18 @@ pub(super) fn samples() -> Vec<Sample> {
     };
     let with_key_package = Device { key_package: vec![5; 6], ..device.clone() };
     let link = ConversationListEntry {
-        to: LinkTarget::Group(team()),
+        to: ListTarget::Group(team()),
         at: message().at,
         joined: ChangeNumber(0),
         muted: false,
     };
     let joined = ConversationListEntry { joined: ChangeNumber(300), ..link.clone() };
-    let outbox_link = OutboxOp::Link {
+    let outbox_link = OutboxOp::AddToList {
         user: user("bob"),
         conversation: direct(),
-        to: LinkTarget::Peer(user("alice")),
+        to: ListTarget::Peer(user("alice")),
     };
-    let outbox_unlink = OutboxOp::Unlink { user: user("bob"), conversation: direct() };
+    let outbox_unlink = OutboxOp::RemoveFromList { user: user("bob"), conversation: direct() };
     let applied = rows::AppliedState {
         term: 3,
         node: 2,
@@ -130,9 +130,9 @@ pub(super) fn samples() -> Vec<Sample> {
         media_type: "image/png".into(),
         created_at: Timestamp(1_600_000_000_000),
         holders: BTreeSet::from([Holder(1), Holder(3)]),
-        grants: BTreeMap::from([(direct(), Fence(0))]),
+        grants: BTreeMap::from([(direct(), GrantEpoch(0))]),
     };
-    let fenced = Asset { grants: BTreeMap::from([(direct(), Fence(3))]), ..asset.clone() };
+    let with_epoch = Asset { grants: BTreeMap::from([(direct(), GrantEpoch(3))]), ..asset.clone() };
     let upload = row::UploadMetadata {
         owner: user("alice"),
         size: 300,
@@ -163,7 +163,12 @@ pub(super) fn samples() -> Vec<Sample> {
         ),
         sample("head_group", group_head.clone(), row::encode_head(&group_head), row::decode_head),
         sample("member", member, row::encode_member(&member), row::decode_member),
-        sample("producer", producer.clone(), row::encode_producer(&producer), row::decode_producer),
+        sample(
+            "sender_state",
+            sender_state.clone(),
+            row::encode_sender_state(&sender_state),
+            row::decode_sender_state,
+        ),
         sample("cursor", cursor.clone(), row::encode_cursor(&cursor), row::decode_cursor),
         sample("message", stored.clone(), row::encode_message(&stored), read_message),
         sample(
@@ -228,8 +233,18 @@ pub(super) fn samples() -> Vec<Sample> {
             row::decode_outbox_item,
         ),
         sample("asset", asset.clone(), row::encode_asset(&asset), row::decode_asset),
-        sample("asset_fenced", fenced.clone(), row::encode_asset(&fenced), row::decode_asset),
-        sample("fence", Fence(4), row::encode_fence(Fence(4)), row::decode_fence),
+        sample(
+            "asset_with_grant_epoch",
+            with_epoch.clone(),
+            row::encode_asset(&with_epoch),
+            row::decode_asset,
+        ),
+        sample(
+            "grant_epoch",
+            GrantEpoch(4),
+            row::encode_grant_epoch(GrantEpoch(4)),
+            row::decode_grant_epoch,
+        ),
         {
             let claim = chat::NameClaim { name: user("Alice"), at: Timestamp(7) };
             sample(
@@ -364,7 +379,7 @@ fn change_samples() -> Vec<Sample> {
             row::encode_message(&with_references),
             read_message,
         ),
-        sample("overlay", overlay(), row::encode_overlay(&overlay()), row::decode_overlay),
+        sample("patch", patch(), row::encode_patch(&patch()), row::decode_patch),
         sample(
             "change_ref",
             change_ref,
@@ -393,11 +408,11 @@ fn receipts() -> chat::ReceiptSummary {
         visible_after: chat::SeqHistogram(vec![(Seq(0), 20)]),
         delivered: chat::SeqHistogram(vec![(Seq(3), 1), (Seq(300), 19)]),
         read: chat::SeqHistogram(vec![(Seq(3), 2), (Seq(290), 18)]),
-        delivered_floor: chat::LowestTwo {
+        delivered_watermark: chat::LowestTwo {
             lowest: lowest.clone(),
             second: Some((Seq(300), user("alice"))),
         },
-        read_floor: chat::LowestTwo { lowest, second: Some((Seq(3), user("carol"))) },
+        read_watermark: chat::LowestTwo { lowest, second: Some((Seq(3), user("carol"))) },
         unreadable: Default::default(),
     }
 }

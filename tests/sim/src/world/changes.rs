@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use chat::{Body, Change, ChangeKind, Message, Overlay, Seq};
+use chat::{Body, Change, ChangeKind, Message, MessagePatch, Seq};
 use checkers::{ConversationRef, OpValue};
 
 use crate::run_log::summarize_change;
@@ -13,7 +13,7 @@ pub(super) struct FinalChanges {
     location: (ConversationRef, u8),
     /// Messages that were edited or deleted.
     altered: BTreeSet<Seq>,
-    overlays: BTreeMap<Seq, Overlay>,
+    patches: BTreeMap<Seq, MessagePatch>,
     pub(super) observations: Vec<OpValue>,
 }
 
@@ -21,10 +21,10 @@ impl FinalChanges {
     pub(super) fn new(
         location: (ConversationRef, u8),
         changes: &[Change],
-        overlays: BTreeMap<Seq, Overlay>,
+        patches: BTreeMap<Seq, MessagePatch>,
     ) -> Self {
         let mut this =
-            Self { location, altered: BTreeSet::new(), overlays, observations: Vec::new() };
+            Self { location, altered: BTreeSet::new(), patches, observations: Vec::new() };
         for change in changes {
             let Some((seq, kind, hash)) = summarize_change(&change.by, &change.kind) else {
                 continue;
@@ -47,8 +47,7 @@ impl FinalChanges {
         let client_timestamp = message.body.client_timestamp.clone();
         let is_empty = message.body == Body { client_timestamp, ..Body::default() };
         let original_text = (!is_empty).then(|| message.body.text.clone());
-        let text =
-            self.overlays.get(&seq).and_then(|overlay| overlay.text.clone()).or(original_text);
+        let text = self.patches.get(&seq).and_then(|patch| patch.text.clone()).or(original_text);
         let content = summarize_change(&message.sender, &ChangeKind::Edited { seq, text });
         let ((conv, replica), hash) = (self.location, content.map_or(0, |(_, _, hash)| hash));
         self.observations.push(OpValue::FinalContent { conv, replica, seq: seq.0, hash });

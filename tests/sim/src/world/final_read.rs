@@ -54,8 +54,8 @@ impl World {
         let replica = u8::try_from(index + 1).expect("the node id fits in u8");
         let changes = view.changes(id, CHANGES_MAX).unwrap_or_default();
         let mut epoch_checker = EpochChecker::new(&changes);
-        let overlays = view.overlays(id).unwrap_or_default();
-        let mut final_changes = FinalChanges::new((conv, replica), &changes, overlays);
+        let patches = view.patches(id).unwrap_or_default();
+        let mut final_changes = FinalChanges::new((conv, replica), &changes, patches);
         loop {
             match view.messages(id, after, PAGE_MESSAGES) {
                 Ok(messages) => {

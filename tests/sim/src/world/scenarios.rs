@@ -62,7 +62,7 @@ fn settings() -> Settings {
         resumes: false,
         splits_by_size: false,
         has_channel: false,
-        changefeed_retention: None,
+        remote_events_retention: None,
         episodes: &[],
         fault_phase: 0,
         faults: Vec::new(),

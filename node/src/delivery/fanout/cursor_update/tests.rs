@@ -81,21 +81,23 @@ impl TestGroup {
 
     /// For each member, the delivered and read positions that all other members have reached;
     /// `None` for a removed member.
-    fn floors(&self) -> Vec<Option<(Seq, Seq)>> {
+    fn watermarks(&self) -> Vec<Option<(Seq, Seq)>> {
         let conversation = self.fake.conversation(self.id).expect("read").expect("it exists");
-        let floors = conversation.floors();
-        let floors_of = |user| (floors.delivered(user), floors.read(user));
+        let watermarks = conversation.watermarks();
+        let watermarks_of = |user| (watermarks.delivered(user), watermarks.read(user));
         let users = self.members.iter().map(|(identity, _)| &identity.user);
-        users.map(|user| conversation.members.contains_key(user).then(|| floors_of(user))).collect()
+        users
+            .map(|user| conversation.members.contains_key(user).then(|| watermarks_of(user)))
+            .collect()
     }
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Five members determine the floors; all others have read everything.
+    /// Five members determine the watermarks; all others have read everything.
     #[test]
-    fn cursor_update_reaches_only_members_whose_floors_rise(
+    fn cursor_update_reaches_only_members_whose_watermarks_rise(
         large: bool,
         steps in vec((0..5_usize, 0..=MESSAGE_COUNT, any::<bool>()), 0..32),
     ) {
@@ -108,7 +110,7 @@ proptest! {
                 0 => Command::RemoveMember { by, member: removed },
                 _ => group.confirmation(member, seq, read),
             };
-            let (before, mut notified, after) = (group.floors(), group.apply(&command), group.floors());
+            let (before, mut notified, after) = (group.watermarks(), group.apply(&command), group.watermarks());
             notified.retain(|n| *n != member);
             let expected = (0..size).filter(|n| after[*n].is_some() && before[*n] != after[*n]);
             prop_assert_eq!(notified, expected.collect::<Vec<_>>(), "{:?}", command);

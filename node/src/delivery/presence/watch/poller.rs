@@ -233,7 +233,7 @@ impl PresencePoller {
     async fn catch_up(&self, owner: &UserId, non_contacts: &[UserId]) -> bool {
         let direct = non_contacts.iter().map(|user| ConversationId::direct(owner, user).slot());
         let slots: BTreeSet<u16> = direct.take(CATCH_UP_SLOTS_MAX).chain([owner.slot()]).collect();
-        let reads = slots.into_iter().map(|slot| self.shards.router().linearize(slot));
+        let reads = slots.into_iter().map(|slot| self.shards.router().read_barrier(slot));
         matches!(timeout(CATCH_UP_TIMEOUT, join_all(reads)).await, Ok(reads) if reads.iter().all(Result::is_ok))
     }
 

@@ -330,11 +330,14 @@ async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() 
     send_with_hint(&fake, &hints, "anna", "ben0", "hello");
     // The fake lists the conversation at once. Undo that, as if the outbox were delayed.
     let conversation = chat::ConversationId::direct(&user("anna"), &ben);
-    fake.apply_user(&ben, &UserCommand::Unlink { conversation, left: chat::ChangeNumber(0) });
+    fake.apply_user(
+        &ben,
+        &UserCommand::RemoveFromList { conversation, left: chat::ChangeNumber(0) },
+    );
     sleep(SETTLE).await;
     assert!(servers.0.lock().is_empty());
-    let (to, joined) = (chat::LinkTarget::Peer(user("anna")), chat::ChangeNumber(0));
-    fake.apply_user(&ben, &UserCommand::Link { conversation, to, joined });
+    let (to, joined) = (chat::ListTarget::Peer(user("anna")), chat::ChangeNumber(0));
+    fake.apply_user(&ben, &UserCommand::AddToList { conversation, to, joined });
     // The user's shard publishes this event when it applies the link.
     hints.on_events(&[ShardEvent::PushStateChanged(ben)]);
     sleep(SETTLE).await;

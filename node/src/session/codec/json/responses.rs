@@ -159,7 +159,7 @@ impl ResponseBatcher {
 
 #[cfg(test)]
 mod tests {
-    use chat::{GroupId, Order, Timestamp};
+    use chat::{GroupId, OrderNumber, Timestamp};
 
     use super::*;
 
@@ -176,7 +176,7 @@ mod tests {
         });
         batcher.record_progress(conversation, Seq(3));
         for (tag, seq) in tags {
-            let (at, order) = (Timestamp(1), Order(1));
+            let (at, order) = (Timestamp(1), OrderNumber(1));
             let (duplicate, delivered, read) = (false, false, false);
             let ack = SendAck { seq, at, order, duplicate, contiguous: false, delivered, read };
             batcher.complete(now, tag, Ok((CanonicalId { conversation, seq }, ack)));

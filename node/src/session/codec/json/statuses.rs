@@ -43,10 +43,10 @@ impl StatusQueue {
             Entry::Occupied(mut queued) => {
                 let queued = queued.get_mut();
                 queued.affected.insert_all(&update.affected);
-                if update.floors.read > queued.floors.read {
+                if update.watermarks.read > queued.watermarks.read {
                     queued.unreadable = update.unreadable;
                 }
-                queued.floors.raise(update.floors);
+                queued.watermarks.raise(update.watermarks);
             }
         }
     }
@@ -104,9 +104,9 @@ impl JsonCodec {
         let mut payload = PayloadBuilder::new(&self.connection_id);
         for message in messages.iter().filter(|message| visible(message.seq)) {
             let mut status = statuses.status_of(message);
-            status.delivered |= message.seq <= update.floors.delivered;
+            status.delivered |= message.seq <= update.watermarks.delivered;
             status.read |=
-                message.seq <= update.floors.read && !update.unreadable.contains(message.seq);
+                message.seq <= update.watermarks.read && !update.unreadable.contains(message.seq);
             let reached = status.delivered || status.counts.is_some_and(|counts| counts.0 > 0);
             if reached {
                 let echo = MessageEcho::from_message(

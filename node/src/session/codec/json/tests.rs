@@ -656,7 +656,11 @@ async fn cursor_move_over_others_messages_does_not_read_members() {
         tokio::time::sleep(Duration::from_millis(1)).await;
         reads.push(fake.tables.conversations_read.swap(0, Ordering::Relaxed));
     }
-    assert_eq!(reads[1..], [0, 0], "only the first move reads the conversation, to get the floors");
+    assert_eq!(
+        reads[1..],
+        [0, 0],
+        "only the first move reads the conversation, to get the watermarks"
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use chat::ReceiptFloors;
+use chat::ReceiptWatermarks;
 
 use super::*;
 use crate::delivery::fanout::CursorUpdate;
@@ -105,7 +105,7 @@ async fn dropped_hints_are_recovered_from_replica() {
     let mut script = Script::live(4);
     script.session.handle_lag(MailboxLag::Conversations([conversation()].into()));
     assert!(matches!(script.session.poll_action(), Some(Action::RefreshPosition(_))));
-    assert!(matches!(script.session.poll_action(), Some(Action::ReadFloors(_))));
+    assert!(matches!(script.session.poll_action(), Some(Action::ReadWatermarks(_))));
     script.session.handle_position(conversation(), Some(position_at(3, 6)));
     script.answer_read(4, &[from_bob(5), from_bob(6)]);
     script.expect_stored(&[5, 6], false);
@@ -161,7 +161,7 @@ async fn removed_member_is_notified_once_even_without_hint() {
     let mut script = Script::live(4);
     script.session.handle_lag(MailboxLag::Conversations([conversation()].into()));
     assert!(matches!(script.session.poll_action(), Some(Action::RefreshPosition(_))));
-    assert!(matches!(script.session.poll_action(), Some(Action::ReadFloors(_))));
+    assert!(matches!(script.session.poll_action(), Some(Action::ReadWatermarks(_))));
     script.session.handle_position(conversation(), None);
     assert!(matches!(script.next_output(), SessionOutput::Left(id) if id == conversation()));
     script.session.handle_hint(Hint::Removed(conversation()));
@@ -233,13 +233,13 @@ async fn rejoined_member_gets_no_duplicates_on_same_connection() {
     script.expect_idle();
 }
 
-/// The floors after Bob has read Alice's first message.
-fn read_floors() -> ReceiptFloors {
-    floors_after(1)
+/// The watermarks after Bob has read Alice's first message.
+fn read_watermarks() -> ReceiptWatermarks {
+    watermarks_after(1)
 }
 
-/// The floors after Bob has read Alice's first `count` messages.
-fn floors_after(count: u64) -> ReceiptFloors {
+/// The watermarks after Bob has read Alice's first `count` messages.
+fn watermarks_after(count: u64) -> ReceiptWatermarks {
     let message = |order: u64| chat::SendMessage {
         sender: user("alice"),
         device: DeviceId(9),
@@ -248,7 +248,7 @@ fn floors_after(count: u64) -> ReceiptFloors {
         predecessor: None,
         message_id: MessageId::parse(&format!("a{order}")).expect("an id"),
         body: Body::default(),
-        fence: chat::Fence::default(),
+        grant_epoch: chat::GrantEpoch::default(),
     };
     let read = Command::Confirm {
         user: user("bob"),
@@ -263,7 +263,7 @@ fn floors_after(count: u64) -> ReceiptFloors {
         let known = chat::PrefetchedRows::default();
         chat::apply(&mut state, conversation(), Timestamp(1), command, &known);
     }
-    state.expect("it exists").floors()
+    state.expect("it exists").watermarks()
 }
 
 /// The hint that Bob has read Alice's first message.
@@ -282,7 +282,7 @@ fn bob_progress(from: u64, to: u64) -> Hint {
         read_on: Some((DeviceId(2), Seq(to))),
         members: 2,
         has_left: false,
-        floors: Arc::new(floors_after(to)),
+        watermarks: Arc::new(watermarks_after(to)),
     }))
 }
 
@@ -299,7 +299,7 @@ async fn read_is_reported_only_if_from_another_device() {
             read_on: Some((device, seq)),
             members: 2,
             has_left: false,
-            floors: Arc::new(read_floors()),
+            watermarks: Arc::new(read_watermarks()),
         }))
     };
     script.session.handle_hint(read_on(DEVICE, Seq(3)));
@@ -322,10 +322,10 @@ async fn early_progress_is_reported_once_positions_load() {
     );
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
     script.session.handle_position(conversation(), Some(position_at(2, 1)));
-    script.answer_floors(&read_floors());
+    script.answer_watermarks(&read_watermarks());
     match script.next_output() {
         SessionOutput::Status(update) => {
-            assert_eq!(update.floors, Watermarks { delivered: Seq(1), read: Seq(1) })
+            assert_eq!(update.watermarks, Watermarks { delivered: Seq(1), read: Seq(1) })
         }
         other => panic!("expected a status, got {other:?}"),
     }
@@ -343,7 +343,7 @@ async fn progress_in_untracked_conversation_loads_its_position() {
     script.session.handle_hint(read_by_bob());
     assert!(matches!(script.session.poll_action(), Some(Action::RefreshPosition(_))));
     script.session.handle_position(conversation(), Some(position_at(2, 1)));
-    script.answer_floors(&read_floors());
+    script.answer_watermarks(&read_watermarks());
     assert!(matches!(script.next_output(), SessionOutput::Status(_)));
     script.expect_idle();
 }
@@ -354,19 +354,19 @@ async fn lagging_node_sends_no_status_until_caught_up() {
     script.session.handle_positions(vec![(conversation(), position_at(2, 1))], &BTreeSet::new());
     assert!(matches!(script.next_output(), SessionOutput::CaughtUp));
     // This replica may be behind the status that another node sent on the previous connection.
-    script.session.handle_floors(conversation(), &read_floors());
+    script.session.handle_watermarks(conversation(), &read_watermarks());
     let action = script.session.poll_action();
     let slot = conversation().slot();
-    assert!(matches!(action, Some(Action::Linearize(action)) if action == slot), "{action:?}");
+    assert!(matches!(action, Some(Action::ReadBarrier(action)) if action == slot), "{action:?}");
     script.session.handle_hint(read_by_bob());
     script.expect_idle();
     script.session.handle_fresh(&[slot].into());
     let next_action = script.session.poll_action();
     assert!(
-        matches!(next_action, Some(Action::ReadFloors(id)) if id == conversation()),
+        matches!(next_action, Some(Action::ReadWatermarks(id)) if id == conversation()),
         "{next_action:?}"
     );
-    script.session.handle_floors(conversation(), &read_floors());
+    script.session.handle_watermarks(conversation(), &read_watermarks());
     assert!(matches!(script.next_output(), SessionOutput::Status(_)));
     script.expect_idle();
 }
@@ -381,7 +381,7 @@ async fn own_message_with_inline_status_waits_for_fresh_replica() {
     script.expect_stored(&[5], true);
     let action = script.session.poll_action();
     let slot = conversation().slot();
-    assert!(matches!(action, Some(Action::Linearize(action)) if action == slot), "{action:?}");
+    assert!(matches!(action, Some(Action::ReadBarrier(action)) if action == slot), "{action:?}");
     script.session.handle_hint(hint(from_bob(8)));
     script.expect_idle();
     script.session.handle_fresh(&[slot].into());
@@ -403,18 +403,18 @@ async fn stale_hint_does_not_move_status_backward() {
     // Bob has read all three messages. Another node may have reported that, so this connection must
     // not report less. The hint for the first message was queued while this node lagged.
     script.session.handle_hint(read_by_bob());
-    script.answer_floors(&floors_after(3));
+    script.answer_watermarks(&watermarks_after(3));
     match script.next_output() {
         SessionOutput::Status(update) => {
-            assert_eq!(update.floors, Watermarks { delivered: Seq(3), read: Seq(3) })
+            assert_eq!(update.watermarks, Watermarks { delivered: Seq(3), read: Seq(3) })
         }
         other => panic!("expected a status, got {other:?}"),
     }
-    // From now on hints are trusted, and a late one does not lower the floors.
+    // From now on hints are trusted, and a late one does not lower the watermarks.
     script.session.handle_hint(read_by_bob());
     match script.next_output() {
         SessionOutput::Status(update) => {
-            assert_eq!(update.floors, Watermarks { delivered: Seq(3), read: Seq(3) })
+            assert_eq!(update.watermarks, Watermarks { delivered: Seq(3), read: Seq(3) })
         }
         other => panic!("expected a member's progress, got {other:?}"),
     }
@@ -430,14 +430,14 @@ async fn status_covers_missed_progress_but_not_reads_before_connecting() {
         other => panic!("expected a status, got {other:?}"),
     };
     script.session.handle_hint(bob_progress(5, 6));
-    script.answer_floors(&floors_after(6));
+    script.answer_watermarks(&watermarks_after(6));
     assert_eq!(affected(&mut script), Some((5, 6)));
     script.session.handle_hint(bob_progress(6, 7));
     assert_eq!(affected(&mut script), Some((6, 7)));
     // The hint for the next cursor move was dropped.
     script.session.handle_lag(MailboxLag::Conversations([conversation()].into()));
     assert!(matches!(script.session.poll_action(), Some(Action::RefreshPosition(_))));
-    script.answer_floors(&floors_after(8));
+    script.answer_watermarks(&watermarks_after(8));
     assert_eq!(affected(&mut script), Some((7, 8)));
     script.expect_idle();
 }

@@ -18,7 +18,7 @@ fn batch_writes_each_row_once() {
         (0..50).map(|n| send_direct("alice", "bob", 1, &format!("m{n}"), None)).collect();
     shard.run(&sends);
     let (_, _, mut written) = tables.take_counts();
-    // A message row and a deduplication record per send; plus the head, two members, the producer,
+    // A message row and a deduplication record per send; plus the head, two members, the sender state,
     // five outbox items (two links, three usage reports), one feed row and the applied state.
     assert_eq!(written.len(), 2 * 50 + 11);
     written.sort();
@@ -49,7 +49,7 @@ fn message_in_cached_conversation_reads_at_most_one_row_and_writes_six() {
     assert_eq!(
         written.len(),
         6,
-        "message, deduplication record, head, producer, feed, applied state"
+        "message, deduplication record, head, sender state, feed, applied state"
     );
     shard.run(&[send(1, "m3")]);
     assert_eq!(tables.take_counts().0, 0, "an id above the greatest key needs no lookup");
@@ -116,12 +116,8 @@ fn change_adds_no_cost_to_other_messages() {
     };
     shard.run(&[change("c1", MessageOp::Edit("one".to_owned()))]);
     let (gets, scans, written) = tables.take_counts();
-    assert_eq!((gets, scans), (3, 0), "deduplication record, message, overlay");
-    assert_eq!(
-        written.len(),
-        7,
-        "change, deduplication, overlay, head, usage, feed, applied state"
-    );
+    assert_eq!((gets, scans), (3, 0), "deduplication record, message, patch");
+    assert_eq!(written.len(), 7, "change, deduplication, patch, head, usage, feed, applied state");
     shard.run(&[send("m2")]);
     let (gets, scans, written) = tables.take_counts();
     assert_eq!((gets, scans, written.len()), (0, 0, 6), "the same cost as without any change");
@@ -347,7 +343,7 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         assert_eq!(unread.expect("no error"), others + 1000);
         tables.take_rows_read()
     });
-    // A view of five rows; twice one producer and the ended devices; and 1,000 messages on each
+    // A view of five rows; twice one sender state and the ended devices; and 1,000 messages on each
     // side of the cursor.
     assert_eq!(rows_read, [2009, 2009]);
 }
@@ -492,7 +488,11 @@ fn channel_commands_touch_as_many_rows_with_100_000_members_as_with_100() {
         // leave. The cold send also reads four rows of state and the greatest deduplication key.
         assert_eq!(costs, [(6, 6), (1, 6), (1, 2), (5, 7), (3, 6), (2, 7)], "{count} members");
         let loaded = shard.reader().conversation(team()).expect("no error").expect("it exists");
-        assert_eq!(tables.take_rows_read(), 4, "the head, and alice's member, producer and usage");
+        assert_eq!(
+            tables.take_rows_read(),
+            4,
+            "the head, and alice's member, sender state and usage"
+        );
         assert_eq!(loaded.view([]).member_count() as u64, count);
     }
 }

@@ -84,7 +84,7 @@ fn retry_of_a_removed_device_is_not_stored_again() {
     shard.run(&[in_chat(chat::Command::Cleanup(removal))]);
     let mut shard = shard.reopen();
     assert!(matches!(shard.run(&[first])[..], [Outcome::Duplicate(_)]));
-    assert!(state(&shard).producers.is_empty());
+    assert!(state(&shard).sender_states.is_empty());
     assert_eq!(state(&shard).sent_by(&user("alice")), 1);
 }
 
@@ -93,11 +93,11 @@ fn late_link_of_a_deleted_user_is_remembered_and_requests_another_pass() {
     let (mut shard, alice) = (TestShard::new(), user("alice"));
     let to_alice = |command| Command::User { user: user("alice"), command };
     let link = |peer| {
-        let (conversation, to) = (direct("alice", peer), LinkTarget::Peer(user(peer)));
-        to_alice(UserCommand::Link { conversation, to, joined: ChangeNumber(0) })
+        let (conversation, to) = (direct("alice", peer), ListTarget::Peer(user(peer)));
+        to_alice(UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) })
     };
     let unlink =
-        UserCommand::Unlink { conversation: direct("alice", "bob"), left: ChangeNumber(0) };
+        UserCommand::RemoveFromList { conversation: direct("alice", "bob"), left: ChangeNumber(0) };
     let finish = to_alice(UserCommand::FinishCleanup { requested: 1, ended_up_to: Timestamp(0) });
     let pending =
         |shard: &TestShard| shard.reader().pending_cleanups(alice.slot()).expect("read").len();

@@ -46,7 +46,10 @@ impl RouterBackend for ScriptedRoute {
         Box::pin(async move { result })
     }
 
-    fn linearize(&self, _slot: u16) -> futures::future::BoxFuture<'static, Result<(), RouteError>> {
+    fn read_barrier(
+        &self,
+        _slot: u16,
+    ) -> futures::future::BoxFuture<'static, Result<(), RouteError>> {
         panic!("an outbox does not read")
     }
 }
@@ -145,8 +148,8 @@ async fn leader_delivers_pending_items() {
     assert_eq!(outbox_numbers(&shard), [0; 0]);
     let conversation = direct("alice", "bob");
     let link = |peer| {
-        let to = LinkTarget::Peer(user(peer));
-        UserCommand::Link { conversation, to, joined: ChangeNumber(0) }
+        let to = ListTarget::Peer(user(peer));
+        UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) }
     };
     let submitted = route.submitted.lock().clone();
     assert_eq!(submitted, [(user("alice"), link("bob")), (user("bob"), link("alice"))]);
@@ -264,7 +267,7 @@ async fn link_and_its_unlink_are_never_in_flight_together() {
     let submitted = route.submitted.lock();
     let bobs = submitted.iter().filter(|(target, _)| *target == user("bob"));
     let links: Vec<_> =
-        bobs.map(|(_, command)| matches!(command, UserCommand::Link { .. })).collect();
+        bobs.map(|(_, command)| matches!(command, UserCommand::AddToList { .. })).collect();
     assert_eq!(links, [true, true, false, true]);
 }
 
@@ -328,9 +331,9 @@ async fn follower_does_not_deliver() {
 #[test]
 fn delivering_a_link_twice_is_idempotent() {
     let mut shard = TestShard::new();
-    let (conversation, to) = (team(), LinkTarget::Peer(user("bob")));
+    let (conversation, to) = (team(), ListTarget::Peer(user("bob")));
     let joined = ChangeNumber(0);
-    let command = UserCommand::Link { conversation, to: to.clone(), joined };
+    let command = UserCommand::AddToList { conversation, to: to.clone(), joined };
     let link = Command::User { user: user("alice"), command };
     shard.run(&[register("alice"), link.clone(), link]);
     let links = shard.reader().links(&user("alice")).expect("no error");

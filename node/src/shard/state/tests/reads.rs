@@ -88,7 +88,7 @@ fn account_device_and_links_are_read_separately() {
     let alice = |command| Command::User { user: user("alice"), command };
     let device = DeviceId(5);
     let digest = Body::default().digest();
-    let (conversation, to) = (direct("alice", "bob"), LinkTarget::Peer(user("bob")));
+    let (conversation, to) = (direct("alice", "bob"), ListTarget::Peer(user("bob")));
     shard.run(&[
         register("alice"),
         alice(UserCommand::OpenSession {
@@ -99,7 +99,7 @@ fn account_device_and_links_are_read_separately() {
             refresh_digest: digest,
             start_seqs: [(conversation, Seq(3))].into(),
         }),
-        alice(UserCommand::Link { conversation, to: to.clone(), joined: ChangeNumber(0) }),
+        alice(UserCommand::AddToList { conversation, to: to.clone(), joined: ChangeNumber(0) }),
     ]);
     let (reader, name) = (shard.reader(), user("alice"));
     let account = reader.user(&name).expect("no error").expect("the user is registered");
@@ -121,8 +121,8 @@ fn push_registrations_are_persisted_and_indexed_by_slot() {
     let to_push = |command| alice(UserCommand::Push { push, command });
     let target = PushTarget::Webhook { url: "https://a.org/".to_owned(), secret: [3; 32] };
     let conversation = direct("alice", "bob");
-    let to = LinkTarget::Peer(user("bob"));
-    let linked = UserCommand::Link { conversation, to, joined: ChangeNumber(0) };
+    let to = ListTarget::Peer(user("bob"));
+    let linked = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
     shard.run(&[
         register("alice"),
         alice(linked),

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use chat::{
-    ApplyResult, ChangeDedupRecord, Conversation, Message, MessageWithOverlay, Overlay,
+    ApplyResult, ChangeDedupRecord, Conversation, Message, MessagePatch, MessageWithPatch,
     PrefetchedRows, SendDedupRecord,
 };
 
@@ -147,13 +147,13 @@ fn shard_matches_the_reference_model() {
         for (id, up_to) in &model.expired {
             let old = all(*id).into_iter().filter(|message| message.seq <= *up_to);
             assert!(old.into_iter().all(|message| message.body.text.is_empty()), "seed {seed}");
-            let overlays = shard.reader().overlays(*id, Seq(1), *up_to).expect("no error");
-            assert!(overlays.is_empty(), "seed {seed}");
+            let patches = shard.reader().patches(*id, Seq(1), *up_to).expect("no error");
+            assert!(patches.is_empty(), "seed {seed}");
             expired += 1;
         }
-        for ((id, seq), overlay) in model.overlays {
-            let read = shard.reader().overlays(id, seq, seq).expect("no error");
-            assert_eq!(read.get(&seq), Some(&overlay), "seed {seed}");
+        for ((id, seq), patch) in model.patches {
+            let read = shard.reader().patches(id, seq, seq).expect("no error");
+            assert_eq!(read.get(&seq), Some(&patch), "seed {seed}");
         }
     }
     assert!(expired > 10, "only {expired} conversations had something to expire");
@@ -164,8 +164,8 @@ fn linked_conversation_is_reported_as_touched() {
     let mut shard = TestShard::new();
     shard.run(&[register("bob")]);
     let conversation = direct("alice", "bob");
-    let to = LinkTarget::Peer(user("alice"));
-    let command = UserCommand::Link { conversation, to, joined: ChangeNumber(0) };
+    let to = ListTarget::Peer(user("alice"));
+    let command = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
     shard.run(&[Command::User { user: user("bob"), command }]);
     assert_eq!(shard.listener.1.lock().iter().collect::<Vec<_>>(), [&conversation]);
 }
@@ -176,20 +176,20 @@ struct ReferenceModel {
     send_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), SendDedupRecord>,
     change_dedup: BTreeMap<(ConversationId, DeviceId, MessageId), ChangeDedupRecord>,
     messages: BTreeMap<(ConversationId, Seq), Arc<Message>>,
-    overlays: BTreeMap<(ConversationId, Seq), Overlay>,
+    patches: BTreeMap<(ConversationId, Seq), MessagePatch>,
     expired: BTreeMap<ConversationId, Seq>,
     departures: BTreeMap<ConversationId, BTreeMap<UserId, chat::Departure>>,
 }
 
 impl ReferenceModel {
     /// Returns the messages up to `up_to` that have not expired yet.
-    fn expiring(&self, id: ConversationId, up_to: Seq) -> Vec<MessageWithOverlay> {
+    fn expiring(&self, id: ConversationId, up_to: Seq) -> Vec<MessageWithPatch> {
         let from = self.expired.get(&id).map_or(Seq(1), |expired| expired.next());
         let due = self.messages.range((id, from)..=(id, up_to.max(from)));
         let subject =
-            |((id, seq), message): (&(ConversationId, Seq), &Arc<Message>)| MessageWithOverlay {
+            |((id, seq), message): (&(ConversationId, Seq), &Arc<Message>)| MessageWithPatch {
                 message: Arc::clone(message),
-                overlay: self.overlays.get(&(*id, *seq)).cloned().unwrap_or_default(),
+                patch: self.patches.get(&(*id, *seq)).cloned().unwrap_or_default(),
             };
         due.map(subject).filter(|one| one.message.seq <= up_to).collect()
     }
@@ -208,9 +208,9 @@ impl ReferenceModel {
             chat::Command::Change(change) => {
                 let key = (id, change.device, change.change_id.clone());
                 prefetched.prior_change = self.change_dedup.get(&key).copied();
-                let overlay = self.overlays.get(&(id, change.seq)).cloned().unwrap_or_default();
+                let patch = self.patches.get(&(id, change.seq)).cloned().unwrap_or_default();
                 let message = self.messages.get(&(id, change.seq)).cloned();
-                prefetched.target = message.map(|message| MessageWithOverlay { message, overlay });
+                prefetched.target = message.map(|message| MessageWithPatch { message, patch });
             }
             chat::Command::Expire { up_to, .. } => prefetched.expiring = self.expiring(id, *up_to),
             _ => {}
@@ -230,7 +230,7 @@ impl ReferenceModel {
             self.expired.insert(id, expired.up_to);
             let erased = expired.messages.iter().cloned();
             self.messages.extend(erased.map(|message| ((id, message.seq), message)));
-            expired.removed_overlays.iter().for_each(|seq| drop(self.overlays.remove(&(id, *seq))));
+            expired.removed_patches.iter().for_each(|seq| drop(self.patches.remove(&(id, *seq))));
         }
         let (chat::Command::Change(change), Some(recorded)) = (command, &applied.writes.change)
         else {
@@ -239,7 +239,7 @@ impl ReferenceModel {
         let dedup_record =
             recorded.dedup.expect("a change of a message has a deduplication record");
         self.change_dedup.insert((id, change.device, change.change_id.clone()), dedup_record);
-        self.overlays.extend(recorded.overlay.clone().map(|overlay| ((id, change.seq), overlay)));
+        self.patches.extend(recorded.patch.clone().map(|patch| ((id, change.seq), patch)));
         self.messages
             .extend(recorded.erased_message.clone().map(|message| ((id, change.seq), message)));
     }

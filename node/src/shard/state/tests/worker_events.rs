@@ -46,13 +46,13 @@ fn changes_that_may_leave_a_notification_to_send_are_announced() {
         refresh_digest: chat::Digest([0; 32]),
         start_seqs: Default::default(),
     };
-    let (to, joined) = (LinkTarget::Peer(user("alice")), ChangeNumber(0));
+    let (to, joined) = (ListTarget::Peer(user("alice")), ChangeNumber(0));
     let origin = chat::AccountOrigin::Password;
     let steps = [
         (UserCommand::Create { password_hash: String::new(), origin }, false),
         (session, false),
         (push(PushCommand::Add { device, target: PushTarget::Fcm { token: "t".into() } }), true),
-        (UserCommand::Link { conversation, to, joined }, true),
+        (UserCommand::AddToList { conversation, to, joined }, true),
         (push(PushCommand::Notify { after: 0, items: vec![(conversation, Seq(1))] }), true),
         (push(PushCommand::MarkPushed { after: 0, up_to: 1 }), true),
         (push(PushCommand::Replay { from: 1 }), true),

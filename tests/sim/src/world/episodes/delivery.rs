@@ -1,10 +1,10 @@
-//! Episodes about the changefeed and the queries with which a gateway delivers messages.
+//! Episodes about the remote event stream and the queries with which a gateway delivers messages.
 
 use super::{Fixture, Verdict, check};
 use crate::faults::Fault;
 use crate::network::{Delay, MS, SECOND, Time};
 use crate::probe::Probe;
-use crate::settings::SHORT_CHANGEFEED_RETENTION;
+use crate::settings::SHORT_REMOTE_EVENTS_RETENTION;
 use crate::world::World;
 use crate::world::script::{Outcome, ensure};
 
@@ -15,7 +15,7 @@ const ROUNDS: usize = 20;
 
 impl World {
     /// The last message of a conversation is stored while the poll that names a new connection's
-    /// user is on its way. The changefeed omits the message, so the session must read it.
+    /// user is on its way. The remote event stream omits the message, so the session must read it.
     pub(super) fn message_during_connect(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, .. } = fixture;
         // The first message changes the user's conversation list, which makes a session read.
@@ -37,7 +37,7 @@ impl World {
     }
 
     /// A last message, a removal and a sign-out are stored while the gateway is cut off for longer
-    /// than a short changefeed buffer lasts. No later event reveals that they were missed.
+    /// than a short remote event buffer lasts. No later event reveals that they were missed.
     pub(super) fn gateway_cut_off(&mut self, fixture: &Fixture) -> Verdict {
         let &Fixture { gateway, receiver, direct, .. } = fixture;
         let user = self.probes[receiver].user.as_str().to_owned();
@@ -52,7 +52,7 @@ impl World {
         let seq = self.send_direct(fixture)?;
         self.remove_receiver(fixture, &group)?;
         self.sign_out(fixture, signed_out)?;
-        self.run_for(SHORT_CHANGEFEED_RETENTION + 500 * MS);
+        self.run_for(SHORT_REMOTE_EVENTS_RETENTION + 500 * MS);
         self.network.heal();
 
         let violation = "delivery: unseen: a message that was stored during a partition is missing";

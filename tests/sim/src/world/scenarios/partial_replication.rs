@@ -66,7 +66,7 @@ impl World {
 }
 
 /// A seed only notes an episode that cannot create its situation. Here every episode must. The
-/// changefeed keeps its default retention, so the gateway that is cut off finds no gap.
+/// remote event stream keeps its default retention, so the gateway that is cut off finds no gap.
 #[test]
 fn every_episode_takes_place() {
     let episodes: &[Episode] = &[

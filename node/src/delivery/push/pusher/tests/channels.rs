@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use chat::{
-    Body, Command, ConversationId, DeviceId, Fence, GroupId, HistoryVisibility, MessageId, Outcome,
-    SendMessage, Seq, UserCommand,
+    Body, Command, ConversationId, DeviceId, GrantEpoch, GroupId, HistoryVisibility, MessageId,
+    Outcome, SendMessage, Seq, UserCommand,
 };
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -95,7 +95,7 @@ impl TestChannel {
             predecessor: None,
             message_id: MessageId::parse(&format!("post{seq}")).expect("valid"),
             body: Body { text: "news".to_owned(), mentions, ..Body::default() },
-            fence: Fence::default(),
+            grant_epoch: GrantEpoch::default(),
         };
         apply(&self.fake, self.id, &Command::Send(send));
         let post =

@@ -21,7 +21,7 @@ use crate::delivery::push::PushHints;
 use crate::delivery::push::remote_messages::RemoteMessages;
 use crate::delivery::testing::fake_delivery_node;
 use crate::shard::profiles::Identity;
-use crate::shard::query::{HeldShard, Shards, TestPlacement};
+use crate::shard::query::{LocalShard, Shards, TestPlacement};
 use crate::shard::router::{OutcomeFuture, RouteError, Router, RouterBackend};
 use crate::shard::testing::{FakeCluster, user};
 use crate::shard::work_queue::LeaderSlots;
@@ -41,8 +41,8 @@ impl RouterBackend for TwoShards {
         RouterBackend::submit(&*self.fake, slot, command)
     }
 
-    fn linearize(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        RouterBackend::linearize(&*self.fake, slot)
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        RouterBackend::read_barrier(&*self.fake, slot)
     }
 
     fn shard_end(&self, slot: u16) -> u16 {
@@ -58,7 +58,7 @@ struct TestNode {
     placement: Arc<RwLock<TestPlacement>>,
     is_leader: Arc<AtomicBool>,
     anna: Identity,
-    remote: HeldShard,
+    remote: LocalShard,
     last_event: u64,
     _pusher: AbortOnDropHandle<()>,
 }
@@ -75,7 +75,7 @@ impl TestNode {
             false => (boundary..SLOTS, 0..boundary),
         };
         let (held, remote) =
-            (vec![fake.held_shard(1, led.clone())], fake.held_shard(REMOTE.0, other));
+            (vec![fake.new_local_shard(1, led.clone())], fake.new_local_shard(REMOTE.0, other));
         let placement = Arc::new(RwLock::new(TestPlacement { held, remote: vec![remote.clone()] }));
         let router = Router::new(Arc::new(TwoShards { fake: Arc::clone(&fake), boundary }));
         let shards = Shards::with_test_placement(Arc::clone(&placement), router);

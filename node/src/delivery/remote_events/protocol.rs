@@ -1,4 +1,4 @@
-//! The request and response of the changefeed, and the selection of a gateway's events.
+//! The request and response of the remote event stream, and the selection of a gateway's events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -64,13 +64,13 @@ pub(super) struct Progress {
     /// The new checkpoint.
     pub(super) index: u64,
     /// `None` for a gap: the source does not have all events since the old checkpoint.
-    pub(super) events: Option<Vec<ChangefeedEvent>>,
+    pub(super) events: Option<Vec<RemoteEvent>>,
 }
 
 /// A [`ShardEvent`] that names only the recipients on one gateway. The messages and changes of a
 /// channel name none, because the gateway knows its subscribers.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum ChangefeedEvent {
+pub(super) enum RemoteEvent {
     Message(Arc<Message>, Audience),
     Change(Arc<Change>, Audience),
     Cursor(CursorUpdate, Vec<UserId>),
@@ -80,7 +80,7 @@ pub(super) enum ChangefeedEvent {
     GroupDeleted(ConversationId),
 }
 
-impl ChangefeedEvent {
+impl RemoteEvent {
     /// Returns the form of `event` for a gateway with `users`, if that gateway needs it.
     ///
     /// Every gateway with users gets the changes of membership and visibility, because they decide
@@ -153,11 +153,11 @@ impl ChangefeedEvent {
 
 /// Removes each suspension that a later one of `events` lifts. It would close the connections that
 /// the user has opened since.
-pub(super) fn remove_lifted_suspensions(events: &mut Vec<ChangefeedEvent>) {
+pub(super) fn remove_lifted_suspensions(events: &mut Vec<RemoteEvent>) {
     let mut reinstated = BTreeSet::new();
     events.reverse();
     events.retain(|event| {
-        let ChangefeedEvent::User(user, UserEvent::StateChanged { state }) = event else {
+        let RemoteEvent::User(user, UserEvent::StateChanged { state }) = event else {
             return true;
         };
         if *state == chat::AccountState::Active {

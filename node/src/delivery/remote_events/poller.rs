@@ -1,4 +1,4 @@
-//! The gateway's side of the changefeed: one task that keeps one poll in flight to each source.
+//! The gateway's side of the remote event stream: one task that keeps one poll in flight to each source.
 //!
 //! A failed poll ends its subscription. The next one sends all users first, and only then asks for
 //! events from the old checkpoints. No query is behind a checkpoint, so a session that opened in
@@ -19,7 +19,7 @@ use super::buffer::EventBuffer;
 use super::cluster::{PollFuture, Topology};
 use super::protocol::{Poll, Progress, ShardUpdate};
 use super::source::CHECKPOINT_INTERVAL;
-use super::{Changefeed, Origin};
+use super::{Origin, RemoteEvents};
 use crate::delivery::fanout::{SessionRegistry, UserChanges};
 use crate::runtime::clock::Entropy;
 use crate::shard::state::ShardListener;
@@ -32,8 +32,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 const USER_CHANGES_MAX: usize = 4096;
 
 /// Receives the events of remote shards, and decides which shards are remote.
-pub(crate) struct ChangefeedPoller {
-    pub(crate) feed: Changefeed,
+pub(crate) struct RemoteEventPoller {
+    pub(crate) feed: RemoteEvents,
     pub(crate) topology: Arc<dyn Topology>,
     /// This node's own buffer. The poller enables it while some node lacks a shard.
     pub(crate) buffer: EventBuffer,
@@ -51,7 +51,7 @@ struct Subscription {
     unsent_users: UserChanges,
     /// Whether the source has been sent all users who were connected when the subscription began.
     has_initial_users: bool,
-    /// The calls of [`Changefeed::subscribe`] up to this number need not wait for this source.
+    /// The calls of [`RemoteEvents::subscribe`] up to this number need not wait for this source.
     confirmed: u64,
     in_flight: Option<PendingPoll>,
 }
@@ -60,14 +60,14 @@ struct PendingPoll {
     response: PollFuture,
     may_wait: bool,
     changes_users: bool,
-    /// The response lets the calls of [`Changefeed::subscribe`] up to this number return. `None` if
+    /// The response lets the calls of [`RemoteEvents::subscribe`] up to this number return. `None` if
     /// some changes of the user set did not fit in the poll.
     confirms: Option<u64>,
 }
 
 type Subscriptions = BTreeMap<NodeId, Subscription>;
 
-impl ChangefeedPoller {
+impl RemoteEventPoller {
     /// Runs until it is dropped. `placement` is notified when shards may have moved.
     pub(crate) async fn run(self, mut placement: watch::Receiver<()>) {
         let mut requested = self.feed.0.requested.subscribe();
@@ -158,7 +158,7 @@ impl ChangefeedPoller {
     }
 
     /// Sends a poll unless one is in flight. A long poll is abandoned if a new session waits in
-    /// [`Changefeed::subscribe`], because the source must learn of its user at once.
+    /// [`RemoteEvents::subscribe`], because the source must learn of its user at once.
     fn start_poll(&self, node: NodeId, subscription: &mut Subscription, number: u64) {
         let is_awaited = subscription.confirmed < number;
         if subscription.in_flight.as_ref().is_some_and(|poll| !(poll.may_wait && is_awaited)) {
@@ -228,7 +228,7 @@ impl ChangefeedPoller {
             // checkpoint skips the events that are older than what they will read.
             index = self.topology.min_index(group);
             metrics::counter!("synod_changefeed_gaps_total").increment(u64::from(after.is_some()));
-            if !planted::bug(planted::Bug::ChangefeedGapIgnored) {
+            if !planted::bug(planted::Bug::RemoteEventsGapIgnored) {
                 self.sink.on_state_replaced(slots);
             }
         }

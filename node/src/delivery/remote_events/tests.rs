@@ -1,4 +1,4 @@
-//! Tests of the changefeed between one gateway and two replicas, with scripted events and faults.
+//! Tests of the remote event stream between one gateway and two replicas, with scripted events and faults.
 
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use raft::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Placement, PollFuture};
-use super::protocol::{ChangefeedEvent, Poll};
+use super::protocol::{Poll, RemoteEvent};
 use super::*;
 use crate::auth::tokens::Identity;
 use crate::delivery::fanout::{Fanout, Hint, Mailbox, SessionRegistry};
@@ -26,7 +26,7 @@ const SETTLE: Duration = Duration::from_secs(5);
 #[derive(Default)]
 struct FakeTopology {
     placement: Mutex<Placement>,
-    sources: Mutex<Vec<Arc<ChangefeedSource>>>,
+    sources: Mutex<Vec<Arc<RemoteEventSource>>>,
     /// The index in `sources` of the source of every shard.
     current: AtomicUsize,
     /// While set, polls are answered but the responses are lost.
@@ -78,7 +78,7 @@ impl Topology for Arc<FakeTopology> {
 struct Fixture {
     topology: Arc<FakeTopology>,
     replicas: [EventBuffer; 2],
-    feed: Changefeed,
+    feed: RemoteEvents,
     sessions: SessionRegistry,
     placement_changed: watch::Sender<()>,
 }
@@ -91,10 +91,10 @@ impl Fixture {
         let shared: Arc<dyn Topology> = Arc::new(Arc::clone(&topology));
         let replicas = [(); 2].map(|()| started_buffer());
         let source =
-            |buffer: &EventBuffer| ChangefeedSource::new(buffer.clone(), Arc::clone(&shared));
+            |buffer: &EventBuffer| RemoteEventSource::new(buffer.clone(), Arc::clone(&shared));
         *topology.sources.lock() = replicas.iter().map(source).collect();
-        let (feed, sessions) = (Changefeed::default(), SessionRegistry::default());
-        let poller = ChangefeedPoller {
+        let (feed, sessions) = (RemoteEvents::default(), SessionRegistry::default());
+        let poller = RemoteEventPoller {
             feed: feed.clone(),
             topology: shared,
             buffer: EventBuffer::default(),
@@ -311,9 +311,9 @@ fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
     let members: BTreeMap<_, Member> = fake.members(id).expect("memory");
     let audience = Arc::new(Audience { kind, members, is_channel: false });
     let event = ShardEvent::Message { message: Arc::new(message), audience };
-    assert!(ChangefeedEvent::select(&event, &[user("carol")].into()).is_none());
-    let selected = ChangefeedEvent::select(&event, &[user("bob"), user("carol")].into());
-    let Some(ChangefeedEvent::Message(_, audience)) = selected else { panic!("{selected:?}") };
+    assert!(RemoteEvent::select(&event, &[user("carol")].into()).is_none());
+    let selected = RemoteEvent::select(&event, &[user("bob"), user("carol")].into());
+    let Some(RemoteEvent::Message(_, audience)) = selected else { panic!("{selected:?}") };
     assert_eq!(Vec::from_iter(audience.members.into_keys()), [bob.user]);
 }
 
@@ -321,10 +321,10 @@ fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
 fn only_suspensions_that_are_lifted_later_are_removed() {
     use chat::AccountState::{Active, Suspended};
 
-    use super::protocol::{ChangefeedEvent, remove_lifted_suspensions};
+    use super::protocol::{RemoteEvent, remove_lifted_suspensions};
 
     let event = |(name, state): (&str, chat::AccountState)| {
-        ChangefeedEvent::User(
+        RemoteEvent::User(
             crate::shard::testing::user(name),
             chat::UserEvent::StateChanged { state },
         )
@@ -345,15 +345,15 @@ async fn channel_events_reach_the_subscribers_of_a_gateway_that_has_no_admin() {
     let kind = fake.head(id).expect("memory").expect("it exists").kind;
     let audience = Audience { kind, members: fake.members(id).expect("memory"), is_channel: true };
     let post = ShardEvent::Message { message: Arc::new(message), audience: Arc::new(audience) };
-    let selected = ChangefeedEvent::select(&post, &[user("alice")].into());
-    assert!(matches!(selected, Some(ChangefeedEvent::Message(_, it)) if it.members.is_empty()));
+    let selected = RemoteEvent::select(&post, &[user("alice")].into());
+    assert!(matches!(selected, Some(RemoteEvent::Message(_, it)) if it.members.is_empty()));
     let read = ShardEvent::ChannelRead {
         conversation: id,
         user: bob.user,
         device: bob.device,
         read: Seq(1),
     };
-    assert!(ChangefeedEvent::select(&read, &[alice.user].into()).is_none());
+    assert!(RemoteEvent::select(&read, &[alice.user].into()).is_none());
 
     let fixture = Fixture::start().await;
     let (staying, leaving) = (fixture.connect("bob").await, fixture.connect("carol").await);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::buffer::{AGE_MAX, BufferTail, EventBuffer};
 use super::cluster::Topology;
-use super::protocol::{ChangefeedEvent, Poll, Progress, ShardUpdate};
+use super::protocol::{Poll, Progress, RemoteEvent, ShardUpdate};
 use crate::shard::rpc::{RpcHandlers, encoded_len};
 
 /// A poll without events is answered after this long, with new checkpoints.
@@ -34,14 +34,14 @@ struct Subscriber {
     next_check_at: Instant,
 }
 
-/// The serving side of the changefeed.
-pub(crate) struct ChangefeedSource {
+/// The serving side of the remote event stream.
+pub(crate) struct RemoteEventSource {
     buffer: EventBuffer,
     topology: Arc<dyn Topology>,
     subscribers: Mutex<BTreeMap<NodeId, Arc<Mutex<Subscriber>>>>,
 }
 
-impl ChangefeedSource {
+impl RemoteEventSource {
     pub(crate) fn new(buffer: EventBuffer, topology: Arc<dyn Topology>) -> Arc<Self> {
         Arc::new(Self { buffer, topology, subscribers: Mutex::default() })
     }
@@ -183,7 +183,7 @@ impl Scan<'_> {
             }
             last = *at;
             self.scanned += 1;
-            let Some(event) = ChangefeedEvent::select(event, self.users) else { continue };
+            let Some(event) = RemoteEvent::select(event, self.users) else { continue };
             bytes += encoded_len(&event);
             if self.bytes + bytes > RESPONSE_BYTES_MAX {
                 return Progress { slots, index, events: None };

@@ -1,11 +1,11 @@
-//! The changefeed: gives a gateway (the node that a client is connected to) the events of the
+//! The remote event stream: gives a gateway (the node that a client is connected to) the events of the
 //! shards that it does not serve. It is internal, in memory, and unrelated to the event feed that
-//! backends read (`delivery::feed`). See `docs/decisions/0069-changefeed.md`.
+//! backends read (`delivery::feed`). See `docs/decisions/0069-remote-events.md`.
 //!
-//! Every replica keeps its recent events in an [`EventBuffer`]. A gateway's [`ChangefeedPoller`]
+//! Every replica keeps its recent events in an [`EventBuffer`]. A gateway's [`RemoteEventPoller`]
 //! long-polls one replica of each remote shard, its *source*, for the events after a *checkpoint*:
 //! the log index up to which it has *posted* that shard's events, that is, put them into its
-//! sessions' mailboxes. The [`ChangefeedSource`] there returns one copy of each event that concerns
+//! sessions' mailboxes. The [`RemoteEventSource`] there returns one copy of each event that concerns
 //! a user of the gateway, and of each message in a channel. A checkpoint means the same on every
 //! replica, so after a lost response or a change of source the gateway just asks again.
 //!
@@ -13,7 +13,7 @@
 //! * Loss is explicit. A checkpoint passes an event only after the event was posted, or after its
 //!   shard's slots were reported through [`ShardListener::on_state_replaced`]. Sessions then read
 //!   their conversations in those slots again.
-//! * Subscribe, then read. After [`Changefeed::subscribe`], every event for a registered session is
+//! * Subscribe, then read. After [`RemoteEvents::subscribe`], every event for a registered session is
 //!   either posted to it or visible to its queries.
 //! * A query sees every event that was posted before it.
 //! * A shard's events come from one place. Those of a local replica are ignored if this node does
@@ -36,8 +36,8 @@ use tokio::sync::watch;
 
 pub(crate) use buffer::EventBuffer;
 pub(crate) use cluster::{ClusterTopology, Topology};
-pub(crate) use poller::ChangefeedPoller;
-pub(crate) use source::ChangefeedSource;
+pub(crate) use poller::RemoteEventPoller;
+pub(crate) use source::RemoteEventSource;
 
 use super::resume::AppliedIndexes;
 use crate::shard::state::{EventBatch, ShardListener};
@@ -51,23 +51,23 @@ enum Origin {
     Remote { checkpoint: Option<u64> },
 }
 
-/// The sessions' handle to the changefeed. Cheap to clone.
+/// The sessions' handle to the remote event stream. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct Changefeed(Arc<Shared>);
+pub(crate) struct RemoteEvents(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     origins: RwLock<BTreeMap<GroupId, Origin>>,
     /// Whether the poller polls any node.
     has_sources: AtomicBool,
-    /// Calls of [`Changefeed::subscribe`] are numbered from 1. This is the latest number.
+    /// Calls of [`RemoteEvents::subscribe`] are numbered from 1. This is the latest number.
     requested: watch::Sender<u64>,
     /// The calls up to this number may return: no source can omit their sessions' events any more.
     confirmed: watch::Sender<u64>,
 }
 
-impl Changefeed {
-    /// Creates the changefeed of a node that serves the only shard, group 1.
+impl RemoteEvents {
+    /// Creates the remote event stream of a node that serves the only shard, group 1.
     #[cfg(test)]
     pub(crate) fn for_test() -> Self {
         let feed = Self::default();
@@ -111,9 +111,9 @@ impl Changefeed {
 }
 
 /// Passes the events of the shards that this node serves to `sink`, which gets those of the other
-/// shards from the [`ChangefeedPoller`].
+/// shards from the [`RemoteEventPoller`].
 pub(crate) struct ServedEvents {
-    pub(crate) feed: Changefeed,
+    pub(crate) feed: RemoteEvents,
     pub(crate) sink: Arc<dyn ShardListener>,
     pub(crate) served: ServedShards,
 }
@@ -133,7 +133,7 @@ impl ShardListener for ServedEvents {
     ///
     /// A shard that is split off a local one is local from its first entry on, so nothing is
     /// missed. If the parent was still replaying entries that this node had seen elsewhere, the new
-    /// shard gets no origin here, and the [`ChangefeedPoller`] reports a gap for it.
+    /// shard gets no origin here, and the [`RemoteEventPoller`] reports a gap for it.
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let served = (self.served)();
         let parent = served.iter().find(|(id, held)| *id != group && held.contains(&slots.start));

@@ -9,13 +9,13 @@ use store::StoreError;
 use store::tables::{Batch, Direction, KeyRange, Row, RowView, Tables};
 
 /// The rows of `slots`, and those that belong to no slot, until `released` is set.
-pub(super) struct HeldTables {
+pub(super) struct LocalTables {
     tables: Arc<dyn Tables>,
     slots: Range<u16>,
     released: Arc<AtomicBool>,
 }
 
-impl HeldTables {
+impl LocalTables {
     pub(super) fn new(
         tables: Arc<dyn Tables>,
         slots: Range<u16>,
@@ -31,14 +31,14 @@ impl HeldTables {
         let is_held = self.slots.contains(&slot) || slot >= chat::SLOTS;
         match is_held && !self.released.load(Ordering::Acquire) {
             true => Ok(rows),
-            false => Err(StoreError::NotHeld { slot }),
+            false => Err(StoreError::NotLocal { slot }),
         }
     }
 
     fn check_range<T>(&self, range: &KeyRange, rows: T) -> Result<T, StoreError> {
         let end = self.slots.end;
         if slot_of(&range.start) < end && range.end[..] > end.to_be_bytes()[..] {
-            return Err(StoreError::NotHeld { slot: end });
+            return Err(StoreError::NotLocal { slot: end });
         }
         self.check(&range.start, rows)
     }
@@ -48,7 +48,7 @@ fn slot_of(key: &[u8]) -> u16 {
     key.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot))
 }
 
-impl Tables for HeldTables {
+impl Tables for LocalTables {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.check(key, self.tables.get(key)?)
     }

@@ -1,4 +1,4 @@
-//! What the changefeed needs to know of the cluster: which shards are local, and where to poll the
+//! What the remote event stream needs to know of the cluster: which shards are local, and where to poll the
 //! others. It is a trait so that the protocol can be tested without Raft.
 
 use std::ops::Range;
@@ -84,7 +84,7 @@ impl Topology for ClusterTopology {
         let replacement = self.reports.replacement(group, &candidates);
         let replacement = replacement.filter(|_| !planted::bug(planted::Bug::StalledSourceKept));
         if let Some(node) = replacement {
-            tracing::debug!(%group, %node, "replacing a changefeed source that lags");
+            tracing::debug!(%group, %node, "replacing a remote event source that lags");
             self.remote.set_source(group, node);
         }
         replacement.or(candidates.first().copied())
@@ -106,7 +106,7 @@ impl Topology for ClusterTopology {
         let peers = self.peers.clone();
         Box::pin(async move {
             peers.request(node, &poll, timeout).await.unwrap_or_else(|error| {
-                tracing::debug!(%node, %error, "a changefeed source did not answer");
+                tracing::debug!(%node, %error, "a remote event source did not answer");
                 None
             })
         })

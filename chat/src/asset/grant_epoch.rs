@@ -2,18 +2,18 @@
 //!
 //! A grant is recorded in the asset's log and the message that refers to the asset in the
 //! conversation's log, and the message can be delayed arbitrarily between the two. Before a grant
-//! is revoked, the conversation's fence is therefore raised: from that log entry on, the
+//! is revoked, the conversation's grant epoch is therefore raised: from that log entry on, the
 //! conversation refuses messages that rely on an older grant.
 //!
-//! The fence is stored separately from the conversation's state, because assets can be granted to
+//! The grant epoch is stored separately from the conversation's state, because assets can be granted to
 //! conversations that do not exist yet.
 
-use crate::number::{Fence, Timestamp};
+use crate::number::{GrantEpoch, Timestamp};
 use crate::outcome::{CommitInfo, Outcome};
 
-/// Raises a conversation's fence to `to`. The fence never decreases, so the command is idempotent.
-pub fn raise_fence(fence: &mut Fence, at: Timestamp, to: Fence) -> Outcome {
-    *fence = to.max(*fence);
+/// Raises a conversation's grant epoch to `to`. The grant epoch never decreases, so the command is idempotent.
+pub fn raise_grant_epoch(grant_epoch: &mut GrantEpoch, at: Timestamp, to: GrantEpoch) -> Outcome {
+    *grant_epoch = to.max(*grant_epoch);
     Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
 }
 
@@ -21,13 +21,13 @@ pub fn raise_fence(fence: &mut Fence, at: Timestamp, to: Fence) -> Outcome {
 mod tests {
     use super::*;
     use crate::{
-        Body, Command, Conversation, ConversationId, DeviceId, MessageId, Order, PrefetchedRows,
-        Refusal, SendDedupRecord, SendMessage, Seq, UserId, apply,
+        Body, Command, Conversation, ConversationId, DeviceId, MessageId, OrderNumber,
+        PrefetchedRows, Refusal, SendDedupRecord, SendMessage, Seq, UserId, apply,
     };
 
-    /// Sends a message from alice to bob that relies on a grant with fence `grant_fence`, while the
-    /// conversation's fence is 2.
-    fn send(state: &mut Option<Conversation>, id: &str, uri: &str, grant_fence: u64) -> Outcome {
+    /// Sends a message from alice to bob that relies on a grant of epoch `granted_in`, while the
+    /// conversation's grant epoch is 2.
+    fn send(state: &mut Option<Conversation>, id: &str, uri: &str, granted_in: u64) -> Outcome {
         let user = |name: &str| UserId::parse(name).expect("valid");
         let conversation = ConversationId::direct(&user("alice"), &user("bob"));
         let message_id = MessageId::parse(id).expect("valid");
@@ -35,7 +35,7 @@ mod tests {
         let prior_send = state.as_ref().filter(|_| id == "m1").map(|_| SendDedupRecord {
             seq: Seq(1),
             at: Timestamp(1),
-            order: Order(1),
+            order: OrderNumber(1),
             digest: Some(body.digest()),
         });
         let command = Command::Send(SendMessage {
@@ -46,15 +46,15 @@ mod tests {
             predecessor: None,
             message_id,
             body,
-            fence: Fence(grant_fence),
+            grant_epoch: GrantEpoch(granted_in),
         });
         let prefetched =
-            PrefetchedRows { prior_send, fence: Fence(2), ..PrefetchedRows::default() };
+            PrefetchedRows { prior_send, grant_epoch: GrantEpoch(2), ..PrefetchedRows::default() };
         apply(state, conversation, Timestamp(1), command, &prefetched).outcome
     }
 
     #[test]
-    fn message_with_grant_older_than_fence_is_refused() {
+    fn message_with_grant_older_than_grant_epoch_is_refused() {
         const ASSET: &str = "/asset/30313233343536373839616263646566";
         let stale = Outcome::Refused(Refusal::StaleGrant);
         let mut state = None;
@@ -74,12 +74,12 @@ mod tests {
     }
 
     #[test]
-    fn fence_never_decreases() {
-        let mut fence = Fence::default();
+    fn grant_epoch_never_decreases() {
+        let mut grant_epoch = GrantEpoch::default();
         for (to, expected) in [(2, 2), (1, 2), (2, 2), (5, 5)] {
-            let outcome = raise_fence(&mut fence, Timestamp(3), Fence(to));
+            let outcome = raise_grant_epoch(&mut grant_epoch, Timestamp(3), GrantEpoch(to));
             assert!(matches!(outcome, Outcome::Accepted(_)));
-            assert_eq!(fence, Fence(expected));
+            assert_eq!(grant_epoch, GrantEpoch(expected));
         }
     }
 }
