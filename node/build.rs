@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 /// Output directory of the web client's build.
-const DIST: &str = "../web/dist";
+const DIST: &str = "../clients/web/dist";
 
 fn main() -> io::Result<()> {
     println!("cargo:rerun-if-changed={DIST}");

@@ -27,7 +27,7 @@ use crate::ports::free;
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually};
 
 const PASSWORD: &str = "correct horse battery";
-const FCM_ACCOUNT: &str = include_str!("../../tests/tests/push/service-account.json");
+const FCM_ACCOUNT: &str = include_str!("../../tests/integration/tests/push/service-account.json");
 const WEBHOOK: &str = "/webhook";
 const CHANNEL_WEBHOOK: &str = "/channel";
 const BACKUP_MADE: &str = "backup completed";

@@ -8,16 +8,16 @@
 mod api;
 #[path = "support/load.rs"]
 mod load;
-#[path = "../../tests/src/mls_framing.rs"]
+#[path = "../../tests/integration/src/mls_framing.rs"]
 #[allow(unreachable_pub, reason = "the file is a public module of the tests crate")]
 mod mls_framing;
 #[path = "support/nodes.rs"]
 mod node_clients;
-#[path = "../../tests/src/ports.rs"]
+#[path = "../../tests/integration/src/ports.rs"]
 mod ports;
 #[path = "../../store/tests/support/skip.rs"]
 mod skip;
-#[path = "../../tests/src/small_disk.rs"]
+#[path = "../../tests/integration/src/small_disk.rs"]
 mod small_disk;
 #[path = "support/synod.rs"]
 mod synod;

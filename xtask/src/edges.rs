@@ -12,8 +12,8 @@ use toml::{Table, Value};
 use crate::finding::Finding;
 use crate::tree::SourceTree;
 
-/// The layer of each crate. A crate may depend only on lower layers. A nested crate is listed by
-/// its last path component. `planted` is lowest, because any crate may have planted bugs behind a
+/// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
+/// package name. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
 const LAYERS: [(&str, i8); 17] = [
     ("planted", -1),
@@ -27,7 +27,7 @@ const LAYERS: [(&str, i8); 17] = [
     ("transport", 2),
     ("node", 3),
     ("client", 3),
-    ("cli", 4),
+    ("synod", 4),
     ("tests", 4),
     ("sim", 4),
     ("fuzz", 4),
@@ -65,7 +65,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 16] = [
 const PURE_CRATES: [(&str, &[&str]); 3] = [
     ("chat", &["sha2", "serde", "serde_json", "thiserror", "planted"]),
     ("cluster-config", &["sha2", "thiserror", "serde", "planted"]),
-    ("jepsen/checkers", &["serde", "serde_json", "thiserror"]),
+    ("checkers", &["serde", "serde_json", "thiserror"]),
 ];
 
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
@@ -85,14 +85,16 @@ fn check_manifest(crate_dir: &str, text: &str) -> Vec<Finding> {
     let Ok(manifest) = text.parse::<Table>() else {
         return vec![Finding::new(&path, 0, "is not valid TOML")];
     };
-    let Some(layer) = layer_of(crate_dir) else {
+    let package =
+        manifest.get("package").and_then(|it| it.get("name")?.as_str()).unwrap_or_default();
+    let Some(layer) = layer_of(package) else {
         let message = "this crate has no layer: add it to xtask/src/edges.rs and ARCHITECTURE.md";
         return vec![Finding::new(&path, 0, message)];
     };
     let mut findings = Vec::new();
     for dependency in dependencies(&manifest) {
         let line = line_of(text, dependency.name);
-        for message in check_dependency(crate_dir, layer, &dependency) {
+        for message in check_dependency(package, layer, &dependency) {
             findings.push(Finding::new(&path, line, message));
         }
     }
@@ -128,7 +130,7 @@ fn dependencies(manifest: &Table) -> Vec<Dependency<'_>> {
 }
 
 /// Returns a message for each rule that the dependency violates.
-fn check_dependency(crate_dir: &str, layer: i8, dependency: &Dependency<'_>) -> Vec<String> {
+fn check_dependency(package: &str, layer: i8, dependency: &Dependency<'_>) -> Vec<String> {
     let name = dependency.name;
     let mut violations = Vec::new();
     if !dependency.inherits_workspace {
@@ -137,11 +139,11 @@ fn check_dependency(crate_dir: &str, layer: i8, dependency: &Dependency<'_>) -> 
         ));
     }
     match self::layer_of(name) {
-        Some(_) if STANDALONE.contains(&crate_dir) => violations.push(format!(
-            "{crate_dir} must not depend on any workspace crate, but depends on {name}"
+        Some(_) if STANDALONE.contains(&package) => violations.push(format!(
+            "{package} must not depend on any workspace crate, but depends on {name}"
         )),
         Some(dependency_layer) if dependency_layer >= layer => violations.push(format!(
-            "{crate_dir} (layer {layer}) must not depend on {name} (layer \
+            "{package} (layer {layer}) must not depend on {name} (layer \
              {dependency_layer}): only lower layers are allowed"
         )),
         _ => {}
@@ -150,28 +152,25 @@ fn check_dependency(crate_dir: &str, layer: i8, dependency: &Dependency<'_>) -> 
         name == *library || name.strip_prefix(library).is_some_and(|rest| rest.starts_with('-'))
     });
     if let Some((library, allowed_crates)) = library
-        && !allowed_crates.contains(&crate_dir)
+        && !allowed_crates.contains(&package)
     {
         violations.push(format!("only {} may depend on {library}", allowed_crates.join(" and ")));
     }
-    let pure = PURE_CRATES.iter().find(|(pure, _)| *pure == crate_dir);
+    let pure = PURE_CRATES.iter().find(|(pure, _)| *pure == package);
     if let Some((_, allowed)) = pure
         && dependency.section != "dev-dependencies"
         && !allowed.contains(&name)
     {
         violations.push(format!(
-            "{crate_dir} is a pure crate and may depend only on {}",
+            "{package} is a pure crate and may depend only on {}",
             allowed.join(", ")
         ));
     }
     violations
 }
 
-fn layer_of(crate_dir: &str) -> Option<i8> {
-    // The package in `cli` is named after the binary.
-    let crate_dir = crate_dir.rsplit_once('/').map_or(crate_dir, |(_, own)| own);
-    let crate_dir = if crate_dir == "synod" { "cli" } else { crate_dir };
-    LAYERS.iter().find(|(name, _)| *name == crate_dir).map(|(_, layer)| *layer)
+fn layer_of(package: &str) -> Option<i8> {
+    LAYERS.iter().find(|(name, _)| *name == package).map(|(_, layer)| *layer)
 }
 
 fn line_of(text: &str, name: &str) -> usize {
@@ -182,15 +181,15 @@ fn line_of(text: &str, name: &str) -> usize {
 mod tests {
     use super::*;
 
-    fn findings(crate_dir: &str, dependencies: &str) -> Vec<Finding> {
-        let text = format!("[package]\nname = \"{crate_dir}\"\n{dependencies}");
-        check_manifests(&BTreeMap::from([(crate_dir.to_owned(), text)]))
+    fn findings(package: &str, dependencies: &str) -> Vec<Finding> {
+        let text = format!("[package]\nname = \"{package}\"\n{dependencies}");
+        check_manifests(&BTreeMap::from([(package.to_owned(), text)]))
     }
 
     #[test]
     fn dependency_on_a_lower_layer_passes() {
         assert_eq!(findings("node", "[dependencies]\nraft.workspace = true\n"), []);
-        assert_eq!(findings("cli", "[dependencies]\nnode = { workspace = true }\n"), []);
+        assert_eq!(findings("synod", "[dependencies]\nnode = { workspace = true }\n"), []);
         assert_eq!(findings("jepsen", "[dependencies]\ncheckers.workspace = true\n"), []);
         assert_eq!(findings("chat", "[dependencies]\nplanted.workspace = true\n"), []);
     }
@@ -198,12 +197,11 @@ mod tests {
     #[test]
     fn upward_or_sideways_dependency_is_reported_in_every_section() {
         for section in SECTIONS.into_iter().chain(["target.'cfg(unix)'.dependencies"]) {
-            for (crate_dir, other) in
+            for (package, other) in
                 [("chat", "proto"), ("raft", "transport"), ("node", "client"), ("raft", "synod")]
             {
-                let found =
-                    findings(crate_dir, &format!("[{section}]\n{other}.workspace = true\n"));
-                assert!(!found.is_empty(), "{crate_dir} to {other} in {section}");
+                let found = findings(package, &format!("[{section}]\n{other}.workspace = true\n"));
+                assert!(!found.is_empty(), "{package} to {other} in {section}");
                 assert_eq!(found[0].line, 4, "{found:?}");
             }
         }
@@ -213,14 +211,14 @@ mod tests {
     #[test]
     fn restricted_library_is_reported_even_if_renamed() {
         let found =
-            |crate_dir, line: &str| findings(crate_dir, &format!("[dependencies]\n{line}\n")).len();
+            |package, line: &str| findings(package, &format!("[dependencies]\n{line}\n")).len();
         assert_eq!(found("raft", "openraft.workspace = true"), 0);
         assert_eq!(found("node", "openraft.workspace = true"), 1);
         assert_eq!(found("node", "openraft-multi.workspace = true"), 1);
         assert_eq!(found("node", "log = { workspace = true, package = \"sled\" }"), 1);
         assert_eq!(found("client", "tokio-tungstenite.workspace = true"), 1);
         assert_eq!(found("node", "axum.workspace = true"), 0);
-        assert_eq!(found("cli", "axum.workspace = true"), 1);
+        assert_eq!(found("synod", "axum.workspace = true"), 1);
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! `cargo xtask examples`: packs the TypeScript SDK, installs it into copies of the examples, and
-//! runs them against a cluster from `synod init`. The test is `sdk/tests/examples.test.mjs`.
+//! runs them against a cluster from `synod init`. The test is `clients/typescript/tests/examples.test.mjs`.
 
 use std::path::PathBuf;
 
@@ -8,8 +8,8 @@ use crate::web;
 /// Runs all steps, stopping at the first failure.
 pub(crate) fn run(built: Option<PathBuf>) -> bool {
     web::has_browser()
-        && web::install("sdk")
-        && built
-            .or_else(web::build)
-            .is_some_and(|bin_dir| web::run_cluster_tests("sdk", "test:examples", &bin_dir))
+        && web::install("clients/typescript")
+        && built.or_else(web::build).is_some_and(|bin_dir| {
+            web::run_cluster_tests("clients/typescript", "test:examples", &bin_dir)
+        })
 }

@@ -14,7 +14,7 @@ use crate::subprocess::{self, succeeds};
 const CHROMIUM: &str = "/usr/bin/chromium";
 
 /// The directory whose contents are generated and committed.
-const GENERATED_DIR: &str = "web/dist";
+const GENERATED_DIR: &str = "clients/web/dist";
 
 /// Runs all steps, stopping at the first failure.
 pub(crate) fn run(built: Option<PathBuf>) -> bool {
@@ -23,14 +23,14 @@ pub(crate) fn run(built: Option<PathBuf>) -> bool {
     let build_and_check =
         |package| ["build", "check", "test"].iter().all(|script| npm(package, &["run", script]));
     has_browser()
-        && install("sdk")
-        && build_and_check("sdk")
-        && install("web")
-        && build_and_check("web")
+        && install("clients/typescript")
+        && build_and_check("clients/typescript")
+        && install("clients/web")
+        && build_and_check("clients/web")
         && check_up_to_date(&committed, &read_generated())
         && built.or_else(build).is_some_and(|bin_dir| {
-            run_cluster_tests("sdk", "test:cluster", &bin_dir)
-                && run_cluster_tests("web", "browser", &bin_dir)
+            run_cluster_tests("clients/typescript", "test:cluster", &bin_dir)
+                && run_cluster_tests("clients/web", "browser", &bin_dir)
         })
 }
 
@@ -115,12 +115,12 @@ mod tests {
     #[test]
     fn generated_files_are_committed_and_differences_are_detected() {
         let committed = read_generated();
-        assert!(committed.contains_key(Path::new("web/dist/index.html")));
+        assert!(committed.contains_key(Path::new("clients/web/dist/index.html")));
         assert!(check_up_to_date(&committed, &committed));
         let mut changed = committed.clone();
-        changed.insert("web/dist/index.html".into(), Vec::new());
+        changed.insert("clients/web/dist/index.html".into(), Vec::new());
         assert!(!check_up_to_date(&committed, &changed), "changed content is detected");
-        changed.remove(Path::new("web/dist/index.html"));
+        changed.remove(Path::new("clients/web/dist/index.html"));
         assert!(!check_up_to_date(&committed, &changed), "a missing file is detected");
     }
 }

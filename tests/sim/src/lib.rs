@@ -11,7 +11,7 @@
 mod device;
 mod disk;
 mod faults;
-#[path = "../../src/mls_framing.rs"]
+#[path = "../../integration/src/mls_framing.rs"]
 #[allow(unreachable_pub, reason = "the file is a public module of the tests crate")]
 mod mls_framing;
 mod network;

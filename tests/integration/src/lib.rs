@@ -14,7 +14,7 @@ mod http_2;
 pub mod mls_framing;
 pub mod ports;
 mod shared_cluster;
-#[path = "../../store/tests/support/skip.rs"]
+#[path = "../../../store/tests/support/skip.rs"]
 mod skip;
 mod small_disk;
 mod smoke;

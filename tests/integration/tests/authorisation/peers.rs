@@ -23,7 +23,7 @@ use super::matrix::{AuthzMatrix, Verdict};
 use super::world::World;
 
 /// The schema of the peer protocol.
-const SCHEMA: &str = include_str!("../../../proto/schema/peer.proto");
+const SCHEMA: &str = include_str!("../../../../proto/schema/peer.proto");
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The node whose certificate the test uses. It is stopped meanwhile.
 const IMPERSONATED_NODE: u64 = 3;

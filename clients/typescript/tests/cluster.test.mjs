@@ -224,6 +224,6 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
       await client.close()
       console.log(await unanswered)`
     const env = { NODE_URL: node.url, NODE_CA: node.ca.toString(), API_KEY: node.apiKey }
-    assert.equal(await run(join(REPOSITORY, 'sdk'), process.execPath, ['--input-type=module', '-e', script], env), 'closed\n')
+    assert.equal(await run(join(REPOSITORY, 'clients/typescript'), process.execPath, ['--input-type=module', '-e', script], env), 'closed\n')
   })
 })

@@ -27,7 +27,7 @@ use super::world::{EPOCH, GROUP, GROUP_SECRET, World};
 use crate::encryption::{ciphertext_body, key_change_body};
 
 /// The schema of the binary client frames.
-const SCHEMA: &str = include_str!("../../../proto/schema/frames.proto");
+const SCHEMA: &str = include_str!("../../../../proto/schema/frames.proto");
 /// How long to wait for a response that must not come, when no later response can prove its
 /// absence.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,8 +2,8 @@
 version: v2
 clean: true
 inputs:
-  - directory: ../proto/schema
-    paths: [../proto/schema/frames.proto]
+  - directory: ../../proto/schema
+    paths: [../../proto/schema/frames.proto]
 plugins:
   - local: protoc-gen-es
     out: src/generated

@@ -25,7 +25,7 @@ const SCENARIO_TIMEOUT_MS = 120_000
 /** Messages in one frame of `sendBulk`. */
 const BULK_FRAME_MAX = 250
 /** Node.js 20 has no global WebSocket, so this is the one that the SDK uses. */
-const { WebSocket } = createRequire(new URL('../../../../sdk/', import.meta.url))('undici')
+const { WebSocket } = createRequire(new URL('../../../../typescript/', import.meta.url))('undici')
 
 /** Set while scenarios run. */
 export let cluster, proxy, browser

@@ -66,7 +66,7 @@ export async function serviceWorkerOf({ context, url }) {
   await devTools.send('ServiceWorker.enable')
   const worker = await until('the service worker runs', () => registrationId && context.serviceWorkers()[0])
   const shown = () => page.evaluate(async () => {
-    // See `LOCK` in sdk/src/notification.ts.
+    // See `LOCK` in clients/typescript/src/notification.ts.
     const all = await navigator.locks.request('synod-notification', async () => (await navigator.serviceWorker.ready).getNotifications())
     return all.map(({ title, body }) => `${title}: ${body}`).sort()
   })

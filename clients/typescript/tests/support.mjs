@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 
-export const REPOSITORY = fileURLToPath(new URL('../../', import.meta.url))
+export const REPOSITORY = fileURLToPath(new URL('../../../', import.meta.url))
 export const PORT_BASE = Number(process.env.SYNOD_PORT_BASE ?? 17_700) + 80
 const BINARY = process.env.SYNOD_BINARY ?? 'synod'
 /** Allows for a busy machine. */
@@ -54,7 +54,7 @@ export async function until(what, condition) {
 
 /** Starts a node in `directory` from the examples' configuration, on ports from `port` on. */
 export async function startNode(directory, port, extraConfig = '') {
-  const config = await readFile(join(REPOSITORY, 'examples/node.toml'), 'utf8')
+  const config = await readFile(join(REPOSITORY, 'clients/examples/node.toml'), 'utf8')
   await writeFile(join(directory, 'node.toml'), config.replace(/:740(\d)/g, (_, offset) => `:${port + Number(offset)}`) + extraConfig)
   const synod = (...args) => run(directory, BINARY, args, { XDG_CONFIG_HOME: directory, SYNOD_CTX: 'synod' })
   const [, claim] = /synod (operator claim .*)/.exec(await synod('init', '--config', 'node.toml'))

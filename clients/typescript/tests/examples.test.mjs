@@ -11,13 +11,13 @@ import { chromium } from 'playwright-core'
 import { PORT_BASE, REPOSITORY, run, start, startNode, TIMEOUT_MS } from './support.mjs'
 
 const [NODE_PORT, APP_PORT, WEBHOOK_PORT] = [PORT_BASE + 10, PORT_BASE + 15, PORT_BASE + 16]
-const SDK = join(REPOSITORY, 'sdk')
-const FILES = (await run(join(REPOSITORY, 'examples'), 'git', ['ls-files', ':!README.md'])).trim().split('\n')
+const SDK = join(REPOSITORY, 'clients/typescript')
+const FILES = (await run(join(REPOSITORY, 'clients/examples'), 'git', ['ls-files', ':!README.md'])).trim().split('\n')
 
 test('the guide has every file of the examples, word for word', async () => {
   const guide = await readFile(join(REPOSITORY, 'docs/guides/add-chat.md'), 'utf8')
   const shown = [...guide.matchAll(/`([^`\n]+)`:\n\n```\w+\n(.*?)^```$/gms)].map(([, name, text]) => [name, text])
-  const actual = await Promise.all(FILES.map(async (name) => [name, await readFile(join(REPOSITORY, 'examples', name), 'utf8')]))
+  const actual = await Promise.all(FILES.map(async (name) => [name, await readFile(join(REPOSITORY, 'clients/examples', name), 'utf8')]))
   assert.deepEqual(Object.fromEntries(shown), Object.fromEntries(actual))
 })
 
@@ -56,7 +56,7 @@ describe('the examples', { timeout: 10 * TIMEOUT_MS }, () => {
 
   before(async () => {
     directory = await mkdtemp(join(tmpdir(), 'synod-examples-'))
-    for (const name of FILES) await cp(join(REPOSITORY, 'examples', name), join(directory, name))
+    for (const name of FILES) await cp(join(REPOSITORY, 'clients/examples', name), join(directory, name))
     const installJavaScript = async () => {
       await run(SDK, 'npm', ['pack', '--pack-destination', directory])
       for (const example of ['app', 'bot']) await run(join(directory, example), 'npm', ['install', '--prefer-offline', '--no-audit'])

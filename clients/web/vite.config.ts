@@ -62,6 +62,6 @@ export default defineConfig({
     license: { fileName: 'third-party-licenses.txt' },
     rolldownOptions: { input: { index: 'index.html', console: 'console.html' } },
   },
-  server: { fs: { allow: ['.', '../sdk'] }, proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },
+  server: { fs: { allow: ['.', '../typescript'] }, proxy: { '/v1': proxied, '/v1.0': proxied, '/asset': proxied, '/chat': proxied, '/messages': proxied } },
   test: { include: ['src/**/*.test.ts'] },
 })
