@@ -9,6 +9,20 @@
 //! caller prefetches the rows that a command needs, applies the command, and then persists the
 //! result.
 //!
+//! # One message
+//!
+//! Replicas agree only on the order of commands, so every rule that depends on a conversation's
+//! state is decided here, after the commit. `send` in `conversation/send.rs` checks for a retry
+//! (`find_duplicate`), membership, a block and the device's order. A command that breaks a rule has
+//! a *refusal* as its outcome. Otherwise `accept` gives the message its *seq*, the next sequence
+//! number of the conversation, and extends the hash chain.
+//!
+//! Size limits are in `size.rs`, channels in `conversation/channel.rs`, storage accounting in
+//! `conversation/usage.rs`, and account deletion in `user/cleanup.rs`. `key_backup.rs` stores
+//! opaque entries, which the clients encrypt and restore.
+//!
+//! # Invariants
+//!
 //! The invariants below are asserted in the code and tested in `tests/`:
 //!
 //! 1. Seqs have no gaps: an accepted message gets `last_seq + 1`, and nothing else consumes a seq.

@@ -111,7 +111,7 @@ fn node_with_unreadable_rows_stops_for_repair_and_no_send_fails() {
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(20);
     // This marker is written when any reader finds damage, including the daily scrub.
-    // `node/src/runtime/disk.rs` tests that.
+    // `node/runtime/src/disk.rs` tests that.
     let data = cluster.nodes[0].data.clone();
     std::fs::write(data.join("tables/suspect"), "").expect("writable");
     eventually("the node exits by itself", || cluster.nodes[0].has_exited());

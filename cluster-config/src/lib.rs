@@ -6,7 +6,26 @@
 //! coordination service. The crate is pure: it does no IO and uses no clock or randomness. The
 //! `proto` crate encodes its commands and the `raft` crate replicates them.
 //!
-//! Rebalancing also works through commands: each step of a plan is one small change to the config.
+//! # One change
+//!
+//! The config is the *desired* state. It says which nodes should vote in each Raft group, and the
+//! `control` crate makes it so. When a node joins:
+//!
+//! 1. A member proposes `Command::Admit` (`command.rs`).
+//! 2. Every replica applies it (`apply.rs`), with the same result: a new config, or a refusal.
+//! 3. The metadata group's leader asks the planner (`plan.rs`) what should move. Rebalancing also
+//!    works through commands: each step of a plan is one small change to the config.
+//! 4. Each shard's leader changes its Raft membership to match.
+//!
+//! `plan_split` in `plan/split.rs` likewise decides when a shard has grown enough to be split.
+//!
+//! # Invariants
+//!
+//! * The same commands produce the same config on every node.
+//! * This crate alone decides which shard a slot is assigned to.
+//! * Node ids are never reused.
+//!
+//! Start with `config.rs`. A setting on which all nodes must agree belongs in `settings.rs`.
 
 mod acme;
 mod admission;

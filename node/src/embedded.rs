@@ -10,6 +10,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::ApiState;
+use assets::LocalBlobs;
+use auth::issuers::Issuers;
+use auth::tokens::Identity;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, header};
 use bytes::Bytes;
@@ -18,9 +22,23 @@ use chat::{
     MessagePatch, Outcome, Refusal, Seq, UserCommand, UserId,
 };
 use cluster_config::{ClusterConfig, Command, Outcome as ClusterOutcome};
+use control::digest::{DigestSchedule, DigestService, Divergence};
+use control::identity;
+use delivery::fanout::{MailboxConfig, SessionRegistry};
+use delivery::remote_events::EventBuffer;
 use futures::future::BoxFuture;
 use proto::keys;
 use raft::{GroupId, NodeId, Raft};
+use runtime::background::BackgroundRuntime;
+use runtime::clock::{Clock, Entropy};
+use runtime::config::Config;
+use runtime::outgoing::OutgoingHttp;
+use runtime::tasks::TaskSet;
+use session::Sessions;
+use shard::read::history::MessageRange;
+use shard::routing::peer_network::PeerNetwork;
+use shard::routing::peers::PeerClient;
+use shard::state::{self, ShardReader};
 use store::tables::{Direction, KeyRange, Tables};
 use store::{BlobStore, Journal};
 use tokio_util::sync::CancellationToken;
@@ -28,27 +46,9 @@ use tower::ServiceExt as _;
 use transport::FramedConnection;
 use transport::peer::PeerHandler;
 
-use crate::api::{self, ApiState};
-use crate::assets::LocalBlobs;
-use crate::auth::issuers::Issuers;
-use crate::auth::tokens::Identity;
-use crate::control::digest::{DigestSchedule, DigestService, Divergence};
-use crate::control::identity;
-use crate::delivery::fanout::{MailboxConfig, SessionRegistry};
-use crate::delivery::remote_events::EventBuffer;
 use crate::node_handle::NodeHandle;
 use crate::peer_server::PeerServer;
 use crate::run::{Error, RunningNode};
-use crate::runtime::background::BackgroundRuntime;
-use crate::runtime::clock::{Clock, Entropy};
-use crate::runtime::config::Config;
-use crate::runtime::outgoing::OutgoingHttp;
-use crate::runtime::tasks::TaskSet;
-use crate::session::Sessions;
-use crate::shard::history::MessageRange;
-use crate::shard::peer_network::PeerNetwork;
-use crate::shard::peers::PeerClient;
-use crate::shard::state::{self, ShardReader};
 
 /// Maximum response size of [`ClientGateway::request`], enough for a page of history.
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
@@ -280,7 +280,7 @@ impl NodeView {
     pub fn add_api_key(&self, token: &str) -> BoxFuture<'static, Option<ClusterOutcome>> {
         self.propose(&Command::AddApiKey(cluster_config::ApiKey {
             name: "host".to_owned(),
-            secret: crate::auth::api_keys::fingerprint(token),
+            secret: auth::api_keys::fingerprint(token),
             scopes: [cluster_config::ApiScope::Events].into(),
             created_at_ms: 0,
             created_by: None,

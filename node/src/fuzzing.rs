@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
+use auth::tokens::{KeySet, RefreshToken, SigningSeed, TokenService};
 use bytes::Bytes;
 use chat::Timestamp;
+use runtime::clock::ManualClock;
 use transport::Encoding;
-
-use crate::auth::tokens::{KeySet, RefreshToken, SigningSeed, TokenService};
-use crate::runtime::clock::ManualClock;
-use crate::session;
 
 /// Decodes `frame` as a session does on an established connection, as a text frame if `is_text` and
 /// as a binary frame otherwise.

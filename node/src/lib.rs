@@ -1,39 +1,30 @@
-//! The Synod server: everything between a client connection and the replicated log, and between two
-//! nodes.
+//! The Synod server, assembled from the crates in `node/`.
 //!
-//! This crate defines neither the semantics of messages (the `chat` crate does) nor consensus (the
-//! `raft` crate does). It wires them together and implements their traits.
+//! Each subsystem is a crate that knows only those below it; `ARCHITECTURE.md` lists them. This
+//! crate knows them all: it builds them, passes each its handles, and owns their long-running
+//! tasks. It defines neither the semantics of messages (`chat` does) nor consensus (`raft` does).
 //!
-//! It is divided into layers. Each may use only parts above it in this table: `runtime`, `shard`
-//! and those named in its row. `cargo xtask edges` reads the table and checks all non-test code.
+//! # The life of a node
 //!
-//! | Part | Contents | Also uses |
-//! | --- | --- | --- |
-//! | `runtime` | configuration, clocks, tasks, the data directory, outgoing HTTP | |
-//! | `shard` | state machines, routing to leaders, history reads, peer RPCs | |
-//! | `auth` | tokens, API keys, external issuers, passwords, rate limits | |
-//! | `control` | identity, bootstrap, membership, replica comparison, recovery | |
-//! | `assets` | uploaded files and object stores | |
-//! | `cleanup` | erasure of deleted users, removal of ended devices | `assets` |
-//! | `search` | the full-text index | |
-//! | `delivery` | fan-out, presence, typing, push, retention, the event feed, webhooks | `auth` |
-//! | `backup` | backup, log archive and restore | `control`, `assets` |
-//! | `send` | policies, quota and hook before a send | `auth`, `assets`, `delivery` |
-//! | `session` | the protocol of a client connection | `auth`, `assets`, `delivery`, `send` |
-//! | `api` | the REST API | `auth`, `assets`, `search`, `delivery`, `send` |
-//! | `admin` | cluster API, operations port | `auth`, `control`, `delivery`, `backup`, `api` |
+//! 1. [`run()`] opens the data directory.
+//! 2. It starts the peer transport (`run/peer_setup.rs`) and the metadata group. `peer_server`
+//!    dispatches each request from a peer to the subsystem that is responsible for it.
+//! 3. It starts the shards. `run/shard_access.rs` builds the parts that read and write them, and
+//!    `run/delivery_setup.rs` connects their events to this node's sessions.
+//! 4. `run/client_setup.rs` builds the REST API, the sessions and the background services, and
+//!    starts the client listener.
+//! 5. Before the node stops, `run/shutdown.rs` moves leaderships and connections to other nodes.
 //!
-//! The remaining modules assemble the parts, and no part may use them: [`run`] starts a node and
-//! owns its long-running tasks, and [`EmbeddedNode`] does the same with injected I/O.
+//! [`EmbeddedNode`] assembles the same components on a journal, tables, clock, entropy and peer
+//! transport that the caller provides. The simulator runs whole nodes this way.
+//!
+//! # Invariants
+//!
+//! * The client listener starts only after the shards have, and storage is closed only after all
+//!   writers have stopped.
+//! * If a Raft group or a long-running task fails, the process exits with the reason.
+//! * An embedded node behaves like a real one, but has no listeners, certificates or metrics.
 
-mod admin;
-mod api;
-mod assets;
-mod auth;
-pub mod backup;
-mod cleanup;
-mod control;
-mod delivery;
 mod embedded;
 #[cfg(feature = "fuzzing")]
 #[doc(hidden)]
@@ -41,15 +32,11 @@ pub mod fuzzing;
 mod node_handle;
 mod peer_server;
 mod run;
-mod runtime;
-mod search;
-mod send;
-mod session;
-mod shard;
 mod systemd;
 #[cfg(test)]
 mod tests;
 
+pub use backup;
 pub use control::{identity, recover};
 pub use runtime::{config, node_key};
 
@@ -61,10 +48,10 @@ pub use runtime::clock::{Clock, Entropy, ManualClock, SeededEntropy, SystemClock
 pub use runtime::log_queue::LogQueue;
 pub use runtime::outgoing::{NoOutgoingHttp, OutgoingHttp};
 pub use runtime::reload::{ConfigReloader, ReloadError, ReloadReport, SetLogFilter};
-pub use shard::peer_network::PeerNetwork;
+pub use shard::routing::peer_network::PeerNetwork;
 
 /// Returns the method and path of every HTTP route of a node, in three lists: the client API, the
-/// admin API on the client listener, and the operations port. `/chat` is not included, because the
+/// cluster API on the client listener, and the operations port. `/chat` is not included, because the
 /// client listener serves it itself.
 ///
 /// For tests and documentation that must cover every route.
@@ -72,12 +59,12 @@ pub use shard::peer_network::PeerNetwork;
 pub fn http_routes() -> [Vec<(&'static str, &'static str)>; 3] {
     [
         api::methods_and_paths(),
-        admin::cluster_api::methods_and_paths(),
-        admin::operations::endpoints(),
+        operator::cluster_api::methods_and_paths(),
+        operator::operations::endpoints(),
     ]
 }
 
-/// Returns the OpenAPI description of the admin API, which is merged into that of the client API.
+/// Returns the OpenAPI description of the cluster API, which is merged into that of the client API.
 fn admin_openapi() -> utoipa::openapi::OpenApi {
-    admin::cluster_api::openapi()
+    operator::cluster_api::openapi()
 }

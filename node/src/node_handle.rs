@@ -7,34 +7,32 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus};
+use backup::BackupService;
 use cluster_config::{ClusterConfig, NodeState};
+use control::digest::{DigestSchedule, DigestService, Divergence};
+use control::{identity, membership};
+use delivery::fanout::SessionRegistry;
+use delivery::presence::WatchRegistry;
+use delivery::remote_events::{EventBuffer, RemoteEvents};
+use delivery::resume::RecentChanges;
+use operator::monitor::RoundTrips;
+use operator::operations::{AdminBackend, ServingState};
 use raft::{Group, GroupId, NodeId, Raft};
+use runtime::clock::{Clock as _, SystemClock};
+use runtime::config::Config;
+use runtime::corruption::{CorruptionReports, describe_possible_log_loss};
+use runtime::reload::ConfigReloader;
+use runtime::wake_batcher::WakeBatcher;
+use shard::meta::MetaClient;
+use shard::meta::config_watch::ClusterConfigWatch;
+use shard::routing::peers::PeerClient;
+use shard::routing::replica_status::{RemoteReports, has_quorum};
+use shard::routing::rpc::RpcHandlers;
+use shard::trace::MessageTracer;
 use tokio::sync::watch;
-
-use crate::admin::monitor::RoundTrips;
-use crate::admin::operations::{AdminBackend, ServingState};
-use crate::backup::BackupService;
-use crate::cleanup::CleanupHints;
-use crate::control::digest::{DigestSchedule, DigestService, Divergence};
-use crate::control::identity;
-use crate::control::membership;
-use crate::delivery::fanout::SessionRegistry;
-use crate::delivery::presence::WatchRegistry;
-use crate::delivery::push::PushHints;
-use crate::delivery::remote_events::{EventBuffer, RemoteEvents};
-use crate::delivery::resume::RecentChanges;
-use crate::delivery::retention::RetentionHints;
-use crate::runtime::clock::{Clock as _, SystemClock};
-use crate::runtime::config::Config;
-use crate::runtime::corruption::{CorruptionReports, describe_possible_log_loss};
-use crate::runtime::reload::ConfigReloader;
-use crate::runtime::wake_batcher::WakeBatcher;
-use crate::shard::config_watch::ClusterConfigWatch;
-use crate::shard::meta::MetaClient;
-use crate::shard::peers::PeerClient;
-use crate::shard::replica_status::{RemoteReports, has_quorum};
-use crate::shard::rpc::RpcHandlers;
-use crate::shard::trace::MessageTracer;
+use workers::cleanup::CleanupHints;
+use workers::push::PushHints;
+use workers::retention::RetentionHints;
 
 /// Handles to the components of a running node. It is created before the cluster config is known,
 /// so that the operations port can serve during startup.

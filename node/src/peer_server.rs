@@ -1,18 +1,17 @@
 //! The server side of node-to-node RPC: dispatches each request from a peer to the part that is
-//! responsible for it, in order of arrival. The client side is [`crate::shard::peers`].
+//! responsible for it, in order of arrival. The client side is [`shard::routing::peers`].
 
+use assets::LocalBlobs;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _};
 use prost::Message as _;
 use proto::peer::{AssetHeader, ForwardRequest, Propose, forward_request, forward_response};
 use raft::{GroupId, NodeId, ProposeError, Raft};
+use runtime::wake_batcher::WakeBatcher;
+use shard::routing::peers::{bootstrap_status, encode_failure, encode_response, network_error};
+use shard::routing::rpc::RpcHandlers;
 use transport::peer::{Lane, PeerError, PeerHandler};
-
-use crate::assets::LocalBlobs;
-use crate::runtime::wake_batcher::WakeBatcher;
-use crate::shard::peers::{bootstrap_status, encode_failure, encode_response, network_error};
-use crate::shard::rpc::RpcHandlers;
 
 /// Handles requests from other nodes.
 pub(crate) struct PeerServer {

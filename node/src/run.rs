@@ -17,9 +17,34 @@ pub use error::Error;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use assets::{DeletedAssetListener, LocalBlobs, WeakAssetService};
+use backup::BackupService;
 use cluster_config::{ClusterConfig, Command, Fingerprint, NodeState, UnsupportedLevel};
+use control::compaction::{CompactIndex, Compactor};
+use control::identity::{self, KnownPeer};
+use control::membership::{AssetInventory, MembershipController};
+use control::shard_sizes::SizeReporter;
+use control::shard_supervisor::ShardSupervisor;
+use control::{boot, digest};
 use futures::future::BoxFuture;
+use operator::monitor::Monitor;
+use operator::operations::{self, MetricsHandle, OperationsState};
 use raft::{FatalError, NodeId, Raft, ThreadingMode};
+use runtime::background::BackgroundRuntime;
+use runtime::blocking::blocking;
+use runtime::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntropy};
+use runtime::config::{Config, PushConfig, StorageConfig};
+use runtime::descriptors::DescriptorBudget;
+use runtime::outgoing::OutgoingHttp;
+use runtime::reload::ConfigReloader;
+use runtime::tasks::TaskSet;
+use runtime::{disk, upgrade};
+use search::Search;
+use shard::meta::MetaClient;
+use shard::meta::config_watch::ClusterConfigWatch;
+use shard::routing::peers::PeerClient;
+use shard::state::ShardListener;
+use shard::trace::TracingListener;
 use store::tables::Tables;
 use store::{BlobStore, StoreError};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -27,38 +52,11 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use transport::outgoing;
 use transport::peer::NodeRejection;
+use workers::feed::FeedListener;
+use workers::push::{ApnsClient, FcmClient, PushServices};
 
 use self::shard_access::ShardAccess;
-use crate::admin::monitor::Monitor;
-use crate::admin::operations::{self, MetricsHandle, OperationsState};
-use crate::assets::{DeletedAssetListener, LocalBlobs, WeakAssetService};
-use crate::backup::{self, BackupService};
-use crate::control::boot;
-use crate::control::compaction::{CompactIndex, Compactor};
-use crate::control::digest;
-use crate::control::identity::{self, KnownPeer};
-use crate::control::membership::{AssetInventory, MembershipController};
-use crate::control::shard_sizes::SizeReporter;
-use crate::control::shard_supervisor::ShardSupervisor;
-use crate::delivery::feed::FeedListener;
-use crate::delivery::push::{ApnsClient, FcmClient, PushServices};
 use crate::node_handle::NodeHandle;
-use crate::runtime::background::BackgroundRuntime;
-use crate::runtime::blocking::blocking;
-use crate::runtime::clock::{AgreedClock, Clock, Entropy, SystemClock, SystemEntropy};
-use crate::runtime::config::{Config, PushConfig, StorageConfig};
-use crate::runtime::descriptors::DescriptorBudget;
-use crate::runtime::disk;
-use crate::runtime::outgoing::OutgoingHttp;
-use crate::runtime::reload::ConfigReloader;
-use crate::runtime::tasks::TaskSet;
-use crate::runtime::upgrade;
-use crate::search::Search;
-use crate::shard::config_watch::ClusterConfigWatch;
-use crate::shard::meta::MetaClient;
-use crate::shard::peers::PeerClient;
-use crate::shard::state::ShardListener;
-use crate::shard::trace::TracingListener;
 
 /// How long tasks may take to finish at shutdown before they are dropped.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -427,10 +425,7 @@ impl RunningNode {
         let supervisor = ShardSupervisor {
             raft: self.node.raft.clone(),
             tables: Arc::clone(&self.tables),
-            cache_bytes: self
-                .config
-                .storage
-                .state_cache_size(crate::runtime::memory::limit_bytes()),
+            cache_bytes: self.config.storage.state_cache_size(runtime::memory::limit_bytes()),
             publish: self.build_event_listeners(&access, delivery),
             router: access.shards.router().clone(),
             owners,
@@ -461,7 +456,7 @@ impl RunningNode {
             peers,
             meta: meta.clone(),
             owners: access.owners.clone(),
-            assets: self.uploads.clone(),
+            assets: Arc::new(ServedAssets(Arc::clone(&self.uploads))),
             is_backup_running: Arc::new(move || {
                 backups.get().is_some_and(BackupService::is_running)
             }),
@@ -546,10 +541,12 @@ fn index_compaction(search: Search) -> CompactIndex {
 
 /// Connects the membership controller to the asset service, which is set once clients are served.
 /// Until then, every node counts as needed.
-impl AssetInventory for OnceLock<WeakAssetService> {
+struct ServedAssets(Arc<OnceLock<WeakAssetService>>);
+
+impl AssetInventory for ServedAssets {
     fn depends_on_node<'a>(&'a self, node: NodeId, next_slot: &'a mut u16) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            match self.get().and_then(WeakAssetService::upgrade) {
+            match self.0.get().and_then(WeakAssetService::upgrade) {
                 Some(assets) => assets.depends_on_node(node.0, next_slot).await,
                 None => true,
             }

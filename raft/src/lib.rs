@@ -1,6 +1,22 @@
 //! Multi-Raft on top of openraft: one Raft group per shard, each replicating an opaque
 //! [`StateMachine`].
 //!
+//! In Raft, an elected leader appends commands to a log and copies it to its followers. An entry is
+//! *committed* once a majority of the voters has stored it. Every replica applies the committed
+//! entries in order, and so reaches the same state. One log limits throughput to one leader, so a
+//! node runs many groups, which share its journal and network.
+//!
+//! # One command
+//!
+//! 1. On the leader, `submit` in `proposal/queue.rs` queues it.
+//! 2. `proposal/dispatcher.rs` proposes a group's queued commands as one entry, with a timestamp.
+//! 3. On each replica, `append` in `storage/log_store.rs` passes the entry to the journal.
+//! 4. After the commit, `apply_batch` in `storage/apply.rs` hands it to the state machine, and the
+//!    outcome returns to the proposer.
+//!
+//! A read needs no entry. `ensure_linearizable` in `proposal/read_index.rs` waits until the replica
+//! has applied everything that was committed before the call.
+//!
 //! Guarantees:
 //! * An outcome is returned only after its entry is committed by a quorum and applied locally.
 //! * An error that says "not written" is final. A command that may still be committed fails with

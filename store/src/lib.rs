@@ -10,6 +10,24 @@
 //! * [`BlobStore`] keeps large immutable objects in separate files.
 //! * [`tables`] is an ordered key-value store with several engines behind one trait.
 //! * [`encryption`] encrypts table values, journal records and blobs at rest.
+//!
+//! # One write
+//!
+//! An fsync is slow, and a node runs many Raft groups. The design lets a write wait for only one
+//! fsync on each node, which it shares with the other groups.
+//!
+//! 1. A group submits a log entry to the journal's queue.
+//! 2. `write_and_sync` in `journal/writer.rs` writes the pending entries of all groups and syncs
+//!    them once (`sync_data` in `disk/fs.rs`). Only then do their completion callbacks run.
+//! 3. When the entry has committed, its state machine writes a batch to the tables. The batch is
+//!    visible at once, but not durable: after a crash, the log is replayed.
+//! 4. A later flush makes the tables durable. The log may then be purged up to that point.
+//!
+//! # Invariants
+//!
+//! * Callbacks run in submission order, so a vote is durable before any entry submitted after it.
+//! * A failed write or fsync of the journal is never retried. It stops all writing.
+//! * A crash loses only whole table batches, newest first.
 
 #![forbid(unsafe_code)]
 

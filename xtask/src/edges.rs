@@ -1,9 +1,6 @@
 //! Checks the crate dependency graph: crates depend only on lower layers, each major third-party
 //! library is used only by the crates that wrap it, and the pure crates have only pure
-//! dependencies. Also checks the layers inside `node`.
-
-mod layers;
-mod module_paths;
+//! dependencies.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +12,7 @@ use crate::tree::SourceTree;
 /// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
 /// package name. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
-const LAYERS: [(&str, i8); 17] = [
+const LAYERS: [(&str, i8); 29] = [
     ("planted", -1),
     ("checkers", 0),
     ("chat", 0),
@@ -25,14 +22,26 @@ const LAYERS: [(&str, i8); 17] = [
     ("api-types", 2),
     ("raft", 2),
     ("transport", 2),
-    ("node", 3),
-    ("client", 3),
-    ("synod", 4),
-    ("tests", 4),
-    ("sim", 4),
-    ("fuzz", 4),
-    ("jepsen", 4),
-    ("xtask", 4),
+    ("client", 10),
+    ("runtime", 3),
+    ("shard", 4),
+    ("auth", 5),
+    ("control", 5),
+    ("assets", 5),
+    ("search", 5),
+    ("delivery", 6),
+    ("backup", 6),
+    ("workers", 7),
+    ("session", 7),
+    ("api", 8),
+    ("operator", 9),
+    ("node", 10),
+    ("synod", 11),
+    ("tests", 11),
+    ("sim", 11),
+    ("fuzz", 11),
+    ("jepsen", 11),
+    ("xtask", 11),
 ];
 
 /// Crates that may not depend on any workspace crate: `xtask` must build when nothing else does.
@@ -40,12 +49,11 @@ const STANDALONE: [&str; 1] = ["xtask"];
 
 /// Third-party libraries (the package, or any package that starts with `package-`) and the crates
 /// that may depend on them. Replacing a library then affects only those crates.
-const RESTRICTED_LIBRARIES: [(&str, &[&str]); 16] = [
+const RESTRICTED_LIBRARIES: [(&str, &[&str]); 15] = [
     ("openraft", &["raft"]),
     ("lsm-tree", &["store"]),
-    ("lsm-tree", &["store"]),
     ("sled", &["store"]),
-    ("tantivy", &["node"]),
+    ("tantivy", &["search"]),
     ("rusqlite", &["client"]),
     ("quinn", &["transport"]),
     ("web-transport", &["transport"]),
@@ -57,8 +65,8 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 16] = [
     ("tokio-tungstenite", &["transport", "tests", "jepsen"]),
     ("reqwest", &["transport", "tests"]),
     ("hyper", &["transport"]),
-    // `node` uses axum's router; the HTTP server stays in `transport`.
-    ("axum", &["transport", "node"]),
+    // These use its router or HTTP types; the server stays in `transport`.
+    ("axum", &["transport", "runtime", "control", "workers", "api", "operator"]),
 ];
 
 /// The deterministic, IO-free crates, and the only dependencies that they may have outside tests.
@@ -70,9 +78,9 @@ const PURE_CRATES: [(&str, &[&str]); 3] = [
 
 const SECTIONS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
 
-/// Checks the dependencies between crates and between the parts of `node`.
+/// Checks the dependencies between crates.
 pub(crate) fn check(tree: &SourceTree) -> Vec<Finding> {
-    [check_manifests(&tree.manifests), layers::check(&tree.sources)].concat()
+    check_manifests(&tree.manifests)
 }
 
 /// Checks all manifests, which are keyed by crate directory.
@@ -217,7 +225,7 @@ mod tests {
         assert_eq!(found("node", "openraft-multi.workspace = true"), 1);
         assert_eq!(found("node", "log = { workspace = true, package = \"sled\" }"), 1);
         assert_eq!(found("client", "tokio-tungstenite.workspace = true"), 1);
-        assert_eq!(found("node", "axum.workspace = true"), 0);
+        assert_eq!(found("api", "axum.workspace = true"), 0);
         assert_eq!(found("synod", "axum.workspace = true"), 1);
     }
 

@@ -113,7 +113,7 @@ pub(crate) fn fold_text(text: &str) -> String {
     ComposingNormalizer::new_nfc().normalize(&caseless).into_owned()
 }
 
-/// Whether `ch` is invisible, or an accent by the rule in `node/src/search/folding.rs`.
+/// Whether `ch` is invisible, or an accent by the rule in `node/search/src/folding.rs`.
 fn is_ignored(ch: char) -> bool {
     let is_accent = matches!(CanonicalCombiningClassMap::new().get_u8(ch), 1 | 7 | 10..=36 | 200..)
         && LineBreak::for_char(ch) != LineBreak::ComplexContext;

@@ -1,4 +1,4 @@
-// Word matching for the search on the device. It follows node/src/search/{folding,tokenizer}.rs, with
+// Word matching for the search on the device. It follows node/search/src/{folding,tokenizer}.rs, with
 // lists of scripts and accents in place of the Unicode properties that JavaScript does not expose.
 
 /** A shorter last word must match whole. */

@@ -4,48 +4,48 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::ApiState;
+use api::web_transport::WebTransportInfo;
+use assets::AssetService;
+use assets::objects::ObjectStoreClient;
+use auth::api_keys::ApiKeys;
+use auth::authenticator::Authenticator;
+use auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
+use auth::passwords::PasswordService;
+use auth::rate_limits::RateLimits;
+use auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenService};
 use cluster_config::ClusterConfig;
+use control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
+use control::membership::{self, DRAIN_PERIOD};
+use delivery::partial::PartialBroadcaster;
+use delivery::presence::{PeerPresence, Presence, PresencePoller, RemotePresence};
+use delivery::typing::TypingNotifier;
 use futures::FutureExt as _;
+use operator::cluster_api::{self, AdminState};
+use operator::operations::{OperationsState, ServingState};
+use operator::{readiness, telemetry};
+use search::SearchCoordinator;
+use session::send::{HookClient, Policies, SendPipeline};
+use session::{NodeAddresses, SessionContext, Sessions};
+use shard::meta::MetaClient;
+use shard::meta::cluster_view::ClusterView;
+use shard::meta::config_watch::ClusterConfigWatch;
+use shard::read::history::HistoryReader;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use transport::client_listener::{self, Limits};
 use transport::outgoing;
 use transport::{BrowserIdentity, ServerIdentity};
+use workers::cleanup::CleanupWorker;
+use workers::feed::{EventFeed, FeedTrimmer, WebhookSender};
+use workers::push::{self, Pusher, VapidKeySource};
+use workers::retention;
 
 use super::shard_access::ShardAccess;
 use super::shutdown::SHUTDOWN_DRAIN_PERIOD;
 use super::{Error, RunningNode, read_file};
-use crate::admin::cluster_api::{self, AdminState};
-use crate::admin::operations::{OperationsState, ServingState};
-use crate::admin::{readiness, telemetry};
-use crate::api::web_transport::WebTransportInfo;
-use crate::api::{self, ApiState};
-use crate::assets::objects::ObjectStoreClient;
-use crate::assets::{self, AssetService};
-use crate::auth::api_keys::ApiKeys;
-use crate::auth::authenticator::Authenticator;
-use crate::auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
-use crate::auth::passwords::PasswordService;
-use crate::auth::rate_limits::RateLimits;
-use crate::auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenService};
-use crate::cleanup::CleanupWorker;
-use crate::control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
-use crate::control::membership::{self, DRAIN_PERIOD};
-use crate::delivery::feed::{EventFeed, FeedTrimmer, WebhookSender};
-use crate::delivery::partial::PartialBroadcaster;
-use crate::delivery::presence::{PeerPresence, Presence, PresencePoller, RemotePresence};
-use crate::delivery::push::{self, Pusher, VapidKeySource};
-use crate::delivery::retention;
-use crate::delivery::typing::TypingNotifier;
 use crate::node_handle::NodeHandle;
-use crate::search::SearchCoordinator;
-use crate::send::{HookClient, Policies, SendPipeline};
-use crate::session::{NodeAddresses, SessionContext, Sessions};
-use crate::shard::cluster_view::ClusterView;
-use crate::shard::config_watch::ClusterConfigWatch;
-use crate::shard::history::HistoryReader;
-use crate::shard::meta::MetaClient;
 use crate::systemd::SystemdNotifier;
 
 /// How often to re-evaluate whether connections should move away. Disk space and peer liveness
@@ -353,8 +353,6 @@ impl RunningNode {
             authenticator: Arc::clone(&context.authenticator),
             tokens: context.tokens.clone(),
             limits: Arc::clone(&context.limits),
-            #[cfg(test)]
-            session_registry: context.session_registry.clone(),
             presence: context.presence.clone(),
             clock: Arc::clone(&context.clock),
             entropy: Arc::clone(&context.entropy),

@@ -3,21 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use delivery::fanout::Fanout;
+use delivery::remote_events::{
+    ClusterTopology, RemoteEventPoller, RemoteEventSource, ServedEvents, Topology,
+};
+use operator::operations::AdminBackend as _;
 use raft::{GroupId, NodeId};
+use shard::meta::config_watch::ClusterConfigWatch;
+use shard::routing::replica_status;
+use shard::state::ShardListener;
 use tokio::time::sleep;
 
 use super::RunningNode;
 use super::shard_access::ShardAccess;
-use crate::admin::operations::AdminBackend as _;
-use crate::delivery::fanout::Fanout;
-use crate::delivery::remote_events::{
-    ClusterTopology, RemoteEventPoller, RemoteEventSource, ServedEvents, Topology,
-};
 use crate::node_handle::NodeHandle;
-use crate::session;
-use crate::shard::config_watch::ClusterConfigWatch;
-use crate::shard::replica_status;
-use crate::shard::state::ShardListener;
 
 /// The pause between two polls of the status of remote shards.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);

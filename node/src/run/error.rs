@@ -1,16 +1,15 @@
 //! Errors that prevent a node from starting or force it to stop.
 
 use cluster_config::UnsupportedLevel;
+use control::boot::BootError;
+use control::identity::rejoin::OpenError;
+use control::identity::{IdentityError, TlsFileError};
 use raft::FatalError;
+use runtime::upgrade::LevelError;
+use search::IndexError;
 use store::StoreError;
 use thiserror::Error;
 use transport::peer::{self, NodeRejection};
-
-use crate::control::boot::BootError;
-use crate::control::identity::rejoin::OpenError;
-use crate::control::identity::{IdentityError, TlsFileError};
-use crate::runtime::upgrade::LevelError;
-use crate::search::IndexError;
 
 /// Why a node failed to start or stopped on its own.
 #[derive(Debug, Error)]

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cluster_config::{Addresses, ClusterConfig, Command, Outcome};
+use control::identity;
+use delivery::presence;
+use operator::cluster_api;
 use raft::{NodeId, Raft};
+use shard::meta::MetaClient;
+use shard::routing::peer_network::{PeerNetwork, report_health};
 use tokio_util::sync::CancellationToken;
 use transport::peer::{self, Incarnation, PeerTransport};
 
 use super::{ANNOUNCE_RETRY_DELAY, Error, RunningNode, stored_cluster_config};
-use crate::admin::cluster_api;
-use crate::control::identity;
-use crate::delivery::presence;
 use crate::node_handle::NodeHandle;
 use crate::peer_server::PeerServer;
-use crate::shard::meta::MetaClient;
-use crate::shard::peer_network::{PeerNetwork, report_health};
 
 impl RunningNode {
     pub(super) async fn start_peer_transport(&mut self) -> Result<(), Error> {

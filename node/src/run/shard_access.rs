@@ -4,16 +4,16 @@
 use std::sync::Arc;
 
 use cluster_config::ClusterConfig;
+use shard::meta::cluster_view::ClusterView;
+use shard::meta::config_watch::ClusterConfigWatch;
+use shard::read::query::{self, QueryServer, Shards};
+use shard::routing::local_shards::LocalShards;
+use shard::routing::remote_shards::RemoteShards;
+use shard::routing::replica_status;
+use shard::routing::router::{RaftRouter, Router, SlotOwners};
 
 use super::RunningNode;
 use crate::node_handle::NodeHandle;
-use crate::shard::cluster_view::ClusterView;
-use crate::shard::config_watch::ClusterConfigWatch;
-use crate::shard::local_shards::LocalShards;
-use crate::shard::query::{self, QueryServer, Shards};
-use crate::shard::remote_shards::RemoteShards;
-use crate::shard::replica_status;
-use crate::shard::router::{RaftRouter, Router, SlotOwners};
 
 /// A node's access to the shards of its cluster. Cheap to clone.
 #[derive(Clone)]
@@ -56,16 +56,16 @@ impl RunningNode {
 /// Registers the queries that need nothing but a shard's rows.
 fn register_queries(server: &QueryServer) {
     query::register_row_queries(server);
-    crate::delivery::presence::register_queries(server);
-    crate::delivery::typing::register_queries(server);
-    crate::shard::history::register_queries(server);
-    crate::shard::conversation_lists::register_queries(server);
-    crate::shard::profiles::register_queries(server);
-    crate::send::register_queries(server);
-    crate::delivery::feed::register_queries(server);
-    crate::delivery::push::register_queries(server);
-    crate::assets::register_queries(server);
-    crate::cleanup::register_queries(server);
-    crate::search::register_queries(server);
-    crate::api::register_queries(server);
+    delivery::presence::register_queries(server);
+    delivery::typing::register_queries(server);
+    shard::read::history::register_queries(server);
+    shard::read::conversation_lists::register_queries(server);
+    shard::read::profiles::register_queries(server);
+    session::send::register_queries(server);
+    workers::feed::register_queries(server);
+    workers::push::register_queries(server);
+    assets::register_queries(server);
+    workers::cleanup::register_queries(server);
+    search::register_queries(server);
+    api::register_queries(server);
 }

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
+use operator::operations::ServingState;
+use shard::routing::peer_network::local_health;
 use tokio_util::sync::CancellationToken;
 
 use super::RunningNode;
-use crate::admin::operations::ServingState;
 use crate::node_handle::NodeHandle;
-use crate::shard::peer_network::local_health;
 
 /// The period over which a stopping node moves its client connections to other nodes.
 pub(super) const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);

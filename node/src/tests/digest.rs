@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::UserId;
+use control::digest::DigestSchedule;
 use proto::keys::{self, Key};
 use store::tables::{Batch, KeyRange, Row, Tables as _};
 
 use super::membership::TestCluster;
-use crate::control::digest::DigestSchedule;
 
 /// Compares constantly, and reads rows in the async task because there are few.
 const FAST_SCHEDULE: DigestSchedule = DigestSchedule {

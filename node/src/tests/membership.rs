@@ -9,11 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use chat::UserId;
 use cluster_config::{ClusterConfig, Command, NodeState, Outcome, Setting, Shard};
+use control::digest::DigestSchedule;
+use control::membership::{redirect_addresses, should_redirect_clients, start_mode};
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _};
 use parking_lot::Mutex;
 use proto::keys;
 use raft::{GroupId, NodeId, StartMode};
+use runtime::clock::{ManualClock, SeededEntropy};
+use runtime::config::Config;
+use runtime::outgoing::NoOutgoingHttp;
+use shard::routing::peer_network::PeerNetwork;
 use store::tables::{Direction, KeyRange};
 use store::{
     BlobStore, ExecutionMode, Journal, JournalConfig, MemoryDisk, MemoryTables, SingleBlobDir,
@@ -24,13 +30,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use transport::peer::{Lane, LivenessEvent, PeerError, PeerHandler};
 
-use crate::control::digest::DigestSchedule;
-use crate::control::membership::{redirect_addresses, should_redirect_clients, start_mode};
 use crate::embedded::{ClientGateway, EmbeddedNode, Environment, NodeView};
-use crate::runtime::clock::{ManualClock, SeededEntropy};
-use crate::runtime::config::Config;
-use crate::runtime::outgoing::NoOutgoingHttp;
-use crate::shard::peer_network::PeerNetwork;
 
 /// How long to wait for a condition, in virtual time. Far longer than it should take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);

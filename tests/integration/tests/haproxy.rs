@@ -55,7 +55,8 @@ impl HaProxy {
         };
         write("site.pem", &[read("client.pem"), read("client.key")].concat());
         write("synod-ca.pem", &cluster.ca_pem());
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/haproxy").join(example);
+        let source =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/haproxy").join(example);
         let mut text = std::fs::read_to_string(source)
             .expect("the example exists")
             .replace("/etc/haproxy", directory.to_str().expect("UTF-8"))

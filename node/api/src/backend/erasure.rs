@@ -1,0 +1,182 @@
+//! Endpoints that delete a user, or a message on a moderator's behalf. What a user's deletion leaves
+//! in other shards is removed by `cleanup`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_types::admin_users::User;
+use api_types::erasure::{DeleteAccountRequest, DeleteUserQuery, DeletedMessage, MessagePolicy};
+use api_types::scalars;
+use axum::Json;
+use axum::extract::State;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse as _, Response};
+use chat::{AccountState, CanonicalId, CleanupCommand, Command, Outcome, UserCommand, UserId};
+use proto::row::Account;
+use proto::{Problem, ProblemCode};
+use tokio::time::{Instant, sleep};
+
+use crate::ApiState;
+use crate::caller::{Backend, Caller, ClientIp};
+use crate::extract::{ApiJson, ApiQuery, PathParam, invalid_field, parse_user_id};
+use crate::problems::{self, ApiError};
+use crate::proposals::require_accepted;
+use crate::user::accounts::parse_password;
+
+/// How long a deletion waits for its cleanup, so that most accounts are gone when it returns.
+const CLEANUP_WAIT: Duration = Duration::from_secs(2);
+const CLEANUP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Delete a user.
+///
+/// Ends their sessions and empties the account; the id is never given out again. Leaving their
+/// conversations, and erasing their content if requested, continues in the background until
+/// `deletion.finished` is true. `erase` may follow an earlier `keep`.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/users/{user}",
+    operation_id = "deleteUser",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id."), DeleteUserQuery),
+    responses((status = 200, description = "The deleted user.", body = User)),
+    extensions(("x-problem-codes" = json!(["no_such_user"]))),
+)]
+pub(crate) async fn delete_user(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(user): PathParam,
+    ApiQuery(query): ApiQuery<DeleteUserQuery>,
+) -> Result<Json<User>, ApiError> {
+    let user = parse_user_id("userId", &user)?;
+    let account = state.require_account(&user).await?;
+    let erase = query.messages == Some(MessagePolicy::Erase);
+    state.audit(&backend, describe_deletion(&user, erase)).await?;
+    Ok(Json(state.delete_account(&user, &account, erase).await?))
+}
+
+fn describe_deletion(user: &UserId, erase: bool) -> String {
+    let messages = if erase { "erase" } else { "keep" };
+    format!("delete user {user} and {messages} their messages")
+}
+
+/// Delete your account.
+///
+/// This cannot be undone. Wrong passwords delay further attempts, as they do when signing in.
+#[utoipa::path(
+    delete,
+    path = "/v1/users/me",
+    operation_id = "deleteOwnAccount",
+    tag = "Accounts",
+    params(DeleteUserQuery),
+    request_body = DeleteAccountRequest,
+    responses((status = 200, description = "The deleted account.", body = User)),
+    extensions(("x-problem-codes" = json!(["wrong_credentials"]))),
+)]
+#[expect(clippy::too_many_arguments, reason = "each is an extractor")]
+pub(crate) async fn delete_own_account(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    ClientIp(address): ClientIp,
+    headers: HeaderMap,
+    PathParam(name): PathParam,
+    ApiQuery(query): ApiQuery<DeleteUserQuery>,
+    ApiJson(request): ApiJson<DeleteAccountRequest>,
+) -> Result<Response, ApiError> {
+    // See `Route::mount_path`. RFC 9110, 15.5.6, requires the `Allow` header.
+    if name != "me" {
+        return Ok(
+            ([(header::ALLOW, "GET,HEAD")], crate::method_not_allowed().await).into_response()
+        );
+    }
+    if query.messages.zip(request.messages).is_some_and(|(query, body)| query != body) {
+        return Err(invalid_field("messages", "differs between the query and the body").into());
+    }
+    let account = state.require_account(&caller.user).await?;
+    if !account.password_hash.is_empty() && !caller.is_backend() {
+        let password = request.password.ok_or_else(|| invalid_field("password", "is required"))?;
+        let password = parse_password("password", &password)?;
+        state.verify_own_password(&caller, address, password, &account.password_hash).await?;
+    }
+    let erase = query.messages.or(request.messages) == Some(MessagePolicy::Erase);
+    if caller.is_backend() {
+        let backend = Backend::of_user_route(&state, &headers).await?;
+        state.audit(&backend, describe_deletion(&caller.user, erase)).await?;
+    }
+    tracing::info!(user = %caller.user, erase, "deleting an account at its user's request");
+    Ok(Json(state.delete_account(&caller.user, &account, erase).await?).into_response())
+}
+
+/// Delete any message.
+///
+/// Members see it as if its sender had deleted it. A report of the message keeps its copy. MLS
+/// handshakes cannot be deleted.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/messages/{id}",
+    operation_id = "moderateMessage",
+    tag = "Messages",
+    params(("id" = scalars::CanonicalId, Path, description = "The message's canonical id.")),
+    responses(
+        (status = 200, description = "The message is deleted, now or since earlier.", body = DeletedMessage),
+    ),
+    extensions(("x-problem-codes" = json!(["no_such_message", "message_expired", "not_allowed"]))),
+)]
+pub(crate) async fn delete_message(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(id): PathParam,
+) -> Result<Json<DeletedMessage>, ApiError> {
+    let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
+    let CanonicalId { conversation, seq } = id;
+    state
+        .router
+        .read_barrier(conversation.slot())
+        .await
+        .map_err(|error| problems::from_route(&error))?;
+    let head = state.shards.head(conversation).await?;
+    if !head.is_some_and(|head| (1..=head.last_seq.0).contains(&seq.0)) {
+        return Err(Problem::from_code(ProblemCode::NoSuchMessage).into());
+    }
+    state.audit(&backend, format!("delete message {id}")).await?;
+    let command = Command::Cleanup(CleanupCommand::DeleteMessage { seq });
+    let outcome = state.propose_to_conversation(conversation, &command).await?.outcome;
+    require_accepted(&outcome)?;
+    let (Outcome::Accepted(info) | Outcome::Duplicate(info)) = outcome else {
+        unreachable!("all other outcomes returned an error above")
+    };
+    Ok(Json(DeletedMessage {
+        canonical_id: id.into(),
+        conversation_id: conversation.into(),
+        sequence: seq.0,
+        change: info.change.0,
+    }))
+}
+
+impl ApiState {
+    /// Deletes `user`, whose account was `before`, and waits briefly for the work that this starts.
+    async fn delete_account(
+        &self,
+        user: &UserId,
+        before: &Account,
+        erase: bool,
+    ) -> Result<User, Problem> {
+        require_accepted(
+            &self.propose_to_user(user, &UserCommand::Delete { erase }).await?.outcome,
+        )?;
+        let is_repeat = before.state == AccountState::Deleted && (before.cleanup.erase || !erase);
+        let deadline = Instant::now() + CLEANUP_WAIT;
+        loop {
+            let deleted = self.user_after_write(user).await?;
+            let is_finished = deleted.deletion.is_some_and(|deletion| deletion.finished);
+            if is_repeat || is_finished || Instant::now() >= deadline {
+                return Ok(deleted);
+            }
+            sleep(CLEANUP_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the account of `user` as of a linearizable read, or `no_such_user`.
+    pub(crate) async fn require_account(&self, user: &UserId) -> Result<Account, Problem> {
+        self.current_account(user).await?.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))
+    }
+}

@@ -1,0 +1,264 @@
+//! Endpoints with which users report messages, and moderators list and delete the reports.
+
+use std::sync::Arc;
+
+use api_types::moderation::{self as api, AfterQuery, CreateReportRequest, ReportId, ReportPage};
+use api_types::reads::LimitQuery;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::limits::{REPORT_REASON_BYTES_MAX, TEXT_BYTES_MAX};
+use chat::{
+    AssetId, Body, CanonicalId, Message, Outcome, REPORTS_SLOT, Refusal, Report, ReportCommand,
+    Timestamp, UserId,
+};
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use shard::read::history::scan::{PAGE_BYTES_MAX, PageSize, escape_bytes};
+use shard::read::history::{self, MessageRange};
+use shard::read::query::{LocalShard, Query, QueryError, Recency};
+use shard::routing::proposals::{ProposalResult, commit_info, propose};
+use shard::routing::rpc::encoded_len;
+
+use crate::ApiState;
+use crate::caller::{Backend, Caller};
+use crate::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
+use crate::problems::ApiError;
+use crate::user::messages::parse_limit;
+
+/// A report with its number and time.
+type StoredReport = (u64, Report, Timestamp);
+
+/// Report a message.
+///
+/// The application's moderators get a copy of the message as it reads now.
+#[utoipa::path(
+    post,
+    path = "/v1/reports",
+    operation_id = "createReport",
+    tag = "Moderation",
+    request_body = CreateReportRequest,
+    responses(
+        (status = 201, description = "The new report.", body = ReportId),
+        (status = 200, description = "Your open report of this message.", body = ReportId),
+    ),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "no_such_message",
+        "not_a_member",
+        "message_deleted",
+        "message_expired",
+        "too_many_reports",
+    ]))),
+)]
+pub(crate) async fn create(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    ApiJson(request): ApiJson<CreateReportRequest>,
+) -> Result<(StatusCode, Json<ReportId>), ApiError> {
+    let message: CanonicalId =
+        request.canonical_id.parse().map_err(|error| invalid_field("canonicalId", error))?;
+    let claimed = request.message_text.unwrap_or_default();
+    check_length("reason", &request.reason, REPORT_REASON_BYTES_MAX)?;
+    check_length("messageText", &claimed, TEXT_BYTES_MAX)?;
+    let respond = |is_new, number: u64| {
+        let status = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+        Ok((status, Json(ReportId { id: number.to_string() })))
+    };
+    // A retry must succeed even if the message has since been deleted.
+    let open = FindOpenReport { reporter: caller.user.clone(), message };
+    if let Some(number) = state.shards.query_with(Recency::Linearizable, open).await? {
+        return respond(false, number);
+    }
+    let report = state.build_report(caller.user, message, (request.reason, claimed)).await?;
+    let proposed = state.propose_to_reports(ReportCommand::Create(report)).await?;
+    let is_new = proposed.retried || matches!(proposed.outcome, Outcome::Accepted(_));
+    respond(is_new, commit_info(&proposed.outcome)?.order.0)
+}
+
+/// List reports.
+#[utoipa::path(
+    get,
+    path = "/v1/admin/reports",
+    operation_id = "listReports",
+    tag = "Moderation",
+    params(LimitQuery, AfterQuery),
+    responses((status = 200, description = "A page of reports, oldest first.", body = ReportPage)),
+    extensions(("x-problem-codes" = json!(["limit_out_of_range"]))),
+)]
+pub(crate) async fn list(
+    State(state): State<Arc<ApiState>>,
+    _: Backend,
+    ApiQuery(limit): ApiQuery<LimitQuery>,
+    ApiQuery(cursor): ApiQuery<AfterQuery>,
+) -> Result<Json<ReportPage>, ApiError> {
+    let limit = parse_limit(&limit)? as usize;
+    let after = cursor.after.map_or(Ok(0), |after| after.parse());
+    let after = after.map_err(|_| invalid_field("after", "must be the next of a previous page"))?;
+    let (stored, has_more) = state.read_reports(after, limit).await?;
+    let next = stored.last().filter(|_| has_more).map(|(number, ..)| number.to_string());
+    let reports =
+        stored.into_iter().map(|(number, report, at)| api::Report::new(number, report, at));
+    Ok(Json(ReportPage { reports: reports.collect(), next }))
+}
+
+/// Delete a report.
+///
+/// Erases its copy of the message. The message itself is not affected.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/reports/{id}",
+    operation_id = "deleteReport",
+    tag = "Moderation",
+    params(("id" = String, Path, description = "The report's id.")),
+    responses((status = 204, description = "The report does not exist any more.")),
+)]
+pub(crate) async fn delete(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(id): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let number: u64 = id.parse().map_err(|_| invalid_field("id", "must be the id of a report"))?;
+    state.audit(&backend, format!("delete report {number}")).await?;
+    commit_info(&state.propose_to_reports(ReportCommand::Delete(number)).await?.outcome)?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn check_length(field: &str, text: &str, limit: usize) -> Result<(), Problem> {
+    match text.len() > limit {
+        true => Err(invalid_field(field, format!("must be at most {limit} bytes"))),
+        false => Ok(()),
+    }
+}
+
+/// Returns the file name of each attachment, or its URI if it has none.
+fn attachment_names(body: &Body) -> Vec<String> {
+    let name = |uri: &String| {
+        let asset = AssetId::from_path(uri).and_then(Result::ok);
+        let file = body.attachments.iter().find(|file| Some(file.asset) == asset);
+        file.map(|file| &file.name).filter(|name| !name.is_empty()).unwrap_or(uri).clone()
+    };
+    body.attachment_uris.iter().map(name).collect()
+}
+
+impl ApiState {
+    /// Returns a page of up to `limit` reports with a number above `after`, as of a linearizable
+    /// read, and whether there are more.
+    pub(crate) async fn read_reports(
+        &self,
+        after: u64,
+        limit: usize,
+    ) -> Result<(Vec<StoredReport>, bool), Problem> {
+        self.shards.query_with(Recency::Linearizable, ReadReports { after, limit }).await
+    }
+
+    async fn propose_to_reports(&self, command: ReportCommand) -> Result<ProposalResult, Problem> {
+        propose(&self.router, REPORTS_SLOT, proto::Command::Report(command).encode()).await
+    }
+
+    /// Copies a message that `reporter` may read into a report. `claimed` stands in for the text of
+    /// an encrypted one.
+    async fn build_report(
+        &self,
+        reporter: UserId,
+        id: CanonicalId,
+        (reason, claimed): (String, String),
+    ) -> Result<Report, Problem> {
+        let query = ReadReportedMessage { reporter: reporter.clone(), id };
+        let (message, edited) = self.shards.query_with(Recency::Linearizable, query).await?;
+        let unverified = message.body.encrypted.is_some();
+        Ok(Report {
+            reporter,
+            message: id,
+            reason,
+            attachments: attachment_names(&message.body),
+            sender: message.sender,
+            text: if unverified { claimed } else { edited.unwrap_or(message.body.text) },
+            unverified,
+        })
+    }
+}
+
+/// Reads the number of a user's open report of a message.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FindOpenReport {
+    reporter: UserId,
+    message: CanonicalId,
+}
+
+impl Query for FindOpenReport {
+    const NAME: &'static str = "open_report";
+    type Output = Option<u64>;
+
+    fn slot(&self) -> u16 {
+        REPORTS_SLOT
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        Ok(shard.open_reports(&self.reporter)?.get(&self.message).copied())
+    }
+}
+
+/// Reads the first reports with a number above `after`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadReports {
+    after: u64,
+    limit: usize,
+}
+
+impl Query for ReadReports {
+    const NAME: &'static str = "reports";
+    const IS_BACKGROUND: bool = true;
+    /// The reports, and whether there are more.
+    type Output = (Vec<StoredReport>, bool);
+
+    fn slot(&self) -> u16 {
+        REPORTS_SLOT
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let mut reports = shard.reports(self.after, self.limit + 1)?;
+        let (count, mut size) = (reports.len(), PageSize::new(PAGE_BYTES_MAX));
+        reports.truncate(self.limit);
+        reports.retain(|(_, report, _)| {
+            size.try_add(encoded_len(report) + escape_bytes(&report.text))
+        });
+        let has_more = reports.len() < count;
+        Ok((reports, has_more))
+    }
+}
+
+/// Reads a message that `reporter` may read and that was not deleted.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadReportedMessage {
+    reporter: UserId,
+    id: CanonicalId,
+}
+
+impl Query for ReadReportedMessage {
+    const NAME: &'static str = "reported_message";
+    /// The message, and its text if it was edited.
+    type Output = (Message, Option<String>);
+
+    fn slot(&self) -> u16 {
+        self.id.conversation.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let CanonicalId { conversation, seq } = self.id;
+        let not_found = || Problem::from(Refusal::NoSuchMessage).with_field("canonicalId");
+        let visible = history::visible_history(shard, &self.reporter, conversation)?;
+        let visible = visible.ok_or_else(not_found)?;
+        visible.check_not_expired(seq)?;
+        if !visible.contains(seq) {
+            return Err(not_found().into());
+        }
+        let message = shard.messages(conversation, MessageRange::single(seq))?.pop();
+        let message = message.ok_or_else(not_found)?;
+        if message.erased.is_some() {
+            return Err(Problem::from_code(ProblemCode::MessageDeleted).into());
+        }
+        let mut patches = visible.patches(shard, std::slice::from_ref(&message))?;
+        Ok((message, patches.remove(&seq).and_then(|patch| patch.text)))
+    }
+}

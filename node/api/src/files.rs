@@ -1,0 +1,6 @@
+//! The routes that upload and download files and avatars.
+
+pub(crate) mod asset_links;
+pub(crate) mod assets;
+pub(crate) mod avatars;
+pub(crate) mod uploads;

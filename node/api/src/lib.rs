@@ -1,0 +1,349 @@
+//! The REST API: users' routes (`user`), the admin API for an application's backend (`backend`,
+//! under `/v1/admin`), file transfer (`files`), the API documents (`docs`) and the embedded web
+//! pages (`web_app`). The cluster API, `/v1/cluster`, is in the `operator` crate.
+//!
+//! A rule must hold whether a request comes by REST or over a connection. Handlers therefore only
+//! turn requests into commands and shard queries; the business rules are in the `chat` crate. One
+//! table, `ROUTES`, defines routing, rate limit classes, scopes and the OpenAPI document.
+//!
+//! # One request
+//!
+//! `throttle` authenticates the request and charges it to its caller, before its body is read. The
+//! handler parses it into a type of `api-types`, and then runs a query or proposes a command. A
+//! message passes the same `SendPipeline` as one from a session.
+//!
+//! # Invariants
+//!
+//! * Every error, including an unknown route or method, is an RFC 9457 problem.
+//! * A query that returns a conversation's data also checks the caller's access to it.
+//!
+//! # Adding a REST route
+//!
+//! 1. Define the request and response types in `proto/api/src`. Their doc comments become the
+//!    OpenAPI descriptions.
+//! 2. Write an axum handler with a `#[utoipa::path]` attribute, which declares the method, path,
+//!    responses and problem codes; `search_all` in `user/search.rs` is an example. A `Caller`
+//!    argument requires a user's token, or an API key that acts as a user. Under `/v1/admin`, take
+//!    a `Backend` instead, and call `state.audit` before any change.
+//! 3. Add `Route::new(routes!(module::handler))` to `ROUTES`. The rate limit class follows the HTTP
+//!    method unless you call `with_class`. A route under `/v1/admin` needs `with_scope`;
+//!    `with_session` refuses API keys. The OpenAPI security follows from these.
+//! 4. State which credentials open it in `tests/integration/tests/authorisation/route_rules.rs`,
+//!    and for a user route, which roles may call it in `rest.rs` beside it. The tests fail for a
+//!    route without a rule, or without an input in `cli/tests/abuse/expensive_inputs.rs`.
+//! 5. Regenerate the OpenAPI document: `SYNOD_REWRITE=1 cargo test -p api -p operator docs`.
+
+mod backend;
+pub mod caller;
+pub mod cors;
+mod docs;
+pub mod extract;
+mod files;
+pub mod problems;
+pub mod proposals;
+mod route;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+pub mod throttle;
+mod user;
+mod web_app;
+pub mod web_transport;
+
+use std::sync::{Arc, LazyLock};
+
+use assets::AssetService;
+use auth::api_keys::ApiKeys;
+use auth::authenticator::Authenticator;
+use auth::display_name;
+use auth::passwords::PasswordService;
+use auth::rate_limits::{RateLimits, RequestClass};
+use auth::tokens::TokenService;
+use axum::Router;
+use axum::handler::Handler;
+use axum::http::Uri;
+use axum::middleware;
+use cluster_config::ApiScope;
+use delivery::partial::PartialBroadcaster;
+use delivery::presence::Presence;
+use proto::{Problem, ProblemCode};
+use runtime::background::{self, BackgroundRuntime};
+use runtime::clock::{Clock, Entropy};
+use runtime::config::SupportedTargets;
+use runtime::stats::EndpointMetrics;
+use search::SearchCoordinator;
+use session::send::SendPipeline;
+use shard::meta::MetaGroup;
+use shard::meta::cluster_view::ClusterView;
+use shard::read::conversation_lists::ConversationLists;
+use shard::read::history::HistoryReader;
+use shard::read::history::batch::Batch;
+use shard::read::query::{QueryServer, Shards};
+use shard::routing::router;
+use shard::trace::MessageTracer;
+use utoipa_axum::routes;
+use workers::feed::EventFeed;
+use workers::push::VapidKeySource;
+
+pub use self::caller::bearer_token;
+pub use self::docs::ExtraPaths;
+use self::problems::ApiError;
+use self::route::Route;
+use self::web_transport::WebTransportInfo;
+
+/// The handles that the REST handlers use.
+pub struct ApiState {
+    /// This node's id.
+    pub node: u64,
+    /// Low-priority runtime on which requests are handled.
+    pub background: BackgroundRuntime,
+    /// Routes commands and linearizable reads to the shards.
+    pub router: router::Router,
+    /// Reads any shard.
+    pub shards: Shards,
+    /// Reads pages of history.
+    pub history: HistoryReader,
+    /// Checks and reads users' conversation lists.
+    pub lists: Arc<ConversationLists>,
+    /// Stores files and controls access to them.
+    pub assets: AssetService,
+    /// Checks and submits messages, edits and confirmations.
+    pub pipeline: Arc<SendPipeline>,
+    /// Sends partial messages, which are not stored.
+    pub partials: PartialBroadcaster,
+    /// Records when messages passed each stage on this node.
+    pub trace: MessageTracer,
+    /// Verifies tokens and their sessions.
+    pub authenticator: Arc<Authenticator>,
+    /// Verifies API keys.
+    pub api_keys: ApiKeys,
+    /// Reads and changes the cluster config.
+    pub meta: Arc<dyn MetaGroup>,
+    /// Signs and verifies the cluster's own tokens.
+    pub tokens: TokenService,
+    /// Hashes and verifies passwords.
+    pub passwords: PasswordService,
+    /// Rate limits and admission control.
+    pub limits: Arc<RateLimits>,
+    /// The sessions connected to this node, which tests add to.
+    #[cfg(test)]
+    session_registry: delivery::fanout::SessionRegistry,
+    /// Knows who is online, on any node.
+    pub presence: Presence,
+    /// The source of wall time.
+    pub clock: Arc<dyn Clock>,
+    /// The source of randomness.
+    pub entropy: Arc<dyn Entropy>,
+    /// Reads the event feed.
+    pub feed: EventFeed,
+    /// Changes when this node starts to drain or to stop.
+    pub drain_period: tokio::sync::watch::Receiver<Option<std::time::Duration>>,
+    /// The kinds of push target that this node is configured for.
+    pub push_kinds: SupportedTargets,
+    /// The key that identifies the cluster to Web Push services (VAPID).
+    pub push_key: VapidKeySource,
+    /// Full-text search; `None` if disabled in the node's config.
+    pub search: Option<SearchCoordinator>,
+    /// The cluster's settings, placement and leaders.
+    pub cluster: ClusterView,
+    /// What browsers need to connect over WebTransport.
+    pub web_transport: WebTransportInfo,
+}
+
+/// The route table of the REST API. Methods and paths come from the `#[utoipa::path]` attribute of
+/// each handler, so a route cannot be undocumented.
+static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
+    vec![
+        Route::new(routes!(user::accounts::register)).with_class(RequestClass::Register),
+        Route::new(routes!(user::accounts::login)).with_class(RequestClass::SignIn),
+        Route::new(routes!(user::accounts::refresh)),
+        Route::new(routes!(user::accounts::logout)).with_session(),
+        Route::new(routes!(user::sessions::list)),
+        Route::new(routes!(user::encryption::upload_key_package)).with_session(),
+        Route::new(routes!(user::sessions::revoke)),
+        Route::new(routes!(user::sessions::change_password))
+            .with_session()
+            .with_class(RequestClass::SignIn),
+        Route::new(routes!(backend::users::list)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::users::put)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::users::show)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::users::reset_password)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::users::mint_session)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::users::sign_out)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::users::suspend)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::users::unsuspend)).with_scope(ApiScope::Users),
+        Route::new(routes!(user::users::set_profile)),
+        Route::new(routes!(backend::erasure::delete_own_account))
+            .with_class(RequestClass::SignIn)
+            .with_scope(ApiScope::Users),
+        Route::new(routes!(backend::erasure::delete_user)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::erasure::delete_message)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(backend::export::export_user)).with_scope(ApiScope::Users),
+        Route::new(routes!(user::users::profile)),
+        Route::new(routes!(user::user_search::find)).with_class(RequestClass::Write),
+        Route::new(routes!(files::avatars::set)).with_class(RequestClass::Upload),
+        Route::new(routes!(files::avatars::remove)),
+        Route::new(routes!(files::avatars::show)),
+        Route::new(routes!(user::encryption::list_key_packages)),
+        Route::new(routes!(user::groups::create)),
+        Route::new(routes!(user::settings::show)),
+        Route::new(routes!(user::settings::set)),
+        Route::new(routes!(user::groups::show)),
+        Route::new(routes!(user::groups::update)),
+        Route::new(routes!(user::groups::set_role)),
+        Route::new(routes!(user::members::list)),
+        Route::new(routes!(user::groups::add)),
+        Route::new(routes!(user::groups::remove)),
+        Route::new(routes!(user::invitations::create)),
+        Route::new(routes!(user::invitations::show)),
+        Route::new(routes!(user::invitations::accept)),
+        Route::new(routes!(user::invitations::revoke)),
+        Route::new(routes!(user::groups::delete)),
+        Route::new(routes!(user::bans::ban)),
+        Route::new(routes!(user::bans::unban)),
+        Route::new(routes!(user::bans::list)),
+        Route::new(routes!(user::blocks::block)),
+        Route::new(routes!(user::blocks::unblock)),
+        Route::new(routes!(user::blocks::list)),
+        Route::new(routes!(user::mute::mute)),
+        Route::new(routes!(user::mute::unmute)),
+        Route::new(routes!(backend::reports::create)),
+        Route::new(routes!(backend::reports::list)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(backend::reports::delete)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(user::retention::set_for_group)),
+        Route::new(routes!(user::retention::set_for_conversation)),
+        Route::new(routes!(user::encryption::group_info)),
+        Route::new(routes!(user::messages::list)),
+        Route::new(routes!(user::messages::show)),
+        Route::new(routes!(user::messages::list_by_conversation)),
+        Route::new(routes!(user::sends::send)).inline(),
+        Route::new(routes!(user::sends::send_partial)).inline(),
+        Route::new(routes!(user::sends::mark_read)),
+        Route::new(routes!(backend::hooks::set)).with_scope(cluster_config::ApiScope::Moderation),
+        Route::new(routes!(backend::hooks::show)).with_scope(cluster_config::ApiScope::Moderation),
+        Route::new(routes!(backend::hooks::remove))
+            .with_scope(cluster_config::ApiScope::Moderation),
+        Route::new(routes!(user::changes::edit)),
+        Route::new(routes!(user::changes::delete)),
+        Route::new(routes!(user::changes::react)),
+        Route::new(routes!(user::changes::unreact)),
+        Route::new(routes!(user::changes::list)),
+        Route::new(routes!(files::assets::upload)).with_class(RequestClass::Upload),
+        Route::new(routes!(files::uploads::options)),
+        Route::new(routes!(files::uploads::create)).with_class(RequestClass::Upload),
+        Route::new(routes!(files::uploads::progress)),
+        Route::new(routes!(files::uploads::append)).with_class(RequestClass::Upload),
+        Route::new(routes!(files::uploads::cancel)),
+        Route::new(routes!(files::assets::download)),
+        Route::new(routes!(files::assets::download_by_uri)),
+        Route::new(routes!(files::assets::delete)),
+        Route::new(routes!(files::assets::delete_by_uri)),
+        Route::new(routes!(files::asset_links::create))
+            .with_session()
+            .with_class(RequestClass::Read),
+        Route::new(routes!(files::asset_links::download)),
+        Route::new(routes!(user::settings::storage)),
+        Route::new(routes!(user::conversations::list)),
+        Route::new(routes!(user::search::search_all)).with_class(RequestClass::Write),
+        Route::new(routes!(user::search::search_conversation)).with_class(RequestClass::Write),
+        Route::new(routes!(user::users::presence)),
+        Route::new(routes!(user::push_registrations::add)).with_session(),
+        Route::new(routes!(user::push_registrations::list)),
+        Route::new(routes!(user::push_registrations::remove)),
+        Route::new(routes!(user::push_registrations::replay)),
+        Route::new(routes!(backend::events::list)).with_scope(ApiScope::Events),
+        Route::new(routes!(backend::events::create_webhook)).with_scope(ApiScope::Events),
+        Route::new(routes!(backend::events::list_webhooks)).with_scope(ApiScope::Events),
+        Route::new(routes!(backend::events::delete_webhook)).with_scope(ApiScope::Events),
+        Route::new(routes!(user::key_backup::show)).with_session(),
+        Route::new(routes!(user::key_backup::create)).with_session(),
+        Route::new(routes!(user::key_backup::delete)).with_session(),
+        Route::new(routes!(user::key_backup::update_entries)).with_session(),
+        Route::new(routes!(user::key_backup::list_entries)).with_session(),
+        Route::new(routes!(web_transport::show)),
+        Route::new(routes!(docs::handlers::openapi)),
+        Route::new(routes!(docs::handlers::asyncapi)),
+        Route::new(routes!(docs::handlers::docs_page)),
+    ]
+});
+
+/// Answers the queries of the handlers for other nodes.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<user::accounts::ReadLastSeen>();
+    server.register::<backend::users::UserSearch>();
+    server.register::<files::avatars::ReadAvatar>();
+    server.register::<user::bans::ReadBans>();
+    server.register::<Batch<user::blocks::ReadHasBlocked>>();
+    server.register::<user::encryption::ReadEncryptionState>();
+    server.register::<Batch<backend::export::ReadAssets>>();
+    server.register::<user::groups::ReadGroup>();
+    server.register::<Batch<user::groups::ReadDepartures>>();
+    server.register::<user::invitations::AuthorizeInvitation>();
+    server.register::<user::invitations::PreviewInvitation>();
+    server.register::<user::key_backup::ReadBackupEntries>();
+    server.register::<user::key_backup::ReadKeyBackup>();
+    server.register::<user::members::ReadMemberPage>();
+    server.register::<user::messages::ReadMessage>();
+    server.register::<proposals::ReadRoster>();
+    server.register::<backend::reports::FindOpenReport>();
+    server.register::<backend::reports::ReadReportedMessage>();
+    server.register::<backend::reports::ReadReports>();
+    server.register::<user::sessions::ReadSessions>();
+    server.register::<user::user_search::ScanAccounts>();
+    server.register::<Batch<user::users::ReadAccounts>>();
+}
+
+/// Returns the method and path of every endpoint, for tests and documents that must cover all of
+/// them.
+pub fn methods_and_paths() -> Vec<(&'static str, &'static str)> {
+    ROUTES.iter().map(|route| (route.method, route.path.as_str())).collect()
+}
+
+/// Builds the router for the REST API and the web application. The client listener adds `/chat`.
+pub fn router(state: Arc<ApiState>) -> Router {
+    // This layer is inside the rate limiter, so a rate-limited request never queues on the
+    // background runtime, and the measured latency includes the time spent in that queue.
+    let in_background =
+        middleware::from_fn_with_state(state.background.clone(), background::run_in_background);
+    let api = ROUTES.iter().fold(Router::new(), |router, route| {
+        let metrics = EndpointMetrics::new(&format!("{} {}", route.method, route.path));
+        let throttle_state = (Arc::clone(&state), route.class, Arc::new(metrics));
+        let throttle_layer =
+            middleware::from_fn_with_state(throttle_state, throttle::limit_request);
+        let handler = match route.is_inline {
+            true => route.handler.clone(),
+            false => route.handler.clone().route_layer(in_background.clone()),
+        };
+        router.route(route.mount_path(), handler.route_layer(throttle_layer))
+    });
+    // All static files are counted as one endpoint, and so are all requests that match no route.
+    let [static_layer, unmatched_layer] = ["GET /", "unmatched"].map(|endpoint| {
+        let metrics = Arc::new(EndpointMetrics::new(endpoint));
+        let throttle_state = (Arc::clone(&state), RequestClass::Read, metrics);
+        middleware::from_fn_with_state(throttle_state, throttle::limit_request)
+    });
+    web_app::routes()
+        .into_iter()
+        .fold(api, |router, (path, handler)| {
+            router.route(&path, handler.route_layer(static_layer.clone()))
+        })
+        .method_not_allowed_fallback(method_not_allowed.layer(unmatched_layer.clone()))
+        .fallback(not_found.layer(unmatched_layer))
+        .layer(middleware::from_fn(cors::allow_any_origin))
+        .with_state(state)
+}
+
+/// Answers a request for a known path with another method.
+pub async fn method_not_allowed() -> ApiError {
+    ApiError(Problem::from_code(ProblemCode::MethodNotAllowed))
+}
+
+async fn not_found(uri: Uri) -> ApiError {
+    let detail = match uri.path().ends_with('/') {
+        true => "no such path; remove the trailing slash",
+        false => "no such path",
+    };
+    ApiError(Problem::new(ProblemCode::NotFound, detail))
+}
+
+#[cfg(test)]
+mod tests;

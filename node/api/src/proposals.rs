@@ -1,0 +1,114 @@
+//! Shorthands with which the handlers propose commands and interpret their outcomes.
+
+use std::collections::BTreeMap;
+
+use chat::{Command, ConversationHead, ConversationId, Member, UserCommand, UserId};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use shard::read::history::may_see_membership;
+use shard::read::query::{LocalShard, Query, QueryError, Recency};
+use shard::routing::proposals::{ProposalResult, propose};
+use shard::routing::router::RouteError;
+
+use super::{ApiState, problems};
+pub use shard::routing::proposals::require_accepted;
+
+impl ApiState {
+    /// Proposes a command to a user's shard.
+    pub async fn propose_to_user(
+        &self,
+        user: &UserId,
+        command: &UserCommand,
+    ) -> Result<ProposalResult, Problem> {
+        self.authenticator.propose(user, command).await
+    }
+
+    /// Proposes a command to a conversation's shard.
+    pub(crate) async fn propose_to_conversation(
+        &self,
+        id: ConversationId,
+        command: &Command,
+    ) -> Result<ProposalResult, Problem> {
+        propose(&self.router, id.slot(), proto::encode_conversation_command(id, command)).await
+    }
+
+    /// Runs [`require_applied`] for a proposal of `by`, whose effect `is_applied` finds in the
+    /// conversation's head or in the memberships of `users`.
+    pub(crate) async fn check_applied(
+        &self,
+        id: ConversationId,
+        (by, users): (&UserId, &[UserId]),
+        proposed: &ProposalResult,
+        is_applied: impl Fn(&Roster) -> bool,
+    ) -> Result<(), Problem> {
+        let check = async move {
+            let query = ReadRoster { id, by: by.clone(), users: users.to_vec() };
+            let roster = self.shards.query_with(Recency::Linearizable, query).await?;
+            Ok::<_, Problem>(roster.is_some_and(|roster| is_applied(&roster)))
+        };
+        require_applied(proposed, check).await
+    }
+}
+
+/// Converts the outcome of a proposal into a result.
+///
+/// After a retry, a refusal may be caused by the first attempt's own effect; for example, an owner
+/// can give up that role only once. Only in that case `is_applied`, a linearizable read, is
+/// awaited, and decides whether the proposal counts as successful.
+pub(crate) async fn require_applied(
+    proposed: &ProposalResult,
+    is_applied: impl Future<Output = Result<bool, Problem>>,
+) -> Result<(), Problem> {
+    let Err(refusal) = require_accepted(&proposed.outcome) else { return Ok(()) };
+    if !proposed.retried {
+        return Err(refusal);
+    }
+    match is_applied.await {
+        Ok(true) => Ok(()),
+        Ok(false) => Err(refusal),
+        Err(_) => Err(problems::from_route(&RouteError::Unknown)),
+    }
+}
+
+/// A conversation's head, and the members among the users for whom it was read.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Roster {
+    pub(crate) head: ConversationHead,
+    pub(crate) members: BTreeMap<UserId, Member>,
+}
+
+impl Roster {
+    pub(crate) fn is_member(&self, user: &UserId) -> bool {
+        self.members.contains_key(user)
+    }
+}
+
+/// Reads a conversation's [`Roster`] for `users`. Returns `None` if there is no such conversation,
+/// or if `by` must not learn whether one of them is a member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadRoster {
+    id: ConversationId,
+    by: UserId,
+    users: Vec<UserId>,
+}
+
+impl Query for ReadRoster {
+    const NAME: &'static str = "roster";
+    type Output = Option<Roster>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let Some(head) = shard.head(self.id)? else { return Ok(None) };
+        let mut members = BTreeMap::new();
+        for user in &self.users {
+            if !may_see_membership(shard, self.id, &self.by, user)? {
+                return Ok(None);
+            }
+            members.extend(shard.member(self.id, user)?.map(|member| (user.clone(), member)));
+        }
+        Ok(Some(Roster { head, members }))
+    }
+}

@@ -1,0 +1,102 @@
+//! [`Route`], one entry of the REST API's route table.
+
+use std::sync::Arc;
+
+use auth::rate_limits::RequestClass;
+use axum::Extension;
+use axum::routing::MethodRouter;
+use cluster_config::ApiScope;
+use utoipa::openapi::path::Paths;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa_axum::router::UtoipaMethodRouter;
+
+use super::ApiState;
+use super::caller::NeedsSession;
+
+/// A REST endpoint with its handler and its OpenAPI description.
+pub(crate) struct Route {
+    pub(crate) method: &'static str,
+    /// The route pattern, such as `/v1/users/{user}`.
+    pub(crate) path: String,
+    /// The rate limit that requests are charged to.
+    pub(crate) class: RequestClass,
+    /// The scope that an API key needs. Every route under `/v1/admin` has one; on the others,
+    /// `None` means `messages`.
+    pub(crate) scope: Option<ApiScope>,
+    /// The handler runs on its connection's task instead of moving to the background runtime.
+    pub(crate) is_inline: bool,
+    /// Whether the route acts on the caller's own session, so that API keys are refused.
+    pub(crate) needs_session: bool,
+    pub(crate) handler: MethodRouter<Arc<ApiState>>,
+    /// The description of this one operation.
+    pub(crate) description: Paths,
+    /// The named schemas that the description refers to.
+    pub(crate) schemas: Vec<(String, RefOr<Schema>)>,
+}
+
+impl Route {
+    /// Takes the result of `routes!` for a single handler. The rate limit class is derived from the
+    /// HTTP method.
+    pub(crate) fn new((schemas, description, handler): UtoipaMethodRouter<Arc<ApiState>>) -> Self {
+        let (path, item) = description.paths.iter().next().expect("a handler has a path");
+        let methods = [
+            ("GET", &item.get, RequestClass::Read),
+            ("HEAD", &item.head, RequestClass::Read),
+            ("OPTIONS", &item.options, RequestClass::Read),
+            ("POST", &item.post, RequestClass::Write),
+            ("PUT", &item.put, RequestClass::Write),
+            ("PATCH", &item.patch, RequestClass::Write),
+            ("DELETE", &item.delete, RequestClass::Write),
+        ];
+        let found = methods.into_iter().find(|(_, operation, _)| operation.is_some());
+        let (method, _, class) = found.expect("a handler has a method");
+        Self {
+            method,
+            path: path.clone(),
+            class,
+            scope: None,
+            is_inline: false,
+            needs_session: false,
+            handler,
+            description,
+            schemas,
+        }
+    }
+
+    /// Sets the scope that an API key needs.
+    pub(crate) fn with_scope(self, scope: ApiScope) -> Self {
+        Self { scope: Some(scope), handler: self.handler.route_layer(Extension(scope)), ..self }
+    }
+
+    /// Refuses API keys, because the route acts on the caller's own session.
+    pub(crate) fn with_session(self) -> Self {
+        let handler = self.handler.route_layer(Extension(NeedsSession));
+        Self { needs_session: true, handler, ..self }
+    }
+
+    /// Returns whether the route is for the application's backend and operators, not for users.
+    pub(crate) fn is_admin(&self) -> bool {
+        self.path.starts_with("/v1/admin/")
+    }
+
+    /// Runs the handler on its connection's task. For requests that cost no more than a frame of a
+    /// session, where the move to another thread would dominate.
+    pub(crate) fn inline(self) -> Self {
+        Self { is_inline: true, ..self }
+    }
+
+    /// Returns the pattern under which the router serves the route. A literal `me` would hide the
+    /// profile or avatar of the user with that id, so these handlers check the id instead.
+    pub(crate) fn mount_path(&self) -> &str {
+        match self.path.as_str() {
+            "/v1/users/me" => "/v1/users/{user}",
+            "/v1/users/me/avatar" => "/v1/users/{user}/avatar",
+            path => path,
+        }
+    }
+
+    /// Sets the rate limit class, regardless of the HTTP method.
+    pub(crate) fn with_class(self, class: RequestClass) -> Self {
+        Self { class, ..self }
+    }
+}

@@ -1,0 +1,98 @@
+//! The API of a node of a fake cluster, and its documents, for tests.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use auth::api_keys::ApiKeys;
+use auth::passwords::PasswordService;
+use delivery::fanout::SessionRegistry;
+use delivery::partial::PartialBroadcaster;
+use delivery::testing::fake_delivery_node;
+use runtime::config::SupportedTargets;
+use session::testing::session_context;
+use shard::testing::FakeCluster;
+use transport::BrowserIdentity;
+use utoipa::openapi::{OpenApi, RefOr, Schema};
+use workers::feed::EventFeed;
+use workers::push::VapidKeySource;
+
+use super::web_transport::WebTransportInfo;
+use super::{ApiState, ROUTES};
+use crate::docs;
+
+/// Creates a fake cluster and the API state of a node that it publishes events to.
+pub fn fake_node() -> (Arc<FakeCluster>, Arc<ApiState>) {
+    let (fake, node) = fake_delivery_node();
+    let state = api_state(&fake, node.session_registry);
+    (fake, state)
+}
+
+/// Creates the API state of a node of `fake`. With a fresh `session_registry` it acts as a second
+/// node that receives no events.
+pub(crate) fn api_state(
+    fake: &Arc<FakeCluster>,
+    session_registry: SessionRegistry,
+) -> Arc<ApiState> {
+    let context = session_context(fake, session_registry, fake.clone());
+    Arc::new(ApiState {
+        api_keys: ApiKeys::new(fake.clone()),
+        feed: EventFeed {
+            shards: fake.shards(),
+            meta: fake.clone(),
+            applied: tokio::sync::watch::channel(()).1,
+        },
+        drain_period: tokio::sync::watch::channel(None).1,
+        meta: fake.clone(),
+        node: context.node,
+        background: context.background,
+        router: context.router,
+        shards: context.shards,
+        history: context.history,
+        assets: context.assets,
+        pipeline: context.pipeline,
+        partials: PartialBroadcaster::new(context.typing, context.other_nodes),
+        trace: context.trace,
+        authenticator: context.authenticator,
+        tokens: context.tokens,
+        limits: context.limits,
+        #[cfg(test)]
+        session_registry: context.session_registry,
+        presence: context.presence,
+        clock: context.clock,
+        entropy: context.entropy,
+        lists: context.lists,
+        passwords: PasswordService::cheap(),
+        push_kinds: SupportedTargets::default(),
+        push_key: VapidKeySource::default(),
+        search: None,
+        cluster: fake.cluster_view(),
+        web_transport: WebTransportInfo {
+            identity: BrowserIdentity::generate(0).expect("generated"),
+            addresses: Arc::new(|| vec!["127.0.0.1:7400".to_owned()]),
+        },
+    })
+}
+
+/// Returns the OpenAPI document as a node with the `extra` paths serves it.
+pub fn openapi_text(extra: OpenApi) -> String {
+    docs::handlers::pretty_json(&docs::openapi::document(extra))
+}
+
+/// Returns the named schemas of every route.
+pub fn route_schemas() -> impl Iterator<Item = (String, RefOr<Schema>)> {
+    ROUTES.iter().flat_map(|route| route.schemas.iter().cloned())
+}
+
+/// Asserts that the checked-in `docs/<name>` equals `text`. With `SYNOD_REWRITE=1`, updates the
+/// file first.
+pub fn assert_checked_in(name: &str, text: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name);
+    if std::env::var_os("SYNOD_REWRITE").is_some() {
+        std::fs::write(&path, text).expect("the docs directory is writable");
+    }
+    let checked_in = std::fs::read_to_string(&path).unwrap_or_default();
+    assert!(
+        checked_in == text,
+        "docs/{name} is out of date; run SYNOD_REWRITE=1 cargo test -p api -p operator docs"
+    );
+}

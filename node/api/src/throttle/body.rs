@@ -1,0 +1,157 @@
+//! Charges the bodies of a request and of its response to the payer, chunk by chunk.
+//!
+//! A client decides how long its body takes, so the credential is checked again with every chunk and
+//! at the end. No handler can therefore act on data that arrived after a revocation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use assets::CHUNK_BYTES_MAX;
+use auth::problems::memory_exhausted;
+use axum::body::{Body, HttpBody as _};
+use bytes::Bytes;
+use futures::stream::{self, StreamExt as _};
+use parking_lot::Mutex;
+use proto::Problem;
+use runtime::cost;
+use transport::MemoryReservation;
+use transport::client_listener::ANONYMOUS_BODY_BYTES_MAX;
+
+use super::RequestThrottle;
+use crate::caller::Credential;
+use crate::extract::{BodyChunks, BodyError, body_chunks, body_too_large};
+
+/// The price of encrypting and writing one byte of a response. On the connection of a proxy, that
+/// work cannot be measured per caller.
+const NANOSECONDS_PER_RESPONSE_BYTE: u64 = 1;
+
+/// The body of a request, as it arrives.
+pub(super) struct RequestBody {
+    chunks: BodyChunks,
+    is_empty: bool,
+    throttle: Arc<RequestThrottle>,
+    credential: Option<Arc<Credential>>,
+    memory: Arc<Mutex<MemoryReservation>>,
+    received_bytes: usize,
+}
+
+impl RequestBody {
+    /// Wraps `body`. `memory` grows with the bytes that arrive, whatever length was declared.
+    pub(super) fn new(
+        body: Body,
+        throttle: Arc<RequestThrottle>,
+        credential: Option<Arc<Credential>>,
+        memory: Arc<Mutex<MemoryReservation>>,
+    ) -> Self {
+        let (is_empty, chunks) = (body.is_end_stream(), body_chunks(body));
+        Self { chunks, is_empty, throttle, credential, memory, received_bytes: 0 }
+    }
+
+    /// Waits until the payer's budget admits the request, and returns the body for its handler.
+    ///
+    /// # Errors
+    /// If the wait is too long, or the credential is revoked meanwhile.
+    pub(super) async fn admit(mut self) -> Result<Body, Problem> {
+        let throttle = Arc::clone(&self.throttle);
+        // A connection buffers the body of a waiting request outside the memory budget. The cap on
+        // an account's connections bounds that, but not for a client without an account.
+        let is_in_debt = cost::current_budget().is_some_and(|budget| budget.is_in_debt());
+        if self.credential.is_none() && is_in_debt {
+            let body = self.buffer().await;
+            throttle.wait_until_debt_paid().await?;
+            return Ok(body);
+        }
+        if throttle.wait_until_debt_paid().await? {
+            self.check_credential().await?;
+        }
+        if self.is_empty {
+            return Ok(Body::empty());
+        }
+        Ok(Body::from_stream(stream::try_unfold(self, |mut body| async move {
+            let chunk = body.next_chunk().await.map_err(BodyError)?;
+            Ok::<_, BodyError>(chunk.map(|chunk| (chunk, body)))
+        })))
+    }
+
+    /// Reads the small body of a request without a credential. An error is kept for the handler,
+    /// which may have a better one, such as `unauthenticated`.
+    async fn buffer(mut self) -> Body {
+        let mut bytes = Vec::new();
+        loop {
+            match self.receive().await {
+                Ok(Some(chunk)) => bytes.extend_from_slice(&chunk),
+                Ok(None) => return Body::from(bytes),
+                Err(problem) => {
+                    return Body::from_stream(stream::iter([Ok(bytes), Err(BodyError(problem))]));
+                }
+            }
+        }
+    }
+
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Problem> {
+        let chunk = match self.receive().await {
+            Ok(chunk) => chunk,
+            // A resumable upload stores what it has when its body breaks off.
+            Err(problem) => return self.check_credential().await.and(Err(problem)),
+        };
+        match chunk {
+            Some(_) if self.credential.is_none() => {}
+            Some(_) => cost::pace().await,
+            // Many requests may have been admitted before any of them had cost anything.
+            None if self.received_bytes <= CHUNK_BYTES_MAX => {
+                self.throttle.wait_until_debt_paid().await?;
+            }
+            // A long upload has paid as it went.
+            None => {}
+        }
+        self.check_credential().await?;
+        Ok(chunk)
+    }
+
+    /// Takes the next chunk, and charges it to the memory budget.
+    async fn receive(&mut self) -> Result<Option<Bytes>, Problem> {
+        let bytes_max =
+            if self.credential.is_some() { usize::MAX } else { ANONYMOUS_BODY_BYTES_MAX };
+        if self.received_bytes > bytes_max {
+            return Err(body_too_large(bytes_max));
+        }
+        let Some(mut chunk) = self.chunks.next().await.transpose()? else { return Ok(None) };
+        // The handler sees the part within the limit, which may already show that it is malformed.
+        let allowed_bytes = bytes_max - self.received_bytes;
+        self.received_bytes += chunk.len();
+        chunk.truncate(allowed_bytes);
+        // Only uploads are larger than a chunk of a file, and they keep one chunk at a time.
+        let kept_bytes = self.received_bytes.min(bytes_max).min(CHUNK_BYTES_MAX);
+        self.memory
+            .lock()
+            .try_resize(kept_bytes)
+            .then_some(Some(chunk))
+            .ok_or_else(memory_exhausted)
+    }
+
+    async fn check_credential(&mut self) -> Result<(), Problem> {
+        let Some(credential) = &self.credential else { return Ok(()) };
+        Box::pin(credential.check_not_revoked(&self.throttle.state)).await
+    }
+}
+
+/// Charges a response body to the current payer. A streamed one, such as a file or an export, is
+/// produced after the handler has returned, so each of its chunks is metered and paced.
+pub(super) fn charge_response(body: Body) -> Body {
+    if let Some(length) = body.size_hint().exact() {
+        charge_written(length);
+        return body;
+    }
+    let budget = cost::current_budget();
+    Body::from_stream(stream::unfold(body.into_data_stream(), move |mut chunks| {
+        cost::metered(budget.clone(), async move {
+            cost::pace().await;
+            let chunk = chunks.next().await?.inspect(|chunk| charge_written(chunk.len() as u64));
+            Some((chunk, chunks))
+        })
+    }))
+}
+
+fn charge_written(bytes: u64) {
+    cost::charge_cpu(Duration::from_nanos(bytes * NANOSECONDS_PER_RESPONSE_BYTE));
+}

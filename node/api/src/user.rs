@@ -1,0 +1,22 @@
+//! The routes that a user calls, or an API key that acts as one.
+
+pub(crate) mod accounts;
+pub(crate) mod bans;
+pub(crate) mod blocks;
+pub(crate) mod changes;
+pub(crate) mod conversations;
+pub(crate) mod encryption;
+pub(crate) mod groups;
+pub(crate) mod invitations;
+pub(crate) mod key_backup;
+pub(crate) mod members;
+pub(crate) mod messages;
+pub(crate) mod mute;
+pub(crate) mod push_registrations;
+pub(crate) mod retention;
+pub(crate) mod search;
+pub(crate) mod sends;
+pub(crate) mod sessions;
+pub(crate) mod settings;
+pub(crate) mod user_search;
+pub(crate) mod users;

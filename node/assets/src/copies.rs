@@ -1,0 +1,175 @@
+//! Asks an asset's replicas whether they store it, and removes the copies that a node keeps after the
+//! asset's shard has moved away.
+//!
+//! A record's `holders` cannot answer that, because it also lists nodes that have removed their copy
+//! since.
+//!
+//! Invariant: a node removes its copy of a live asset only after every replica has confirmed one. A
+//! node confirms only while it considers itself a replica, so two nodes with different cluster
+//! configs do not both remove theirs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use chat::{AssetId, Holder};
+use futures::future::join_all;
+use raft::NodeId;
+use serde::{Deserialize, Serialize};
+use shard::routing::rpc::{PeerRequest, RpcHandlers};
+
+use super::AssetService;
+
+/// Time for a node to open a few hundred files.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Asks a node which of these assets it stores as one of their replicas.
+#[derive(Serialize, Deserialize)]
+struct ConfirmCopies(Vec<AssetId>);
+
+impl PeerRequest for ConfirmCopies {
+    const NAME: &'static str = "confirm_asset_copies";
+    type Response = Vec<AssetId>;
+}
+
+/// Pairs of a replica and an asset that it stores.
+pub(crate) type ConfirmedCopies = BTreeSet<(u64, AssetId)>;
+
+impl AssetService {
+    /// Handles other nodes' upload steps and questions about this node's copies from now on.
+    pub fn register_requests(&self, handlers: &RpcHandlers) {
+        self.serve_forwarded_steps(handlers);
+        let assets = self.downgrade();
+        handlers.register(move |_from, ConfirmCopies(ids): ConfirmCopies| {
+            let assets = assets.upgrade();
+            async move {
+                match assets {
+                    Some(assets) => assets.confirm_local_copies(ids).await,
+                    None => Vec::new(),
+                }
+            }
+        });
+    }
+
+    /// Returns whether this node should store the assets of `slot`.
+    pub(crate) fn is_replica(&self, slot: u16) -> bool {
+        self.deps.cluster.placement(slot).contains(&self.deps.node)
+    }
+
+    async fn confirm_local_copies(&self, ids: Vec<AssetId>) -> Vec<AssetId> {
+        let mut stored = Vec::new();
+        for id in ids {
+            if self.is_recorded_holder(id)
+                && matches!(self.deps.local.open(id).await, Ok(Some(_)))
+                && self.is_replica(id.slot())
+            {
+                stored.push(id);
+            }
+        }
+        stored
+    }
+
+    /// A copy that the record does not list would be found by neither a repair nor a decommission
+    /// once its shard has moved on.
+    fn is_recorded_holder(&self, id: AssetId) -> bool {
+        let record =
+            self.deps.shards.local_shard(id.slot()).and_then(|shard| shard.asset(id).ok()?);
+        record.is_some_and(|asset| asset.holders.contains(&Holder(self.deps.node)))
+    }
+
+    /// Asks the replicas of `ids` for their copies. A node that does not answer confirms none.
+    pub(crate) async fn confirmed_copies(&self, ids: &[AssetId]) -> ConfirmedCopies {
+        let mut by_node: BTreeMap<u64, Vec<AssetId>> = BTreeMap::new();
+        for id in ids {
+            for node in self.deps.cluster.placement(id.slot()) {
+                by_node.entry(node).or_default().push(*id);
+            }
+        }
+        let requests: Vec<_> =
+            by_node.into_iter().map(|(node, ids)| self.copies_on(node, ids)).collect();
+        join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    async fn copies_on(&self, node: u64, ids: Vec<AssetId>) -> ConfirmedCopies {
+        let stored = if node == self.deps.node {
+            self.confirm_local_copies(ids).await
+        } else if self.deps.peers.is_alive(node) {
+            let request = ConfirmCopies(ids);
+            let response = self.deps.peers.request(NodeId(node), &request, CONFIRM_TIMEOUT).await;
+            response.unwrap_or_default()
+        } else {
+            Vec::new()
+        };
+        stored.into_iter().map(|id| (node, id)).collect()
+    }
+
+    /// Removes this node's copies of those of `ids` that it is no replica of and that all their
+    /// replicas store. The assets must have records, or their uploads may still need the copies.
+    pub(crate) async fn remove_surplus_copies(&self, ids: &[AssetId]) {
+        let confirmed = self.confirmed_copies(ids).await;
+        for id in ids {
+            let replicas = self.deps.cluster.placement(id.slot());
+            if is_surplus(self.deps.node, *id, &replicas, &confirmed) {
+                self.remove_local_copy(*id).await;
+            }
+        }
+    }
+}
+
+/// Returns whether the copy of `id` on `node` is no longer needed.
+fn is_surplus(node: u64, id: AssetId, replicas: &[u64], confirmed: &ConfirmedCopies) -> bool {
+    let is_stored_elsewhere =
+        |replica: &u64| *replica != node && confirmed.contains(&(*replica, id));
+    !replicas.is_empty() && replicas.iter().all(is_stored_elsewhere)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::UploadRequest;
+    use crate::testing::assets_with_object_store;
+    use crate::writer::UploadWriter;
+    use shard::testing::FakeCluster;
+
+    #[test]
+    fn copy_is_surplus_only_once_all_replicas_have_confirmed_theirs() {
+        let id = AssetId::new([7; 16]);
+        let confirmed = [(1, id), (2, id), (3, id), (4, AssetId::new([8; 16]))].into();
+        assert!(is_surplus(1, id, &[2, 3], &confirmed));
+        for replicas in [&[2, 3, 4][..], &[1, 2, 3], &[]] {
+            assert!(!is_surplus(1, id, replicas, &confirmed), "{replicas:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn former_replica_confirms_nothing_and_keeps_an_unconfirmed_copy() {
+        let fake = FakeCluster::new();
+        let request = UploadRequest {
+            owner: fake.create_user("anna", 1).user,
+            name: String::new(),
+            media_type: "application/octet-stream".to_owned(),
+            size: None,
+            quota_bytes: u64::MAX,
+        };
+        let assets = assets_with_object_store(&fake, None);
+        let body = futures::stream::iter([Ok(Bytes::from_static(b"bytes"))]);
+        let id = assets.upload(request, body).await.expect("accepted").id;
+        let (local, unrecorded) = (assets.deps.local.clone(), AssetId::new([8; 16]));
+        let mut writer = UploadWriter::create(&local, unrecorded).await.expect("there is space");
+        writer.write(b"bytes").await.expect("there is space");
+        writer.finish().await.expect("there is space");
+        assert_eq!(assets.confirm_local_copies(vec![id, unrecorded]).await, [id]);
+
+        let mut former = assets_with_object_store(&fake, None);
+        assert!(former.confirm_local_copies(vec![id]).await.is_empty(), "its disk is empty");
+        let deps = Arc::get_mut(&mut former.deps).expect("the dependencies are not shared");
+        deps.local = local.clone();
+        deps.cluster = shard::meta::cluster_view::ClusterView::for_test_placed_on(NodeId(2));
+        assert!(former.confirm_local_copies(vec![id]).await.is_empty());
+        former.remove_surplus_copies(&[id]).await;
+        assert!(local.open(id).await.expect("readable").is_some());
+    }
+}

@@ -1,0 +1,97 @@
+//! Decides whether a leaving node still holds under-replicated assets. It can be removed only after
+//! other nodes have copied them, because nothing is fetched from a removed node.
+
+use chat::{AssetId, Holder, SLOTS};
+use raft::NodeId;
+use serde::{Deserialize, Serialize};
+use shard::read::query::{LocalShard, Query, QueryError};
+use tokio::task::yield_now;
+
+use super::AssetService;
+use super::copies::ConfirmedCopies;
+use super::local::{ChunkError, READ_CHUNK_TIMEOUT, ReadChunk};
+use super::sweep::SLOTS_PER_STEP;
+
+/// A page of [`ListLocalAssets`] ends with the slot in which it reaches this many assets. The caller's
+/// timeout must allow for checking a whole page.
+const ASSETS_PER_PAGE: usize = 64;
+
+/// Lists the assets whose records name `node` as a holder, in a few slots from `first_slot`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListLocalAssets {
+    node: u64,
+    first_slot: u16,
+}
+
+impl Query for ListLocalAssets {
+    const NAME: &'static str = "list_held_assets";
+    const IS_BACKGROUND: bool = true;
+    /// The assets, and the first slot that was not read.
+    type Output = (Vec<AssetId>, u16);
+
+    fn slot(&self) -> u16 {
+        self.first_slot
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let end = self.first_slot.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
+        let mut ids = Vec::new();
+        for slot in shard.occupied_slots(self.first_slot..end) {
+            if ids.len() >= ASSETS_PER_PAGE {
+                return Ok((ids, slot));
+            }
+            let mut assets = shard.assets_in_slot(slot)?;
+            assets.retain(|(_, asset)| asset.holders.contains(&Holder(self.node)));
+            ids.extend(assets.into_iter().map(|(id, _)| id));
+        }
+        Ok((ids, end))
+    }
+}
+
+impl AssetService {
+    /// Returns whether `node` holds an asset that too few other replicas have, or whether a shard
+    /// that would tell does not answer.
+    ///
+    /// `next_slot` is a cursor that the call advances. Earlier slots are not checked again: other
+    /// nodes keep their copies until all replicas have one, and leave only after passing this check
+    /// themselves.
+    pub async fn depends_on_node(&self, node: u64, next_slot: &mut u16) -> bool {
+        while *next_slot < SLOTS {
+            yield_now().await;
+            let query = ListLocalAssets { node, first_slot: *next_slot };
+            let Ok((ids, end)) = self.deps.shards.query(query).await else { return true };
+            let confirmed = self.confirmed_copies(&ids).await;
+            for id in ids {
+                let replicas = self.deps.cluster.placement(id.slot());
+                if is_under_replicated_without(node, id, &replicas, &confirmed)
+                    && self.node_may_hold(node, id).await
+                {
+                    return true;
+                }
+            }
+            *next_slot = end;
+        }
+        false
+    }
+
+    /// Returns `false` only if `node` reports that it has no copy. Such data cannot be copied, so
+    /// removal must not wait for it. This happens, for example, after restoring a backup that
+    /// lacked the data.
+    async fn node_may_hold(&self, node: u64, id: AssetId) -> bool {
+        let request = ReadChunk { id, offset: 0, length: 0 };
+        let response = self.deps.peers.request(NodeId(node), &request, READ_CHUNK_TIMEOUT).await;
+        !matches!(response, Ok(Err(ChunkError::NotFound)))
+    }
+}
+
+/// Returns whether no majority of the `replicas` other than `node` stores asset `id`.
+fn is_under_replicated_without(
+    node: u64,
+    id: AssetId,
+    replicas: &[u64],
+    confirmed: &ConfirmedCopies,
+) -> bool {
+    let others: Vec<u64> = replicas.iter().copied().filter(|replica| *replica != node).collect();
+    let other_holders = others.iter().filter(|other| confirmed.contains(&(**other, id))).count();
+    other_holders * 2 <= others.len()
+}

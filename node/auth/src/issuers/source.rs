@@ -1,0 +1,153 @@
+//! Loads an issuer's keys from a file or a URL.
+//!
+//! A URL is polled every few minutes. It is also fetched when a token names an unknown key, but at
+//! most once per [`MISS_FETCH_INTERVAL`], so that forged key ids cannot cause a flood of requests.
+//! A client waits for such a fetch for a bounded time.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use runtime::config::IssuerConfig;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+use transport::outgoing::Client;
+
+use super::keys::{self, IssuerKey};
+
+/// Largest accepted key file or response.
+const KEYS_BYTES_MAX: usize = 1 << 20;
+const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Issuers publish a key for longer than this before they use it.
+const URL_POLL_INTERVAL: Duration = Duration::from_secs(300);
+/// Poll interval after a failed fetch.
+const URL_RETRY_INTERVAL: Duration = Duration::from_secs(15);
+/// Minimum time between fetches triggered by an unknown key.
+const MISS_FETCH_INTERVAL: Duration = Duration::from_secs(10);
+/// How long a request waits for a fetch in flight, and again for its own fetch.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Fetches key sets over HTTP.
+pub trait KeyFetcher: Send + Sync + 'static {
+    /// Fetches at most `bytes_max` bytes from `url`, in bounded time.
+    fn fetch(&self, url: &str, bytes_max: usize) -> BoxFuture<'static, Result<Bytes, String>>;
+}
+
+impl KeyFetcher for Client {
+    fn fetch(&self, url: &str, bytes_max: usize) -> BoxFuture<'static, Result<Bytes, String>> {
+        let (client, url) = (self.clone(), url.to_owned());
+        Box::pin(async move {
+            let response = Self::fetch(&client, &url, bytes_max).await;
+            let response = response.map_err(|error| error.to_string())?;
+            match response.status {
+                200 => Ok(response.body),
+                status => Err(format!("the server responded with status {status}")),
+            }
+        })
+    }
+}
+
+/// A [`KeyFetcher`] that always fails, for nodes on which no issuer has a URL.
+pub struct NoKeyFetcher;
+
+impl KeyFetcher for NoKeyFetcher {
+    fn fetch(&self, _url: &str, _bytes_max: usize) -> BoxFuture<'static, Result<Bytes, String>> {
+        Box::pin(async { Err("fetching keys is disabled on this node".to_owned()) })
+    }
+}
+
+/// Where an issuer's keys are loaded from.
+pub(super) enum KeySource {
+    File(PathBuf),
+    Url(KeyUrl),
+}
+
+pub(super) struct KeyUrl {
+    url: String,
+    fetcher: Arc<dyn KeyFetcher>,
+    /// Time of the last fetch triggered by an unknown key. Locked during that fetch.
+    last_miss_fetch: Mutex<Option<Instant>>,
+}
+
+impl KeySource {
+    pub(super) fn from_config(issuer: &IssuerConfig, fetcher: Arc<dyn KeyFetcher>) -> Self {
+        match (&issuer.keys, &issuer.keys_url) {
+            (Some(file), _) => Self::File(file.clone()),
+            (None, url) => {
+                let url = url.clone().expect("a validated config has either keys or keys_url");
+                Self::Url(KeyUrl { url, fetcher, last_miss_fetch: Mutex::default() })
+            }
+        }
+    }
+
+    pub(super) fn is_file(&self) -> bool {
+        matches!(self, Self::File(_))
+    }
+
+    /// Returns the delay before the first poll. Files were already read at startup; URLs are
+    /// fetched immediately.
+    pub(super) fn initial_delay(&self) -> Duration {
+        match self {
+            Self::File(_) => FILE_POLL_INTERVAL,
+            Self::Url(_) => Duration::ZERO,
+        }
+    }
+
+    pub(super) fn poll_interval(&self) -> Duration {
+        match self {
+            Self::File(_) => FILE_POLL_INTERVAL,
+            Self::Url(_) => URL_POLL_INTERVAL,
+        }
+    }
+
+    pub(super) fn retry_interval(&self) -> Duration {
+        match self {
+            Self::File(_) => FILE_POLL_INTERVAL,
+            Self::Url(_) => URL_RETRY_INTERVAL,
+        }
+    }
+
+    /// Loads the current keys.
+    pub(super) async fn read(&self) -> Result<Vec<IssuerKey>, String> {
+        match self {
+            Self::File(file) => read_file(file).await,
+            Self::Url(server) => server.read().await,
+        }
+    }
+
+    /// Loads the keys after a token named an unknown one. Returns `None` for a file, if the last
+    /// such fetch was too recent, or if waiting for a concurrent one timed out.
+    pub(super) async fn read_on_miss(&self) -> Option<Result<Vec<IssuerKey>, String>> {
+        let Self::Url(server) = self else { return None };
+        let mut last_miss_fetch =
+            timeout(FETCH_TIMEOUT, server.last_miss_fetch.lock()).await.ok()?;
+        if last_miss_fetch.is_some_and(|at| at.elapsed() < MISS_FETCH_INTERVAL) {
+            return None;
+        }
+        *last_miss_fetch = Some(Instant::now());
+        let timed_out = |_| Err(format!("{}: timed out", server.url));
+        Some(timeout(FETCH_TIMEOUT, server.read()).await.unwrap_or_else(timed_out))
+    }
+}
+
+impl KeyUrl {
+    async fn read(&self) -> Result<Vec<IssuerKey>, String> {
+        let with_url = |problem: String| format!("{}: {problem}", self.url);
+        let set = self.fetcher.fetch(&self.url, KEYS_BYTES_MAX).await.map_err(with_url)?;
+        let set = std::str::from_utf8(&set).map_err(|error| with_url(error.to_string()))?;
+        keys::parse(set).map_err(with_url)
+    }
+}
+
+async fn read_file(file: &Path) -> Result<Vec<IssuerKey>, String> {
+    let with_path = |problem: String| format!("{}: {problem}", file.display());
+    let metadata = tokio::fs::metadata(file).await.map_err(|error| with_path(error.to_string()))?;
+    if metadata.len() > KEYS_BYTES_MAX as u64 {
+        return Err(with_path(format!("file is larger than {KEYS_BYTES_MAX} bytes")));
+    }
+    let text =
+        tokio::fs::read_to_string(file).await.map_err(|error| with_path(error.to_string()))?;
+    keys::parse(&text).map_err(with_path)
+}

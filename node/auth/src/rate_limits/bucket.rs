@@ -1,0 +1,183 @@
+//! Token buckets implemented with GCRA (ITU-T I.371), which needs one timestamp per key and no
+//! timer.
+
+use std::hash::Hash;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lru::LruCache;
+use parking_lot::Mutex;
+use runtime::config::RateLimit;
+use tokio::time::Instant;
+
+use super::{KEYS_MAX, RateLimitDecision, RateLimitError};
+
+/// The token bucket of one key.
+#[derive(Debug)]
+pub struct TokenBucket(Mutex<GcraState>);
+
+#[derive(Debug)]
+struct GcraState {
+    interval: Duration,
+    /// How far the theoretical arrival time may run ahead of now.
+    tolerance: Duration,
+    /// When the bucket would be full again.
+    full_at: Option<Instant>,
+}
+
+impl GcraState {
+    fn new(rate: RateLimit) -> Self {
+        let RateLimit { per_second, burst } = rate;
+        assert!(per_second > 0 && burst > 0, "a rate or burst of zero would reject every request");
+        let interval = Duration::from_secs(1) / per_second;
+        Self { interval, tolerance: interval * (burst - 1), full_at: None }
+    }
+
+    /// Returns how far the theoretical arrival time is ahead of `now`, or an error if that exceeds
+    /// the tolerance.
+    fn ahead(&self, now: Instant) -> Result<Duration, RateLimitError> {
+        let ahead = self.full_at.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        match ahead.checked_sub(self.tolerance) {
+            None | Some(Duration::ZERO) => Ok(ahead),
+            Some(retry_after) => Err(RateLimitError { retry_after }),
+        }
+    }
+}
+
+/// The state of a bucket after a token was taken.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RemainingQuota {
+    /// Tokens that are still available.
+    pub count: u64,
+    /// Time until the bucket is full again.
+    pub full_in: Duration,
+}
+
+impl TokenBucket {
+    /// Creates a full bucket.
+    pub fn new(rate: RateLimit) -> Self {
+        Self(Mutex::new(GcraState::new(rate)))
+    }
+
+    /// Switches to a new rate. The time at which the bucket is full again does not change.
+    fn set_rate(&self, rate: RateLimit) {
+        let mut gcra = self.0.lock();
+        *gcra = GcraState { full_at: gcra.full_at, ..GcraState::new(rate) };
+    }
+
+    /// Takes one token.
+    ///
+    /// # Errors
+    /// [`RateLimitError`] if the bucket is empty; nothing is taken then.
+    pub fn take(&self, now: Instant) -> Result<RemainingQuota, RateLimitError> {
+        let mut gcra = self.0.lock();
+        let ahead = gcra.ahead(now)?;
+        let GcraState { interval, tolerance, full_at } = &mut *gcra;
+        *full_at = Some(now + ahead + *interval);
+        let count = (*tolerance - ahead).as_nanos() / interval.as_nanos().max(1);
+        let count = u64::try_from(count).unwrap_or(u64::MAX);
+        Ok(RemainingQuota { count, full_in: ahead + *interval })
+    }
+
+    /// Checks that a token is available, without taking it.
+    ///
+    /// # Errors
+    /// [`RateLimitError`] if the bucket is empty.
+    pub(super) fn check(&self, now: Instant) -> Result<(), RateLimitError> {
+        self.0.lock().ahead(now).map(|_| ())
+    }
+}
+
+/// A rate limiter with one bucket per recently used key.
+pub(super) struct KeyedLimiter<K: Hash + Eq> {
+    name: &'static str,
+    table: Mutex<BucketTable<K>>,
+}
+
+struct BucketTable<K: Hash + Eq> {
+    rate: RateLimit,
+    buckets: LruCache<K, Arc<TokenBucket>>,
+}
+
+impl<K: Hash + Eq> KeyedLimiter<K> {
+    pub(super) fn new(name: &'static str, rate: RateLimit) -> Self {
+        Self { name, table: Mutex::new(BucketTable { rate, buckets: LruCache::unbounded() }) }
+    }
+
+    /// Applies a new rate to all buckets. An evicted bucket that a caller still holds keeps the old
+    /// rate.
+    pub(super) fn set_rate(&self, rate: RateLimit) {
+        let mut table = self.table.lock();
+        if table.rate != rate {
+            table.rate = rate;
+            table.buckets.iter().for_each(|(_, bucket)| bucket.set_rate(rate));
+        }
+    }
+
+    pub(super) fn bucket(&self, key: K) -> Arc<TokenBucket> {
+        self.rate_and_bucket(key).1
+    }
+
+    fn rate_and_bucket(&self, key: K) -> (RateLimit, Arc<TokenBucket>) {
+        let BucketTable { rate, buckets } = &mut *self.table.lock();
+        let new_bucket = || Arc::new(TokenBucket::new(*rate));
+        let bucket = Arc::clone(buckets.get_or_insert(key, new_bucket));
+        if buckets.len() > KEYS_MAX {
+            buckets.pop_lru();
+        }
+        (*rate, bucket)
+    }
+
+    pub(super) fn take(&self, now: Instant, key: K) -> RateLimitDecision {
+        let (rate, bucket) = self.rate_and_bucket(key);
+        RateLimitDecision { name: self.name, rate, remaining: bucket.take(now) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn bucket(per_second: u32, burst: u32) -> TokenBucket {
+        TokenBucket::new(RateLimit { per_second, burst })
+    }
+
+    #[tokio::test]
+    async fn burst_is_allowed_then_rate_applies() {
+        let bucket = bucket(10, 3);
+        let start = Instant::now();
+        for left in [2, 1, 0] {
+            assert_eq!(bucket.take(start).map(|left| left.count), Ok(left));
+        }
+        let wait = bucket.take(start).expect_err("the burst is used up").retry_after;
+        assert_eq!(wait, Duration::from_millis(100));
+        let again = bucket.take(start + wait).expect("one token was refilled");
+        assert_eq!(again, RemainingQuota { count: 0, full_in: Duration::from_millis(300) });
+        assert!(bucket.take(start + wait).is_err());
+    }
+
+    #[tokio::test]
+    async fn new_rate_applies_to_existing_buckets_immediately() {
+        let limiter = KeyedLimiter::new("sends", RateLimit { per_second: 10, burst: 3 });
+        let (existing, start) = (limiter.bucket("ada"), Instant::now());
+        assert!(existing.take(start).is_ok());
+        limiter.set_rate(RateLimit { per_second: 1, burst: 1 });
+        let wait = existing.take(start).expect_err("one token was taken").retry_after;
+        assert_eq!(wait, Duration::from_millis(100), "consumed tokens stay consumed");
+        assert!(existing.take(start + wait).is_ok());
+        assert!(existing.take(start + wait).is_err(), "the new rate is one per second");
+        let decision = limiter.take(start, "eve");
+        assert_eq!((decision.rate.burst, decision.remaining.map(|left| left.count)), (1, Ok(0)));
+    }
+
+    #[tokio::test]
+    async fn rejected_attempt_consumes_no_token() {
+        let bucket = bucket(1, 1);
+        let start = Instant::now();
+        assert!(bucket.take(start).is_ok());
+        for _ in 0..100 {
+            assert!(bucket.take(start).is_err());
+        }
+        assert!(bucket.take(start + Duration::from_secs(1)).is_ok());
+    }
+}

@@ -1,0 +1,244 @@
+//! Captures one log archive segment: the entries appended to all shards since the previous segment,
+//! the data of the assets they created, and from group 0 the cluster config and the new audit records.
+//!
+//! The segment's end is chosen in the same order in which a backup reads, so no writes are stopped:
+//! first every shard's index for conversations, then every shard's index for users and assets, then
+//! group 0. Everything up to that end therefore has the targets of its references, whatever the
+//! leaders' clocks say.
+//!
+//! No segment ends while a shard is being split. A split entry is thus in the first segment that
+//! has the new group, and the new group's entries follow its parent's.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use chat::{Asset, AssetCommand, AssetId, Timestamp};
+use cluster_config::GroupId;
+use futures::future::try_join_all;
+use proto::backup::{ArchivedEntry, AssetSection, Chunk, GroupSection, Manifest};
+use proto::{Command, DecodeError};
+use raft::FatalError;
+use runtime::blocking::blocking;
+use runtime::upgrade::is_simulated_command;
+use shard::meta::audit_log::MetaView;
+
+use super::{
+    AssetListBuilder, BackupCapture, BackupStart, ByteRateLimiter, ChunkWriter, copy_rows,
+};
+use crate::Error;
+use crate::archive::ArchiveSegment;
+use crate::chunker::RowChunker;
+use crate::previous::PreviousBackup;
+use crate::replicas::{AppliedPosition, PageReader, RowSource};
+use crate::repository::BackupRepository;
+
+/// A chunk is written once this many bytes of entries are buffered. The last read can add as much
+/// again, or one large entry.
+const CHUNK_BYTES: usize = 1 << 20;
+/// A segment repeats the audit records from this long before the previous one started, because a
+/// record has the time of another node's clock, and commits some time later.
+const AUDIT_OVERLAP_MS: u64 = 60_000;
+
+/// Collects log entries into chunks.
+struct EntryWriter {
+    writer: ChunkWriter,
+    buffered: Vec<ArchivedEntry>,
+    bytes: usize,
+    /// The assets created by the entries so far.
+    assets: BTreeMap<AssetId, Asset>,
+    /// The groups split off by the entries so far, each with the index after which its log starts.
+    split_off: BTreeMap<GroupId, u64>,
+}
+
+impl BackupCapture {
+    /// Writes the entries after the `previous` segment to `repo` and returns the new segment's
+    /// manifest, which the caller must publish.
+    ///
+    /// If there is no previous segment, or the logs no longer reach back to it, the segment starts
+    /// a new series. That series is replayable from the next backup on.
+    pub(crate) async fn capture_segment(
+        &self,
+        repo: BackupRepository,
+        previous: Option<&Manifest>,
+        at_ms: u64,
+        now_ms: impl Fn() -> u64,
+    ) -> Result<(BackupRepository, Manifest), Error> {
+        let (conversations, users) = (self.shard_positions().await?, self.shard_positions().await?);
+        let meta = self.meta_group_after_barrier().await?.status();
+        let meta = AppliedPosition { term: meta.term, index: meta.applied_index.unwrap_or(0) };
+        let config = self.check_shards()?;
+        let ended_at_ms = now_ms();
+        let ends = self.config.shards.iter().zip(conversations.iter().zip(&users));
+        let ends = ends.map(|((id, shard), (conversations, users))| {
+            section_at(*id, &shard.slots, conversations, users)
+        });
+        let mut groups: Vec<GroupSection> = ends.collect();
+        let (chunker, chunks) = (RowChunker::default(), Vec::new());
+        let writer = ChunkWriter { repo, chunker, chunks, rows: 0 };
+        let (assets, split_off) = (BTreeMap::new(), BTreeMap::new());
+        let mut entries = EntryWriter { writer, buffered: Vec::new(), bytes: 0, assets, split_off };
+        let mut limiter = ByteRateLimiter::new(self.bytes_per_second);
+        let mut since_ms = at_ms;
+        if let Some(previous) = previous {
+            let is_complete;
+            (is_complete, entries) =
+                Box::pin(self.copy_entries(previous, &mut groups, entries, &mut limiter)).await?;
+            let same_series = ArchiveSegment::parse(previous.id.clone()).filter(|_| is_complete);
+            since_ms = same_series.map_or(at_ms, |previous| previous.since_ms);
+        }
+        let EntryWriter { mut writer, assets, .. } = entries;
+        let log = std::mem::take(&mut writer.chunks);
+        let config = proto::cluster::encode_cluster_config(&config);
+        let previous_at_ms = previous.map_or(at_ms, |previous| previous.started_at_ms);
+        let audit_since_ms = previous_at_ms.saturating_sub(AUDIT_OVERLAP_MS);
+        let rows = Box::new(MetaView::open(&*self.tables, Some(config), audit_since_ms)?);
+        let source = RowSource::Local(PageReader::new(rows, None));
+        let (copied, mut writer) = copy_rows(source, writer, &mut limiter).await;
+        copied?;
+        let (rows, chunks) = (std::mem::take(&mut writer.rows), std::mem::take(&mut writer.chunks));
+        let cluster = section_at(GroupId::META, &(0..0), &meta, &meta);
+        groups.insert(0, GroupSection { rows, chunks, ..cluster });
+        let (assets, writer) = self.capture_new_assets(assets, writer, &mut limiter).await?;
+        let id = ArchiveSegment::new(since_ms, at_ms, self.node).id;
+        let manifest = self.base_manifest(BackupStart { id, at_ms }, ended_at_ms, &writer.repo);
+        Ok((writer.repo, Manifest { groups, assets, log, ..manifest }))
+    }
+
+    /// Returns the position of every shard after a linearizable read.
+    async fn shard_positions(&self) -> Result<Vec<AppliedPosition>, Error> {
+        let mut reads = Vec::with_capacity(self.config.shards.len());
+        for (id, shard) in &self.config.shards {
+            reads.push(self.replicas.position_after_barrier(*id, shard.slots.clone()));
+        }
+        try_join_all(reads).await
+    }
+
+    /// Copies each group's entries between the `previous` segment's end and the new one. Returns
+    /// `false` if some are no longer available, which makes the copied ones useless.
+    async fn copy_entries(
+        &self,
+        previous: &Manifest,
+        groups: &mut [GroupSection],
+        mut entries: EntryWriter,
+        limiter: &mut ByteRateLimiter,
+    ) -> Result<(bool, EntryWriter), Error> {
+        for section in groups {
+            let (group, end) = (GroupId(section.group), section.users_index + 1);
+            let archived_index = previous.group(section.group).map(|previous| previous.users_index);
+            let archived_index = archived_index.or(entries.split_off.get(&group).copied());
+            let Some(mut next) = archived_index.map(|archived_index| archived_index + 1) else {
+                return Ok(entries.into_gap());
+            };
+            while next < end {
+                let payloads = self.replicas.read_log(group, next..end).await?;
+                let work = move || (entries.push_batch(group, next, payloads), entries);
+                let (result, returned) = blocking(work).await;
+                entries = returned;
+                let (count, bytes) = result?;
+                if count == 0 {
+                    return Ok(entries.into_gap());
+                }
+                next += count;
+                section.rows += count;
+                limiter.throttle(bytes).await;
+            }
+        }
+        let (flushed, entries) = blocking(move || (entries.flush(), entries)).await;
+        flushed.map(|()| (true, entries))
+    }
+
+    /// Backs up the data of newly created assets.
+    async fn capture_new_assets(
+        &self,
+        assets: BTreeMap<AssetId, Asset>,
+        mut writer: ChunkWriter,
+        limiter: &mut ByteRateLimiter,
+    ) -> Result<(AssetSection, ChunkWriter), Error> {
+        let mut asset_list = AssetListBuilder::new(PreviousBackup::default());
+        for asset in assets {
+            writer = self.capture_asset(asset, writer, &mut asset_list, limiter).await?;
+        }
+        let writer = asset_list.flush(writer).await?;
+        Ok((asset_list.section, writer))
+    }
+}
+
+impl EntryWriter {
+    /// Adds consecutive entries from index `first` on. Returns their number and their size in bytes.
+    fn push_batch(
+        &mut self,
+        group: GroupId,
+        first: u64,
+        payloads: Vec<Option<Bytes>>,
+    ) -> Result<(u64, usize), Error> {
+        let (count, bytes_before) = (payloads.len() as u64, self.bytes);
+        for (index, payload) in (first..).zip(payloads) {
+            let payload = payload.unwrap_or_default();
+            self.bytes += payload.len();
+            let scanned = self.scan_entry(index, payload.clone());
+            scanned.map_err(|error| {
+                FatalError::new(format!("entry {index} of group {group}: {error}"))
+            })?;
+            self.buffered.push(ArchivedEntry { group: group.0, index, payload });
+        }
+        let bytes = self.bytes - bytes_before;
+        if self.bytes >= CHUNK_BYTES {
+            self.flush()?;
+        }
+        Ok((count, bytes))
+    }
+
+    /// Records the assets and groups that the entry at `index` creates.
+    fn scan_entry(&mut self, index: u64, payload: Bytes) -> Result<(), DecodeError> {
+        let entry = proto::decode_entry(payload)?;
+        for command in entry.commands.iter().filter(|command| !is_simulated_command(command)) {
+            match proto::decode_command(command)? {
+                Command::Asset { id, command: command @ AssetCommand::Create { .. } } => {
+                    let mut asset = None;
+                    chat::apply_asset(&mut asset, Timestamp(entry.at_ms), &command);
+                    self.assets.extend(asset.map(|asset| (id, asset)));
+                }
+                // A split may be proposed twice, and only the first takes effect.
+                Command::Split { to, .. } => _ = self.split_off.entry(to).or_insert(index),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives up on the entries because some are missing.
+    fn into_gap(mut self) -> (bool, Self) {
+        self.assets.clear();
+        (false, self)
+    }
+
+    fn flush(&mut self) -> Result<(), Error> {
+        self.bytes = 0;
+        let buffered = std::mem::take(&mut self.buffered);
+        if !buffered.is_empty() {
+            self.writer.chunks.push(self.writer.repo.put(&Chunk::Entries(buffered))?);
+        }
+        Ok(())
+    }
+}
+
+/// Returns a group's manifest section with the segment's end indexes for conversations and for
+/// users and assets.
+fn section_at(
+    id: GroupId,
+    slots: &Range<u16>,
+    conversations: &AppliedPosition,
+    users: &AppliedPosition,
+) -> GroupSection {
+    GroupSection {
+        group: id.0,
+        first_slot: slots.start,
+        end_slot: slots.end,
+        term: conversations.term,
+        index: conversations.index,
+        users_index: users.index,
+        rows: 0,
+        chunks: Vec::new(),
+    }
+}

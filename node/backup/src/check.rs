@@ -1,0 +1,551 @@
+//! Consistency check of stored state, used by restore and by the scrubber. It verifies that every
+//! row decodes, that each conversation has no gaps and an unbroken hash chain, and that references
+//! resolve. After a restore it also reconciles user rows that are newer than the conversations they
+//! refer to, see `capture`.
+//!
+//! Rows are read in key order: within a slot, conversation heads come first, then messages, then
+//! the rest. Only one slot's conversations are therefore held in memory.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
+use bytes::Bytes;
+use chat::{
+    Chain, ChangeNumber, ConversationHead, ConversationId, ConversationKind, ConversationListEntry,
+    ListTarget, Seq, UserId,
+};
+use proto::keys::{self, Key};
+use proto::{DecodeError, row};
+use store::StoreError;
+use store::tables::{Batch, KeyRange, Tables};
+
+/// Maximum number of problems in a report.
+const PROBLEMS_MAX: usize = 50;
+/// Reconciled rows written per batch.
+const BATCH_ROWS: usize = 1024;
+
+/// The result of a consistency check.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CheckReport {
+    /// Number of rows checked.
+    pub rows: u64,
+    /// Number of conversations.
+    pub conversations: u64,
+    /// Number of messages, each checked against its conversation's hash chain.
+    pub messages: u64,
+    /// Number of users.
+    pub users: u64,
+    /// Number of assets.
+    pub assets: u64,
+    /// Number of user rows that were ahead of the conversations they refer to and were reconciled
+    /// with them.
+    pub reconciled: u64,
+    /// Descriptions of the first 50 problems. Empty if the state is consistent.
+    pub problems: Vec<String>,
+}
+
+/// A conversation's head and how far its messages and changes have been checked.
+struct ConversationProgress {
+    head: ConversationHead,
+    seq: Seq,
+    chain: Chain,
+    change: ChangeNumber,
+    channel_members: u64,
+}
+
+/// The state of one pass over the rows.
+struct StateChecker<'a> {
+    tables: &'a dyn Tables,
+    /// Whether the tables have the rows of a slot. References into other slots are not checked.
+    is_local: &'a dyn Fn(u16) -> bool,
+    report: CheckReport,
+    slot: u16,
+    conversations: BTreeMap<ConversationId, ConversationProgress>,
+    /// The most recently read account. Its other rows follow it.
+    user: Option<UserId>,
+    fixes: Batch,
+}
+
+/// Checks every row of every slot and durably writes the reconciled rows.
+///
+/// # Errors
+/// If the tables cannot be read or written.
+pub(crate) fn check_and_reconcile(tables: &dyn Tables) -> Result<CheckReport, StoreError> {
+    let all_local = |_: u16| true;
+    let mut checker = StateChecker::new(tables, &all_local);
+    checker.check_slots(0, chat::SLOTS, true)?;
+    tables.write(std::mem::take(&mut checker.fixes))?;
+    tables.flush()?;
+    Ok(checker.report)
+}
+
+/// Checks the rows of one slot without writing anything. The report is empty unless the slot
+/// `is_local` both before and after, because a replica that arrives or leaves is incomplete.
+///
+/// # Errors
+/// If the tables cannot be read.
+pub(crate) fn check_slot(
+    tables: &dyn Tables,
+    slot: u16,
+    is_local: &dyn Fn(u16) -> bool,
+) -> Result<CheckReport, StoreError> {
+    let mut checker = StateChecker::new(tables, is_local);
+    if is_local(slot) {
+        checker.check_slots(slot, slot + 1, false)?;
+    }
+    Ok(if is_local(slot) { checker.report } else { CheckReport::default() })
+}
+
+impl<'a> StateChecker<'a> {
+    fn new(tables: &'a dyn Tables, is_local: &'a dyn Fn(u16) -> bool) -> Self {
+        let (report, conversations, fixes) =
+            (CheckReport::default(), BTreeMap::new(), Batch::new());
+        Self { tables, is_local, report, slot: 0, conversations, user: None, fixes }
+    }
+
+    /// Checks the slots `from..to` in one consistent view. Full batches of reconciled rows are
+    /// written only if `write_fixes` is set.
+    fn check_slots(&mut self, from: u16, to: u16, write_fixes: bool) -> Result<(), StoreError> {
+        let range = keys::slot_range(from, to);
+        let mut view = self.tables.view(KeyRange::new(range.start, range.end))?;
+        while let Some((key, value)) = view.next()? {
+            let slot = key.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot));
+            if slot != self.slot {
+                self.finish_slot();
+                self.slot = slot;
+            }
+            self.report.rows += 1;
+            self.check_row(key, &value)?;
+            if self.fixes.len() >= BATCH_ROWS {
+                let fixes = std::mem::take(&mut self.fixes);
+                if write_fixes {
+                    self.tables.write(fixes)?;
+                }
+            }
+        }
+        self.finish_slot();
+        Ok(())
+    }
+}
+
+impl StateChecker<'_> {
+    fn check_row(&mut self, key: Bytes, value: &[u8]) -> Result<(), StoreError> {
+        let decoded = match keys::parse(&key) {
+            Ok(parsed) => self.check_parsed_row(&key, parsed, value)?,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = decoded {
+            let slot = self.slot;
+            self.add_problem(format_args!("a row of slot {slot} does not decode: {error}"));
+        }
+        Ok(())
+    }
+
+    fn check_parsed_row(
+        &mut self,
+        key: &Bytes,
+        parsed: Key,
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
+        Ok(match parsed {
+            Key::Head(_)
+            | Key::SenderState(..)
+            | Key::Usage(..)
+            | Key::ChannelUsage(..)
+            | Key::Cursor(..)
+            | Key::MemberHistory(..)
+            | Key::Message(..)
+            | Key::MessageRef(..)
+            | Key::Attachment(..)
+            | Key::Change(..)
+            | Key::MessagePatch(..)
+            | Key::ChangeRef(..)
+            | Key::Retention(_)
+            | Key::GroupCustom(_)
+            | Key::GroupInfo(_) => self.check_conversation_row(parsed, value),
+            Key::Member(id, user) => {
+                self.check_member(id, &user)?;
+                row::decode_member(value).map(drop)
+            }
+            Key::ChannelMember(id, user) => self.check_channel_member(id, &user, value)?,
+            Key::Device(user, _) => {
+                self.require_account(&user, "a device");
+                self.reconcile_device(key, value)?
+            }
+            Key::BlockListEntry(user, other) => {
+                self.require_account(&user, "a block list entry");
+                self.reconcile_block_list_entry(key, (&user, &other), value)?
+            }
+            Key::Receipts(id) => {
+                self.require_conversation(id, "a receipt summary");
+                row::decode_receipts(value).map(drop)
+            }
+            Key::Blocks(_) => row::decode_blocks(value).map(drop),
+            Key::Departure(id, _) => {
+                self.require_conversation(id, "a departure");
+                row::decode_departure(value).map(drop)
+            }
+            Key::Ban(id, _) => {
+                self.require_conversation(id, "a ban");
+                Ok(())
+            }
+            Key::RevokedInvitations(..) => row::decode_revoked_invitations(value).map(drop),
+            Key::Report(_) => row::decode_report(value).map(drop),
+            Key::OpenReports(_) => row::decode_open_reports(value).map(drop),
+            Key::LastReport => row::decode_last_report(value).map(drop),
+            Key::PushMark(user, _, id) => {
+                self.require_account(&user, "a push mark");
+                self.reconcile_push_mark(key, id, value)?
+            }
+            other => self.check_user_row(other, value),
+        })
+    }
+
+    fn check_member(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
+        self.require_conversation(id, "a member");
+        if self.tables.get(&keys::user(user))?.is_none() && (self.is_local)(user.slot()) {
+            self.add_problem(format_args!("conversation {id} has a member without an account"));
+        }
+        self.ensure_listed(id, user)
+    }
+
+    fn check_channel_member(
+        &mut self,
+        id: ConversationId,
+        user: &UserId,
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
+        if let Some(progress) = self.conversations.get_mut(&id) {
+            progress.channel_members += 1;
+        }
+        let stored = match row::decode_channel_member(value) {
+            Ok(stored) => stored,
+            Err(error) => return Ok(Err(error)),
+        };
+        self.require_seq_exists(id, stored.read, "a read marker");
+        // An owner or admin has been checked as a member of the conversation.
+        if stored.member.role == chat::Role::Member {
+            self.check_member(id, user)?;
+        }
+        Ok(Ok(()))
+    }
+
+    fn check_conversation_row(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
+        match key {
+            Key::Head(id) => {
+                let head = row::decode_head(value)?;
+                let (seq, change) = (Seq(0), ChangeNumber(0));
+                let progress = ConversationProgress {
+                    head,
+                    seq,
+                    chain: Chain::default(),
+                    change,
+                    channel_members: 0,
+                };
+                self.conversations.insert(id, progress);
+                self.report.conversations += 1;
+            }
+            Key::Message(id, seq) => self.check_message(id, seq, value)?,
+            Key::Change(id, number) => self.check_change(id, number, value)?,
+            Key::Usage(id, _) | Key::ChannelUsage(id, _) => {
+                row::decode_usage(value)?;
+                self.require_conversation(id, "a usage entry");
+            }
+            Key::SenderState(id, _) => {
+                row::decode_sender_state(value)?;
+                self.require_conversation(id, "a sender state");
+            }
+            Key::Cursor(id, _) => {
+                let cursor = row::decode_cursor(value)?;
+                self.require_seq_exists(id, cursor.delivered, "a cursor");
+            }
+            Key::MemberHistory(id, _) => {
+                let delivered = row::decode_member_history(value)?.progress.delivered;
+                self.require_seq_exists(id, delivered, "a user record");
+            }
+            Key::MessageRef(id, ..) => {
+                let message_seq = row::decode_message_ref(value)?.seq;
+                self.require_seq_exists(id, message_seq, "a message id index entry");
+            }
+            Key::Attachment(id, _, seq) => self.require_seq_exists(id, seq, "an attachment"),
+            Key::MessagePatch(id, seq) => {
+                row::decode_patch(value)?;
+                self.require_seq_exists(id, seq, "a message patch");
+            }
+            Key::ChangeRef(id, ..) => {
+                row::decode_change_ref(value)?;
+                self.require_conversation(id, "a change id index entry");
+            }
+            Key::Retention(id) => {
+                row::decode_retention(value)?;
+                self.require_conversation(id, "a retention entry");
+            }
+            Key::GroupCustom(id) => {
+                row::decode_group_custom(value)?;
+                self.require_conversation(id, "custom data");
+            }
+            Key::GroupInfo(id) => {
+                let seq = row::decode_group_info(value)?.seq;
+                self.require_seq_exists(id, seq, "an MLS group info");
+            }
+            _ => unreachable!("only called for conversation rows"),
+        }
+        Ok(())
+    }
+
+    fn check_user_row(&mut self, key: Key, value: &[u8]) -> Result<(), DecodeError> {
+        match key {
+            Key::User(user) => {
+                self.reconcile_deletion(&user, row::decode_account(value)?);
+                self.report.users += 1;
+                self.user = Some(user);
+            }
+            Key::ListEntry(user, _) => {
+                row::decode_list_entry(value)?;
+                self.require_account(&user, "a conversation list entry");
+            }
+            Key::Settings(user) => {
+                row::decode_settings(value)?;
+                self.require_account(&user, "a setting");
+            }
+            Key::Asset(_) => {
+                row::decode_asset(value)?;
+                self.report.assets += 1;
+            }
+            // A grant epoch may exist before its conversation does.
+            Key::GrantEpoch(_) => drop(row::decode_grant_epoch(value)?),
+            Key::NameClaim(_) => drop(row::decode_name_claim(value)?),
+            Key::Webhooks => drop(row::decode_webhooks(value)?),
+            Key::UsageReport(..) => drop(row::decode_usage_report(value)?),
+            Key::StorageUsage(_) => drop(row::decode_storage_usage(value)?),
+            Key::StorageCharge(..) => drop(row::decode_storage_charge(value)?),
+            Key::KeyBackup(_) => drop(row::decode_key_backup(value)?),
+            // Only the user's devices can check the data.
+            Key::KeyBackupEntry(..) => {}
+            // The value is the image itself.
+            Key::Avatar(_) => {}
+            // These rows have no value.
+            Key::FormerListEntry(..) | Key::PendingCleanup(_) => {}
+            Key::PushUser(_) => drop(row::decode_push_user(value)?),
+            Key::PushRegistration(user, _) => {
+                row::decode_push_registration(value)?;
+                self.require_account(&user, "a push registration");
+            }
+            Key::PushNotification(..) => drop(row::decode_push_notification(value)?),
+            Key::DeadLetter(..) => drop(row::decode_dead_letter(value)?),
+            other => self.add_problem(format_args!("unexpected key {other:?} in a slot")),
+        }
+        Ok(())
+    }
+
+    fn check_message(
+        &mut self,
+        id: ConversationId,
+        seq: Seq,
+        value: &[u8],
+    ) -> Result<(), DecodeError> {
+        let message = row::decode_message(id, seq, value)?;
+        self.report.messages += 1;
+        let Some(progress) = self.conversations.get_mut(&id) else {
+            self.require_conversation(id, "a message");
+            return Ok(());
+        };
+        let expected = progress.seq.next();
+        let previous = std::mem::replace(&mut progress.chain, message.chain);
+        progress.seq = seq;
+        if seq != expected {
+            self.add_problem(format_args!(
+                "conversation {id}: message {expected} is missing, {seq} follows"
+            ));
+        } else if previous.extend(&message) != message.chain {
+            self.add_problem(format_args!(
+                "conversation {id}: the chain is broken at message {seq}"
+            ));
+        }
+        Ok(())
+    }
+
+    fn check_change(
+        &mut self,
+        id: ConversationId,
+        number: ChangeNumber,
+        value: &[u8],
+    ) -> Result<(), DecodeError> {
+        row::decode_change(id, number, value)?;
+        let Some(progress) = self.conversations.get_mut(&id) else {
+            self.require_conversation(id, "a change");
+            return Ok(());
+        };
+        let previous = std::mem::replace(&mut progress.change, number);
+        if number.0 != previous.0 + 1 {
+            self.add_problem(format_args!(
+                "conversation {id}: change {} is missing",
+                previous.0 + 1
+            ));
+        }
+        Ok(())
+    }
+
+    /// Requests another cleanup after a deleted user, because the finished one may be newer than the
+    /// conversations.
+    fn reconcile_deletion(&mut self, user: &UserId, mut account: row::Account) {
+        if account.state == chat::AccountState::Deleted && !account.cleanup.is_pending() {
+            account.cleanup.requested += 1;
+            self.queue_fix(&keys::user(user), row::encode_account(&account));
+            self.fixes.put(keys::pending_cleanup(user), Bytes::new());
+        }
+    }
+
+    /// Lowers each of a device's start positions to the conversation's last seq if it is beyond it.
+    fn reconcile_device(
+        &mut self,
+        key: &Bytes,
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
+        let mut device = match row::decode_device(value) {
+            Ok(device) => device,
+            Err(error) => return Ok(Err(error)),
+        };
+        let mut is_ahead = false;
+        for (id, start) in &mut device.start_seqs {
+            if chat::Device::is_deferred_start(*start) {
+                continue;
+            }
+            let last = self.last_seq(*id)?;
+            is_ahead |= *start > last;
+            *start = last.min(*start);
+        }
+        if is_ahead {
+            self.queue_fix(key, row::encode_device(&device));
+        }
+        Ok(Ok(()))
+    }
+
+    /// Lowers a push mark to the conversation's last seq, so that future messages do not count as
+    /// already notified.
+    fn reconcile_push_mark(
+        &mut self,
+        key: &Bytes,
+        id: ConversationId,
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
+        let mark = match row::decode_push_mark(value) {
+            Ok(mark) => mark,
+            Err(error) => return Ok(Err(error)),
+        };
+        let last = self.last_seq(id)?;
+        if mark > last {
+            self.queue_fix(key, row::encode_push_mark(last));
+        }
+        Ok(Ok(()))
+    }
+
+    /// Resets a block list entry that is newer than the blocks that it copies.
+    fn reconcile_block_list_entry(
+        &mut self,
+        key: &Bytes,
+        (user, other): (&UserId, &UserId),
+        value: &[u8],
+    ) -> Result<Result<(), DecodeError>, StoreError> {
+        let blocks = self.tables.get(&keys::blocks(ConversationId::direct(user, other)))?;
+        // A row that does not decode is reported when its own slot is checked.
+        let blocks = blocks.and_then(|row| row::decode_blocks(&row).ok()).unwrap_or_default();
+        Ok(row::decode_block_list_entry(value).map(|entry| {
+            if entry.changed_at > blocks.changed_at {
+                let (blocked, changed_at) = (blocks.has_blocked(user, other), blocks.changed_at);
+                let entry = chat::BlockListEntry { blocked, changed_at };
+                self.queue_fix(key, row::encode_block_list_entry(&entry));
+            }
+        }))
+    }
+
+    /// Ensures that a group is in its member's conversation list. The entry is missing if the user
+    /// left the group after the conversation was backed up.
+    fn ensure_listed(&mut self, id: ConversationId, user: &UserId) -> Result<(), StoreError> {
+        let Some(ConversationProgress { head, .. }) = self.conversations.get(&id) else {
+            return Ok(());
+        };
+        let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
+        let (to, at) = (ListTarget::Group(group.clone()), head.created_at);
+        let link = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
+        let key = keys::list_entry(user, id);
+        if !head.deleted && self.tables.get(&key)?.is_none() {
+            self.queue_fix(&key, row::encode_list_entry(&link));
+        }
+        Ok(())
+    }
+
+    fn queue_fix(&mut self, key: &Bytes, value: Bytes) {
+        self.fixes.put(key.clone(), value);
+        self.report.reconciled += 1;
+    }
+
+    fn last_seq(&self, id: ConversationId) -> Result<Seq, StoreError> {
+        let head = self.tables.get(&keys::head(id))?;
+        // A head that does not decode is reported when its own slot is checked.
+        let head = head.and_then(|head| row::decode_head(&head).ok());
+        Ok(head.map_or(Seq(0), |head| head.last_seq))
+    }
+
+    /// Checks that each conversation of the slot ended where its head says, and resets the per-slot
+    /// state.
+    fn finish_slot(&mut self) {
+        self.user = None;
+        for (id, progress) in std::mem::take(&mut self.conversations) {
+            let head = &progress.head;
+            if progress.seq != head.last_seq {
+                self.add_problem(format_args!(
+                    "conversation {id}: ends at message {} instead of {}",
+                    progress.seq, head.last_seq
+                ));
+            } else if progress.chain != head.chain {
+                self.add_problem(format_args!(
+                    "conversation {id}: the final chain hash does not match the head"
+                ));
+            }
+            let member_count = head.channel.map_or(0, |channel| channel.member_count);
+            if progress.channel_members != member_count {
+                self.add_problem(format_args!(
+                    "conversation {id}: has {} channel members instead of {member_count}",
+                    progress.channel_members
+                ));
+            }
+            if progress.change != head.last_change {
+                self.add_problem(format_args!(
+                    "conversation {id}: ends at change {} instead of {}",
+                    progress.change, head.last_change
+                ));
+            }
+        }
+    }
+
+    fn require_conversation(&mut self, id: ConversationId, what: &str) {
+        if !self.conversations.contains_key(&id) {
+            self.add_problem(format_args!("{what} of conversation {id}, which does not exist"));
+        }
+    }
+
+    fn require_seq_exists(&mut self, id: ConversationId, seq: Seq, what: &str) {
+        match self.conversations.get(&id) {
+            None => self.require_conversation(id, what),
+            Some(progress) if seq > progress.head.last_seq => {
+                self.add_problem(format_args!(
+                    "{what} of conversation {id} points past its last message"
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn require_account(&mut self, user: &UserId, what: &str) {
+        if self.user.as_ref() != Some(user) {
+            self.add_problem(format_args!("{what} of a user without an account"));
+        }
+    }
+
+    fn add_problem(&mut self, description: impl Display) {
+        if self.report.problems.len() < PROBLEMS_MAX {
+            self.report.problems.push(description.to_string());
+        }
+    }
+}

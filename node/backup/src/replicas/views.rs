@@ -1,0 +1,119 @@
+//! The views of shards that this node keeps open for backups. An open view keeps compaction from
+//! freeing disk space, so their number and their idle time are bounded.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proto::keys;
+use raft::RowReader;
+use store::tables::Row;
+use tokio::time::Instant;
+
+use crate::Error;
+use crate::capture::{Pass, undecodable_row};
+
+/// Bytes of rows read for one page. Other work can use the thread in between.
+const PAGE_BYTES: usize = 256 << 10;
+/// Maximum open views. A backup reads one at a time.
+const VIEWS_MAX: usize = 16;
+/// A view that is not read for this long is closed. A backup pauses for less between two pages
+/// unless it is limited to under a kilobyte per second.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Consecutive rows of a view. There may be none, if all that were read belong to the other pass.
+pub(crate) struct Page {
+    pub(crate) rows: Vec<Row>,
+    /// The size of the rows that were read, including the skipped ones.
+    pub(crate) bytes_read: usize,
+}
+
+/// Reads a view in pages.
+pub(crate) struct PageReader {
+    rows: Box<dyn RowReader>,
+    pass: Option<Pass>,
+}
+
+impl PageReader {
+    /// Creates a reader of the rows that belong to `pass`, or of all rows without one.
+    pub(crate) fn new(rows: Box<dyn RowReader>, pass: Option<Pass>) -> Self {
+        Self { rows, pass }
+    }
+
+    /// Returns the next page, or `None` at the end of the view. Blocks on the disk.
+    pub(super) fn next_page(&mut self) -> Result<Option<Page>, Error> {
+        let Some(rows) = self.rows.next_chunk(PAGE_BYTES)? else { return Ok(None) };
+        let mut page = Page { rows: Vec::new(), bytes_read: 0 };
+        for (key, value) in rows {
+            page.bytes_read += key.len() + value.len();
+            let parsed = keys::parse(&key).map_err(|error| undecodable_row(&error))?;
+            if self.pass.is_none_or(|pass| pass == Pass::of(&parsed)) {
+                page.rows.push((key, value));
+            }
+        }
+        Ok(Some(page))
+    }
+}
+
+struct OpenView {
+    reader: PageReader,
+    next_page: u64,
+    used_at: Instant,
+}
+
+/// The open views, by id.
+#[derive(Default)]
+pub(super) struct OpenViews(BTreeMap<u64, OpenView>);
+
+impl OpenViews {
+    /// Adds a view. If too many are open, closes the one that has been idle longest.
+    pub(super) fn insert(&mut self, id: u64, next_page: u64, reader: PageReader) {
+        if self.0.len() >= VIEWS_MAX {
+            let idlest = self.0.iter().min_by_key(|(_, view)| view.used_at).map(|(id, _)| *id);
+            self.0.retain(|id, _| Some(*id) != idlest);
+            tracing::warn!(limit = VIEWS_MAX, "closed a backup's view because too many are open");
+        }
+        self.0.insert(id, OpenView { reader, next_page, used_at: Instant::now() });
+    }
+
+    /// Removes a view. Returns it only if `page` is its next page, so that no reader misses one.
+    pub(super) fn take(&mut self, id: u64, page: u64) -> Option<PageReader> {
+        self.0.remove(&id).filter(|view| view.next_page == page).map(|view| view.reader)
+    }
+
+    pub(super) fn close_idle(&mut self) {
+        self.0.retain(|_, view| view.used_at.elapsed() < IDLE_TIMEOUT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::FatalError;
+
+    use super::*;
+
+    struct NoRows;
+
+    impl RowReader for NoRows {
+        fn next_chunk(&mut self, _bytes_max: usize) -> Result<Option<Vec<Row>>, FatalError> {
+            Ok(None)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn view_is_closed_after_a_missed_page_when_idle_or_beyond_the_limit() {
+        let (mut views, reader) =
+            (OpenViews::default(), || PageReader::new(Box::new(NoRows), None));
+        views.insert(1, 4, reader());
+        assert!(views.take(1, 3).is_none(), "the response with page 3 was lost");
+        assert!(views.take(1, 4).is_none());
+        for id in (0..=VIEWS_MAX as u64).rev() {
+            views.insert(id, 0, reader());
+            tokio::time::advance(Duration::from_secs(1)).await;
+        }
+        assert!(views.take(VIEWS_MAX as u64, 0).is_none(), "the first view was closed");
+        tokio::time::advance(IDLE_TIMEOUT - Duration::from_secs(2)).await;
+        views.close_idle();
+        assert!(views.take(1, 0).is_none());
+        assert!(views.take(0, 0).is_some(), "the last view has not been idle for long enough");
+    }
+}

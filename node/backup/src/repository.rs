@@ -1,0 +1,460 @@
+//! The backup repository: a directory of manifests and the content-addressed chunks that they
+//! share. All calls block on the disk.
+//!
+//! Invariants:
+//!
+//! * A backup exists when its manifest does, and the manifest is written last.
+//! * A chunk appears under its name only when it is complete and durable.
+//! * An existing chunk is verified before it is reused, and rewritten if it is corrupt. Chunks of
+//!   asset data are verified on a rotating schedule, see `previous`.
+//! * No chunk that a manifest references is removed, and none at all while there is a manifest that
+//!   the key cannot read.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions};
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use proto::backup::{
+    BackupId, BackupTotals, CHUNK_BYTES_MAX, Chunk, ChunkName, ChunkRef, DataChunkRef,
+    MANIFEST_BYTES_MAX, Manifest, decode_chunk, decode_manifest, encode_chunk, encode_manifest,
+};
+use ring::digest::{SHA256, digest};
+use store::disk::Disk as _;
+use store::encryption::ContentKey;
+use store::{FileLock, FsDisk, NodeKey};
+
+use super::Error;
+
+pub(crate) const CHUNKS_DIR: &str = "chunks";
+/// The subdirectory of the log archive. It has its own chunks, so pruning backups and pruning
+/// segments cannot affect each other.
+pub(crate) const ARCHIVE_DIR: &str = "log";
+const LOCK_FILE: &str = "LOCK";
+pub(crate) const MANIFEST_FILE: &str = "manifest.json";
+pub(crate) const MAC_FILE: &str = "manifest.mark";
+/// Suffix of a file that is still being written.
+const TEMP_SUFFIX: &str = ".part";
+/// A backup leaves a tenth of its disk or `MIN_FREE_BYTES` free, whichever is less, because the
+/// journal may be on the same disk. A tenth is twice the journal's low-space threshold, and 2 GiB
+/// is what a busy hour writes.
+const MIN_FREE_DIVISOR: u64 = 10;
+const MIN_FREE_BYTES: u64 = 2 << 30;
+
+/// A backup directory and its key.
+#[derive(Clone)]
+pub(crate) struct BackupRepository {
+    root: PathBuf,
+    key: ContentKey,
+    /// Directories with new entries that have not been fsynced yet.
+    unsynced_dirs: BTreeSet<PathBuf>,
+    totals: BackupTotals,
+}
+
+/// An entry in the list of a directory's backups.
+#[derive(Debug)]
+pub struct ListedBackup {
+    /// The backup's id.
+    pub id: BackupId,
+    /// The manifest, or the error from reading it.
+    pub manifest: Result<Manifest, Error>,
+}
+
+/// Lists the backups in a directory, oldest first. Needs no key, so the manifests are not
+/// authenticated.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn list(root: &Path) -> Result<Vec<ListedBackup>, Error> {
+    let (mut listed, mut started_at_ms) = (Vec::new(), 0);
+    for id in candidate_ids(root)? {
+        let path = root.join(id.as_str()).join(MANIFEST_FILE);
+        match read_bounded(&path, MANIFEST_BYTES_MAX) {
+            Err(Error::Io { source, .. }) if is_absent(&source) => {}
+            result => {
+                let manifest = result
+                    .and_then(|bytes| {
+                        decode_manifest(&bytes).map_err(Error::from_manifest_decode(&path))
+                    })
+                    .and_then(|manifest| check_id(manifest, &id, &path));
+                // An unreadable manifest sorts right after its predecessor by name.
+                started_at_ms =
+                    manifest.as_ref().map_or(started_at_ms, |readable| readable.started_at_ms);
+                listed.push((started_at_ms, ListedBackup { id, manifest }));
+            }
+        }
+    }
+    // Sort by start time, not by name. A name may come from a clock that was ahead, while start
+    // times follow the log archive and always ascend.
+    listed.sort_by_key(|(started_at_ms, _)| *started_at_ms);
+    Ok(listed.into_iter().map(|(_, listed)| listed).collect())
+}
+
+/// Returns the directory entries that parse as backup ids, sorted. No manifest is read.
+pub(crate) fn candidate_ids(root: &Path) -> Result<Vec<BackupId>, Error> {
+    let entries = match fs::read_dir(root) {
+        Ok(entries) => entries,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) => return Err(Error::io(root)(error)),
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let name = entry.map_err(Error::io(root))?.file_name();
+        names.extend(name.to_str().and_then(|name| name.parse::<BackupId>().ok()));
+    }
+    names.sort();
+    Ok(names)
+}
+
+/// Returns the ids of the backups in a directory, oldest first.
+pub(crate) fn list_ids(root: &Path) -> Result<Vec<BackupId>, Error> {
+    Ok(list(root)?.into_iter().map(|listed| listed.id).collect())
+}
+
+/// Returns whether the error means that the file does not exist, as for `chunks/manifest.json` or
+/// `LOCK/manifest.json`.
+fn is_absent(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+fn check_id(manifest: Manifest, id: &BackupId, path: &Path) -> Result<Manifest, Error> {
+    if manifest.id == *id {
+        Ok(manifest)
+    } else {
+        Err(Error::damaged(path, "it belongs to a different backup"))
+    }
+}
+
+impl BackupRepository {
+    /// Creates a handle for the directory `root` with the backup key `key`.
+    pub(crate) fn new(root: PathBuf, key: &NodeKey) -> Self {
+        Self::with_key(root, ContentKey::new(key))
+    }
+
+    fn with_key(root: PathBuf, key: ContentKey) -> Self {
+        Self { root, key, unsynced_dirs: BTreeSet::new(), totals: BackupTotals::default() }
+    }
+
+    /// Returns the repository of the log archive, which uses the same key.
+    pub(crate) fn archive(&self) -> Self {
+        Self::with_key(self.root.join(ARCHIVE_DIR), self.key.clone())
+    }
+
+    /// Returns the key's id in hex.
+    pub(crate) fn key_id(&self) -> String {
+        hex::encode(self.key.id())
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    /// Returns the totals of the chunks added or reused so far.
+    pub(crate) fn totals(&self) -> BackupTotals {
+        self.totals
+    }
+
+    /// Creates the directory if needed and locks it exclusively.
+    pub(crate) fn lock(&self) -> Result<FileLock, Error> {
+        fs::create_dir_all(&self.root).map_err(Error::io(&self.root))?;
+        let path = self.root.join(LOCK_FILE);
+        let mut options = OpenOptions::new();
+        let file = options.create(true).truncate(false).write(true).open(&path);
+        let file = file.map_err(Error::io(&path))?;
+        FileLock::try_acquire(file).map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => Error::Busy,
+            _ => Error::io(path)(error),
+        })
+    }
+
+    /// Encrypts and stores a chunk, unless an intact copy exists.
+    pub(crate) fn put(&mut self, chunk: &Chunk) -> Result<ChunkRef, Error> {
+        let plaintext = encode_chunk(chunk);
+        let name = ChunkName(self.key.chunk_id(&plaintext));
+        let ciphertext = self.key.seal(&name.0, &plaintext);
+        let bytes = ciphertext.len() as u64;
+        assert!(bytes <= CHUNK_BYTES_MAX, "a chunk must not exceed the maximum size");
+        let path = self.chunk_path(name);
+        self.totals.chunks += 1;
+        self.totals.bytes += bytes;
+        // Encryption is deterministic, so any other content under this name is corruption.
+        let exists = fs::read(&path).is_ok_and(|exists| exists == ciphertext);
+        if !exists {
+            self.check_free_space()?;
+            self.write_atomically(&path, &ciphertext)?;
+            self.totals.new_chunks += 1;
+            self.totals.new_bytes += bytes;
+        }
+        Ok(ChunkRef { name, bytes, sha256: sha256(&ciphertext) })
+    }
+
+    /// Returns whether a data chunk of an earlier backup exists with the right length. Does not
+    /// read it.
+    pub(crate) fn has_data_chunk(&self, data_chunk: &DataChunkRef) -> bool {
+        fs::metadata(self.chunk_path(data_chunk.name))
+            .is_ok_and(|file| file.len() == data_chunk.bytes)
+    }
+
+    /// Adds reused data chunks to this backup's totals.
+    pub(crate) fn count_reused(&mut self, data_chunks: &[DataChunkRef]) {
+        self.totals.chunks += data_chunks.len() as u64;
+        self.totals.bytes += data_chunks.iter().map(|data_chunk| data_chunk.bytes).sum::<u64>();
+    }
+
+    /// Removes chunks that this backup will not reference from its totals. They stay on the disk
+    /// until the next pruning.
+    pub(crate) fn count_discarded(&mut self, chunks: &[ChunkRef]) {
+        self.totals.chunks -= chunks.len() as u64;
+        self.totals.bytes -= chunks.iter().map(|chunk| chunk.bytes).sum::<u64>();
+    }
+
+    fn check_free_space(&self) -> Result<(), Error> {
+        let disk = FsDisk::open_allowing_network_fs(&self.root)?;
+        let is_low = |space: store::disk::DiskSpace| {
+            space.free_bytes < MIN_FREE_BYTES.min(space.total_bytes / MIN_FREE_DIVISOR)
+        };
+        if disk.space().is_some_and(is_low) {
+            return Err(Error::DiskFull { path: self.root.clone() });
+        }
+        Ok(())
+    }
+
+    fn write_atomically(&mut self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+        let dir = path.parent().expect("a backup file has a parent directory");
+        fs::create_dir_all(dir).map_err(Error::io(dir))?;
+        let temp_path = path.with_extension(&TEMP_SUFFIX[1..]);
+        let written = File::create(&temp_path).and_then(|mut file| {
+            file.write_all(bytes)?;
+            file.sync_data()
+        });
+        let renamed = written.and_then(|()| fs::rename(&temp_path, path));
+        if let Err(error) = renamed {
+            // Best effort: pruning removes a leftover file, and the original error is the one to
+            // report.
+            let _ = fs::remove_file(&temp_path);
+            return Err(match error.kind() {
+                ErrorKind::StorageFull => Error::DiskFull { path: self.root.clone() },
+                _ => Error::io(path)(error),
+            });
+        }
+        self.unsynced_dirs.insert(dir.to_owned());
+        Ok(())
+    }
+
+    /// Fsyncs the directories of all files written so far.
+    fn sync_dirs(&mut self) -> Result<(), Error> {
+        let parents = [self.root.clone(), self.root.join(CHUNKS_DIR)];
+        let dirs = std::mem::take(&mut self.unsynced_dirs).into_iter().chain(parents);
+        for dir in dirs.filter(|dir| dir.exists()) {
+            File::open(&dir).and_then(|file| file.sync_all()).map_err(Error::io(&dir))?;
+        }
+        Ok(())
+    }
+
+    /// Makes the chunks durable, then writes the manifest's MAC and the manifest. The backup exists
+    /// from then on.
+    pub(crate) fn publish(&mut self, manifest: &Manifest) -> Result<(), Error> {
+        self.sync_dirs()?;
+        let dir = self.root.join(manifest.id.as_str());
+        let bytes = encode_manifest(manifest);
+        if bytes.len() as u64 > MANIFEST_BYTES_MAX {
+            return Err(Error::Refused("the manifest exceeds the maximum size".into()));
+        }
+        let mac = hex::encode(self.key.mac(&bytes));
+        self.write_atomically(&dir.join(MAC_FILE), mac.as_bytes())?;
+        self.write_atomically(&dir.join(MANIFEST_FILE), &bytes)?;
+        self.sync_dirs()
+    }
+
+    /// Reads a backup's manifest and authenticates it with the key.
+    pub(crate) fn read_manifest(&self, id: &BackupId) -> Result<Manifest, Error> {
+        let dir = self.root.join(id.as_str());
+        let path = dir.join(MANIFEST_FILE);
+        let bytes = match read_bounded(&path, MANIFEST_BYTES_MAX) {
+            Err(Error::Io { source, .. }) if is_absent(&source) => {
+                return Err(Error::NotFound { dir: self.root.clone(), wanted: id.to_string() });
+            }
+            result => result?,
+        };
+        let manifest = decode_manifest(&bytes).map_err(Error::from_manifest_decode(&path))?;
+        let manifest = check_id(manifest, id, &path)?;
+        if manifest.key != self.key_id() {
+            let (backup, found) = (id.to_string(), self.key_id());
+            return Err(Error::WrongKey { backup, wanted: manifest.key, found });
+        }
+        let mac_path = dir.join(MAC_FILE);
+        let text = fs::read_to_string(&mac_path).map_err(Error::io(&mac_path))?;
+        let mac = text.trim().parse::<ChunkName>().map_err(|e| Error::damaged(&mac_path, e))?;
+        if !self.key.verify_mac(&bytes, &mac.0) {
+            return Err(Error::damaged(&path, "its MAC does not match"));
+        }
+        Ok(manifest)
+    }
+
+    /// Reads, verifies and decrypts a chunk that a manifest references.
+    pub(crate) fn get(&self, chunk: &ChunkRef) -> Result<Chunk, Error> {
+        let ciphertext = self.read_ciphertext(chunk.name, chunk.bytes)?;
+        if sha256(&ciphertext) != chunk.sha256 {
+            return Err(Error::damaged(
+                self.chunk_path(chunk.name),
+                "its SHA-256 does not match the manifest",
+            ));
+        }
+        self.decrypt(chunk.name, &ciphertext)
+    }
+
+    /// Reads and decrypts a chunk of asset data.
+    pub(crate) fn read_data_chunk(&self, data_chunk: &DataChunkRef) -> Result<Bytes, Error> {
+        let ciphertext = self.read_ciphertext(data_chunk.name, data_chunk.bytes)?;
+        match self.decrypt(data_chunk.name, &ciphertext)? {
+            Chunk::AssetData(bytes) => Ok(bytes),
+            _ => Err(Error::damaged(
+                self.chunk_path(data_chunk.name),
+                "it does not contain asset data",
+            )),
+        }
+    }
+
+    fn read_ciphertext(&self, name: ChunkName, bytes: u64) -> Result<Vec<u8>, Error> {
+        let path = self.chunk_path(name);
+        let ciphertext = match read_bounded(&path, CHUNK_BYTES_MAX) {
+            Err(Error::Io { source, .. }) if is_absent(&source) => {
+                return Err(Error::Damaged { what: format!("{} is missing", path.display()) });
+            }
+            result => result?,
+        };
+        if ciphertext.len() as u64 != bytes {
+            let found = format!("it has {} bytes instead of {bytes}", ciphertext.len());
+            return Err(Error::damaged(path, found));
+        }
+        Ok(ciphertext)
+    }
+
+    fn decrypt(&self, name: ChunkName, ciphertext: &[u8]) -> Result<Chunk, Error> {
+        let damaged = |what: &dyn std::fmt::Display| Error::damaged(self.chunk_path(name), what);
+        let plaintext = self.key.open(&name.0, ciphertext).map_err(|error| damaged(&error))?;
+        decode_chunk(plaintext).map_err(|error| damaged(&error))
+    }
+
+    /// Removes backups of this key until `keep` remain, then every unreferenced chunk. Returns the
+    /// number of backups removed. The caller must hold the lock.
+    ///
+    /// Backups are removed in this order:
+    ///
+    /// 1. Those dated after `now_ms`. A clock was ahead, and until that time they would count as
+    ///    the newest and displace more recent ones.
+    /// 2. The first one that another followed within `min_gap_ms`, so that a burst of backups does
+    ///    not displace a week of history.
+    /// 3. The oldest.
+    pub(crate) fn prune(&self, keep: usize, min_gap_ms: u64, now_ms: u64) -> Result<usize, Error> {
+        let ids = list_ids(&self.root)?;
+        let (mut readable, unreadable): (Vec<_>, Vec<_>) = ids
+            .iter()
+            .map(|id| (id, self.read_manifest(id)))
+            .partition(|(_, result)| result.is_ok());
+        let surplus = readable.len().saturating_sub(keep);
+        readable.sort_by_key(|(_, result)| effective_time_ms(result) <= now_ms);
+        let ahead = readable.partition_point(|(_, result)| effective_time_ms(result) > now_ms);
+        let times: Vec<u64> =
+            readable[ahead..].iter().map(|(_, result)| effective_time_ms(result)).collect();
+        if let Some(crowded) = first_closely_followed(&times, min_gap_ms) {
+            readable[ahead..=ahead + crowded].rotate_right(1);
+        }
+        for (id, _) in &readable[..surplus] {
+            let dir = self.root.join(id.as_str());
+            // Remove the manifest first, so a crash never leaves a backup without its chunks.
+            let manifest = dir.join(MANIFEST_FILE);
+            fs::remove_file(&manifest).map_err(Error::io(&manifest))?;
+            fs::remove_dir_all(&dir).map_err(Error::io(&dir))?;
+        }
+        if !unreadable.is_empty() {
+            tracing::warn!(
+                backups = unreadable.len(),
+                "the backup directory has backups that this key cannot read: not removing any \
+                 chunks"
+            );
+            return Ok(surplus);
+        }
+        if surplus > 0 {
+            let retained =
+                readable[surplus..].iter().filter_map(|(_, result)| result.as_ref().ok());
+            self.remove_unreferenced(&self.referenced_chunks(retained)?)?;
+        }
+        Ok(surplus)
+    }
+
+    /// Returns the names of all chunks that these backups need.
+    fn referenced_chunks<'a>(
+        &self,
+        manifests: impl Iterator<Item = &'a Manifest>,
+    ) -> Result<BTreeSet<ChunkName>, Error> {
+        let mut names = BTreeSet::new();
+        for manifest in manifests {
+            names.extend(manifest.chunks().map(|chunk| chunk.name));
+            for chunk in &manifest.assets.chunks {
+                let Chunk::Assets(assets) = self.get(chunk)? else { continue };
+                let data_chunks =
+                    assets.into_iter().flat_map(|asset| asset.chunks.unwrap_or_default());
+                names.extend(data_chunks.map(|data_chunk| data_chunk.name));
+            }
+        }
+        Ok(names)
+    }
+
+    fn remove_unreferenced(&self, keep: &BTreeSet<ChunkName>) -> Result<(), Error> {
+        let root = self.root.join(CHUNKS_DIR);
+        for dir in fs::read_dir(&root).map_err(Error::io(&root))? {
+            let dir = dir.map_err(Error::io(&root))?.path();
+            for file in fs::read_dir(&dir).map_err(Error::io(&dir))? {
+                let path = file.map_err(Error::io(&dir))?.path();
+                let name = path.file_name().and_then(|name| name.to_str());
+                let is_garbage = name.is_some_and(|name| {
+                    name.ends_with(TEMP_SUFFIX)
+                        || name.parse().is_ok_and(|name: ChunkName| !keep.contains(&name))
+                });
+                if is_garbage {
+                    fs::remove_file(&path).map_err(Error::io(&path))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn chunk_path(&self, name: ChunkName) -> PathBuf {
+        let name = name.to_string();
+        self.root.join(CHUNKS_DIR).join(&name[..2]).join(name)
+    }
+}
+
+/// Returns when a backup was taken. After a clock was ahead, start times follow the log archive's
+/// future times, a millisecond apart, while end times come from the current clock. The earlier of
+/// the two is used.
+fn effective_time_ms(result: &Result<Manifest, Error>) -> u64 {
+    result.as_ref().map_or(0, |manifest| manifest.started_at_ms.min(manifest.ended_at_ms))
+}
+
+/// Returns the index of the first of `times` (oldest first) whose successor is less than
+/// `min_gap_ms` later. Never selects the last two, for which the log archive is retained.
+fn first_closely_followed(times: &[u64], min_gap_ms: u64) -> Option<usize> {
+    let (_, older) = times.split_last()?;
+    older.windows(2).position(|pair| pair[1].abs_diff(pair[0]) < min_gap_ms)
+}
+
+fn sha256(bytes: &[u8]) -> ChunkName {
+    ChunkName(digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+}
+
+/// Reads a file, and reports it as damaged if it is longer than `bytes_max`.
+fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Error> {
+    let mut bytes = Vec::new();
+    let result = File::open(path).and_then(|file| file.take(bytes_max + 1).read_to_end(&mut bytes));
+    result.map_err(Error::io(path))?;
+    if bytes.len() as u64 > bytes_max {
+        return Err(Error::damaged(path, "it exceeds the maximum file size"));
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! Determines the addresses that this node advertises: those in `[advertise]`, or else its listen
+//! addresses with a local IP address in place of a wildcard.
+
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+
+use cluster_config::{Addresses, ClusterConfig, NodeId, NodeSpec};
+use runtime::config::{Config, InitialNode};
+
+use super::{IdentityError, KnownPeer};
+
+/// A documentation address (RFC 5737). Connecting a UDP socket to it sends nothing, but reveals the
+/// source address of the default route.
+const ROUTE_PROBE_ADDRESS: &str = "192.0.2.1:9";
+
+/// Returns the addresses, zone and weight with which this node enters a cluster. `route_to` is a
+/// node that it can already reach.
+pub(super) fn for_new_node(
+    config: &Config,
+    route_to: Option<SocketAddr>,
+) -> Result<NodeSpec, IdentityError> {
+    let addresses = resolve_addresses(config, None, route_to)?;
+    let (zone, weight) = (config.advertise.zone.clone(), config.advertise.weight);
+    Ok(NodeSpec { addresses, zone, weight })
+}
+
+/// Returns the addresses to advertise for this run of the node, or `None` if they cannot be
+/// determined.
+///
+/// Where the config sets no address, the IP address that the cluster already knows is kept as long
+/// as this machine still has it, because a machine may have several. Otherwise the route to a known
+/// node decides.
+pub fn current(
+    config: &Config,
+    cluster: Option<&ClusterConfig>,
+    peers: &[KnownPeer],
+) -> Option<Addresses> {
+    if let Some(member) = config.cluster.nodes.iter().find(|member| member.id == config.node) {
+        return Some(bootstrap_node(member).1.addresses);
+    }
+    let own_id = NodeId(config.node);
+    let nodes = || cluster.into_iter().flat_map(|cluster| &cluster.nodes);
+    let previous = nodes().find(|(id, _)| **id == own_id).map(|(_, node)| &node.addresses);
+    let others = nodes().filter(|(id, _)| **id != own_id).map(|(_, node)| &node.addresses.peer);
+    let others = others.chain(peers.iter().map(|peer| &peer.address));
+    let route_to = config.peers.iter().chain(others).find_map(|other| other.parse().ok());
+    match resolve_addresses(config, previous, route_to) {
+        Ok(addresses) => Some(addresses),
+        Err(error) => {
+            tracing::warn!(%error, "cannot determine this node's addresses; advertising the previous ones");
+            previous.cloned()
+        }
+    }
+}
+
+fn resolve_addresses(
+    config: &Config,
+    previous: Option<&Addresses>,
+    route_to: Option<SocketAddr>,
+) -> Result<Addresses, IdentityError> {
+    let resolve =
+        |configured: &Option<String>, listen: SocketAddr, previous: Option<&String>, name: &str| {
+            if let Some(address) = configured {
+                return Ok(address.clone());
+            }
+            let previous = previous.and_then(|previous| previous.parse::<SocketAddr>().ok());
+            let still_local = || previous.map(|previous| previous.ip()).filter(is_local_ip);
+            let fixed = Some(listen.ip()).filter(|ip| !ip.is_unspecified());
+            match fixed.or_else(still_local).or_else(|| source_ip(route_to)) {
+                Some(ip) => Ok(SocketAddr::new(ip, listen.port()).to_string()),
+                None => Err(IdentityError::UnknownAddress(format!(
+                    "cannot determine the address at which this node is reachable; set \
+                 advertise.{name}"
+                ))),
+            }
+        };
+    let (listen, configured) = (&config.listen, &config.advertise);
+    Ok(Addresses {
+        client: resolve(
+            &configured.client,
+            listen.client,
+            previous.map(|known| &known.client),
+            "client",
+        )?,
+        peer: resolve(&configured.peer, listen.peer, previous.map(|known| &known.peer), "peer")?,
+        operations: resolve(
+            &configured.operations,
+            listen.operations,
+            previous.map(|known| &known.operations),
+            "operations",
+        )?,
+    })
+}
+
+/// Returns the names for the node's client-facing certificate, besides the machine's local ones:
+/// the host of the advertised `client` address, the node's IP address (clients may use either), and
+/// `advertise.names`.
+pub(super) fn certificate_names(
+    config: &Config,
+    client: &str,
+    route_to: Option<SocketAddr>,
+) -> Vec<String> {
+    let host = client.rsplit_once(':').map_or("", |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
+    let listen = config.listen.client.ip();
+    let address = if listen.is_unspecified() { source_ip(route_to) } else { Some(listen) };
+    let mut names = vec![host];
+    names.extend(address.map(|address| address.to_string()));
+    names.extend(config.advertise.names.iter().cloned());
+    names.dedup();
+    names
+}
+
+/// Returns whether `address` belongs to this machine.
+fn is_local_ip(address: &IpAddr) -> bool {
+    UdpSocket::bind((*address, 0)).is_ok()
+}
+
+/// Returns the local IP address that the OS would use to reach `route_to`, or the default route.
+fn source_ip(route_to: Option<SocketAddr>) -> Option<IpAddr> {
+    let source_for = |target: &str| {
+        let socket = UdpSocket::bind("0.0.0.0:0").ok()?;
+        socket.connect(target).ok()?;
+        Some(socket.local_addr().ok()?.ip())
+    };
+    let target =
+        route_to.map_or_else(|| ROUTE_PROBE_ADDRESS.to_owned(), |address| address.to_string());
+    source_for(&target).filter(|ip| !ip.is_unspecified())
+}
+
+/// Converts an entry of `cluster.nodes` into a bootstrap node.
+pub fn bootstrap_node(member: &InitialNode) -> (NodeId, NodeSpec) {
+    let addresses = Addresses {
+        client: member.client.to_string(),
+        peer: member.peer.to_string(),
+        operations: member.operations.to_string(),
+    };
+    (NodeId(member.id), NodeSpec { addresses, zone: None, weight: 1 })
+}

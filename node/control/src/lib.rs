@@ -1,0 +1,45 @@
+//! The control plane: node identity, bootstrap and join, membership changes, comparison of
+//! replicas, shard sizes, compaction, and recovery from quorum loss.
+//!
+//! Nodes come and go and shards grow, and any node may crash halfway through such a change. So the
+//! cluster records the goal and not the progress: the cluster config in the metadata group is the
+//! desired state. Each Raft group's leader repeatedly compares it with the actual state and takes
+//! the next step. The pure `cluster-config` crate chooses the goal, and this crate does the I/O.
+//!
+//! # Adding a node
+//!
+//! 1. The node generates a key and calls `join` in `identity/enrollment.rs`. A member's cluster API
+//!    (the `operator` crate) proposes `Command::Admit`.
+//! 2. `boot` starts the metadata group and waits for its state. In a new cluster, it proposes the
+//!    bootstrap command instead.
+//! 3. The metadata group's leader plans each group's next voters (`membership/controller.rs`).
+//! 4. `shard_supervisor` starts the replicas that now belong on the node.
+//! 5. Each shard's leader adds the node as a learner, and promotes it once it has caught up
+//!    (`membership/reconciler.rs`). A node that lost its place deletes its replica.
+//!
+//! Splits are similar. Leaders measure and report their shards (`shard_sizes`), the metadata
+//! group's leader calls `plan_split`, and `membership/split.rs` carries the split out.
+//!
+//! # Maintenance
+//!
+//! * `digest` hashes each replica's state at the same log index, to detect divergence.
+//! * `compaction` removes erased content from this node's files.
+//! * `upgrade` finds the feature levels that the nodes support.
+//! * `recover` turns a stopped survivor into a single-node cluster after a permanent quorum loss.
+//!
+//! # Invariants
+//!
+//! * A node is identified by its key, which it never sends. Node ids are never reused.
+//! * The membership tasks persist nothing, so a new leader continues where the last one stopped.
+//! * No two replicas on a node have the same slot.
+//! * A replica with state runs until it is proven that its group no longer needs it.
+
+pub mod boot;
+pub mod compaction;
+pub mod digest;
+pub mod identity;
+pub mod membership;
+pub mod recover;
+pub mod shard_sizes;
+pub mod shard_supervisor;
+pub mod upgrade;

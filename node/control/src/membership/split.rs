@@ -1,0 +1,101 @@
+//! Carries out shard splits. The parent's leader proposes the split to its own log, and the new
+//! group's leader then reports to the metadata group that it is serving.
+//!
+//! Both steps are idempotent, so any later leader can repeat them. The metadata group's leader
+//! decides when a shard is split because of its size.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, Command, Outcome, Split, plan_split};
+use futures::future::{join_all, ready};
+use raft::{Group, GroupStatus, NodeId};
+use serde::{Deserialize, Serialize};
+use shard::routing::rpc::{PeerRequest, RpcHandlers};
+
+use super::MembershipController;
+use super::reconciler::STEP_RETRY_INTERVAL;
+
+/// How long a node may take to say whether it is taking a backup.
+const BACKUP_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Asks a node whether it is taking a backup.
+#[derive(Serialize, Deserialize)]
+struct BackupRunningRequest;
+
+impl PeerRequest for BackupRunningRequest {
+    const NAME: &'static str = "backup_running";
+    type Response = bool;
+}
+
+/// Returns the next split by size, unless a reachable node is taking a backup.
+///
+/// A split makes a backup start again. Shards grow at the same rate and so are split at about the
+/// same time, which would use up the backup's attempts.
+pub(super) async fn plan_split_between_backups<F: Future<Output = bool>>(
+    config: &ClusterConfig,
+    is_reachable: impl Fn(NodeId) -> bool,
+    is_taking_backup: impl Fn(NodeId) -> F,
+) -> Option<Command> {
+    let split = plan_split(config, &is_reachable)?;
+    let mut answers = Vec::new();
+    for node in config.nodes.keys().filter(|node| is_reachable(**node)) {
+        answers.push(is_taking_backup(*node));
+    }
+    (!join_all(answers).await.contains(&true)).then_some(split)
+}
+
+impl MembershipController {
+    /// Answers the metadata group's leader when it plans a split.
+    pub fn register_handlers(&self, handlers: &RpcHandlers) {
+        let is_backup_running = Arc::clone(&self.is_backup_running);
+        handlers.register(move |_from, _: BackupRunningRequest| ready(is_backup_running()));
+    }
+
+    /// Returns whether `node` is taking a backup; `false` if it does not answer.
+    pub(super) async fn is_taking_backup(&self, node: NodeId) -> bool {
+        if node == self.node {
+            return (self.is_backup_running)();
+        }
+        let answer = self.peers.request(node, &BackupRunningRequest, BACKUP_QUERY_TIMEOUT).await;
+        answer.unwrap_or(false)
+    }
+
+    /// Returns the group's requested split if the local replica still holds the slots to split off.
+    pub(super) fn pending_split(&self, group: &Group, config: &ClusterConfig) -> Option<Split> {
+        let split = config.shards.get(&group.id())?.splitting.as_ref()?;
+        self.owners.holds(group.id(), &split.slots).then(|| split.clone())
+    }
+
+    /// Proposes the split to the group's log. A requested split is never withdrawn, so a stale
+    /// config is safe to act on.
+    pub(super) async fn propose_split(&self, group: &Group, split: &Split) -> Duration {
+        let proposed = group.propose(proto::encode_split(split.to, &split.slots)).await;
+        if let Err(error) = &proposed {
+            tracing::info!(group = %group.id(), %error, "cannot propose a shard split; will retry");
+            return STEP_RETRY_INTERVAL;
+        }
+        // A further entry tells the followers that the split is committed, without waiting for a
+        // heartbeat.
+        if let Err(error) = group.propose(proto::encode_outbox_done(0)).await {
+            tracing::debug!(group = %group.id(), %error, "cannot propose the entry after a split; followers learn of the commit from \
+                 the next heartbeat");
+        }
+        STEP_RETRY_INTERVAL
+    }
+
+    /// Reports to the metadata group that a group created by a split is serving, if this node leads
+    /// it.
+    pub(super) async fn finish_split(&self, group: &Group, status: &GroupStatus) -> Duration {
+        let to = group.id();
+        if status.is_leader
+            && let Some(config) = self.latest_config().await
+            && let Some((group, _)) = config.pending_split_into(to)
+            && let Some(Outcome::Refused(refusal)) =
+                self.propose(&Command::FinishSplit { group, to }).await
+        {
+            tracing::warn!(%group, %to, %refusal, "the metadata group refused to finish a split");
+        }
+        STEP_RETRY_INTERVAL
+    }
+}

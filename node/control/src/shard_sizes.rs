@@ -1,0 +1,177 @@
+//! Measures the shards that this node leads, and reports their sizes to the metadata group.
+//!
+//! One task scans one shard at a time at a bounded rate, and proposes at most one report per
+//! interval for all of them. `tracker` decides when a shard is scanned and when it is reported.
+//! Nothing is stored here: a new leader starts from the size in the cluster config.
+//!
+//! See `docs/decisions/0072-shard-sizes.md`.
+
+mod tracker;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, Command, GroupId, NodeId, SizeReport};
+use raft::{Raft, ThreadingMode};
+use runtime::background::BackgroundRuntime;
+use runtime::blocking::blocking;
+use runtime::byte_rate::ByteRateLimiter;
+use shard::meta::MetaClient;
+use shard::routing::local_shards::{LocalShard, LocalShards};
+use shard::state::SizeScan;
+use store::StoreError;
+use tokio::time::{Instant, sleep_until};
+
+use tracker::{ReplicaProgress, SizeTracker};
+
+/// The shortest time between two reports of one node.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The rate of all scans on one node together.
+const SCAN_BYTES_PER_SECOND: u64 = 16 << 20;
+
+/// The task that measures and reports.
+pub struct SizeReporter {
+    /// This node.
+    pub node: NodeId,
+    /// This node's Raft groups.
+    pub raft: Raft,
+    /// Reads and changes the cluster config.
+    pub meta: MetaClient,
+    /// The shards that this node serves.
+    pub local: LocalShards,
+    /// Runs work at low priority.
+    pub background: BackgroundRuntime,
+}
+
+/// A shard during one term in which this node leads it.
+struct LedShard {
+    replica: LocalShard,
+    term: u64,
+    tracker: SizeTracker,
+    /// The scan in progress, and where the replica was when it began.
+    scan: Option<(SizeScan, ReplicaProgress)>,
+}
+
+type LedShards = BTreeMap<GroupId, LedShard>;
+
+impl SizeReporter {
+    /// Never returns.
+    pub async fn run(self) {
+        let mut shards = LedShards::new();
+        let mut limiter = ByteRateLimiter::new(SCAN_BYTES_PER_SECOND);
+        loop {
+            let (config, deadline) = (self.meta.config(), Instant::now() + REPORT_INTERVAL);
+            self.export_metrics(&config);
+            self.update_led_shards(&config, &mut shards);
+            let threshold = config.split_threshold();
+            shards.values_mut().for_each(|shard| shard.start_scan_if_due(threshold));
+            while Instant::now() < deadline {
+                // The smallest first, so that it does not wait minutes for a large one.
+                let scanning = shards.values_mut().filter(|shard| shard.scan.is_some());
+                let Some(shard) = scanning.min_by_key(|shard| shard.bytes()) else { break };
+                let bytes = self.advance_scan(shard).await;
+                limiter.throttle(bytes).await;
+            }
+            self.report(&shards).await;
+            sleep_until(deadline).await;
+        }
+    }
+
+    /// Makes `shards` those that this node leads, except any whose slots are changing.
+    fn update_led_shards(&self, config: &ClusterConfig, shards: &mut LedShards) {
+        let mut before = std::mem::take(shards);
+        for replica in self.local.served() {
+            let group = replica.group();
+            let status = self.raft.group(group).map(|group| group.status());
+            let (Some(status), Some(shard)) = (status, config.shards.get(&group)) else { continue };
+            if !status.is_leader || shard.splitting.is_some() || shard.slots != replica.slots() {
+                continue;
+            }
+            let known = before.remove(&group);
+            let known = known.filter(|led| led.term == status.term && !led.replica.is_released());
+            let led = known.unwrap_or_else(|| {
+                let tracker = SizeTracker::new(shard.size, progress(&replica), Instant::now());
+                LedShard { replica, term: status.term, tracker, scan: None }
+            });
+            shards.insert(group, led);
+        }
+    }
+
+    /// Takes one step of the shard's scan, and returns the bytes that it read.
+    async fn advance_scan(&self, shard: &mut LedShard) -> usize {
+        let Some((mut scan, start)) = shard.scan.take() else { return 0 };
+        let step = move || scan.step().map(|bytes| (scan, bytes));
+        let stepped = match self.raft.threading() {
+            ThreadingMode::Simulation => step(),
+            ThreadingMode::Dedicated(_) | ThreadingMode::Shared => {
+                self.background.run(blocking(step)).await
+            }
+        };
+        let (scan, bytes) = match stepped {
+            Ok(stepped) => stepped,
+            // The shard was split or has moved away.
+            Err(StoreError::NotLocal { .. }) => return 0,
+            Err(error) => {
+                let group = shard.replica.group();
+                tracing::warn!(%group, %error, "cannot measure the size of a shard; will retry");
+                shard.tracker.record_failure(Instant::now());
+                return 0;
+            }
+        };
+        metrics::counter!("synod_shard_scan_bytes_total").increment(bytes as u64);
+        match scan.result() {
+            Some(halves) => {
+                shard.tracker.record_scan(halves, start..progress(&shard.replica), Instant::now());
+            }
+            None => shard.scan = Some((scan, start)),
+        }
+        bytes
+    }
+
+    /// Reports the sizes that differ enough from those in the cluster config.
+    async fn report(&self, shards: &LedShards) {
+        let config = self.meta.config();
+        let (threshold, mut reports) = (config.split_threshold(), Vec::new());
+        for (group, LedShard { replica, tracker, .. }) in shards {
+            let Some(shard) = config.shards.get(group) else { continue };
+            if let Some(size) = tracker.size_to_report(shard.size, progress(replica), threshold) {
+                reports.push(SizeReport { group: *group, slots: replica.slots(), size });
+            }
+        }
+        if reports.is_empty() {
+            return;
+        }
+        let command = Command::ReportSizes(reports);
+        if let Err(error) = self.meta.propose("system", &command).await {
+            tracing::debug!(%error, "cannot report shard sizes; will retry");
+        }
+    }
+
+    fn export_metrics(&self, config: &ClusterConfig) {
+        let held = config.shards.values().filter(|shard| shard.replicas.contains(&self.node));
+        let held_bytes: f64 = held.map(|shard| shard.size.bytes as f64).sum();
+        let largest_bytes = config.shards.values().map(|shard| shard.size.bytes).max();
+        let oversized = config.groups().filter_map(|group| config.split_obstacle(group)).count();
+        metrics::gauge!("synod_shards_held_bytes").set(held_bytes);
+        metrics::gauge!("synod_shard_largest_bytes").set(largest_bytes.unwrap_or(0) as f64);
+        metrics::gauge!("synod_shards_oversized").set(oversized as f64);
+    }
+}
+
+impl LedShard {
+    fn bytes(&self) -> u64 {
+        self.tracker.size(progress(&self.replica)).bytes
+    }
+
+    fn start_scan_if_due(&mut self, threshold: Option<u64>) {
+        let start = progress(&self.replica);
+        if self.scan.is_none() && self.tracker.is_scan_due(start, threshold, Instant::now()) {
+            let scan = SizeScan::new((*self.replica).clone(), self.replica.slots());
+            self.scan = Some((scan, start));
+        }
+    }
+}
+
+fn progress(replica: &LocalShard) -> ReplicaProgress {
+    ReplicaProgress { applied_index: replica.applied_index(), growth_bytes: replica.growth_bytes() }
+}

@@ -1,0 +1,237 @@
+//! Runs the replicas that belong on this node, and deletes those of shards that have moved away.
+//!
+//! Invariants:
+//! * No two replicas on this node have the same slot. `inventory` decides which may start, and with
+//!   which slots.
+//! * A replica with state runs until it is proven that its group no longer needs it (`removal`).
+//! * A replica without state starts on empty slots. `row_collector` first deletes all rows that no
+//!   replica owns. The same task deletes rows and starts replicas, so it never deletes the rows of
+//!   a replica that has started.
+//!
+//! See `docs/decisions/0070-replica-removal.md`.
+
+mod inventory;
+mod removal;
+mod row_collector;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, GroupId, NodeId};
+use futures::FutureExt as _;
+use futures::future::{BoxFuture, join, ready};
+use raft::{FatalError, Raft, ThreadingMode};
+use runtime::blocking::blocking;
+use runtime::tasks::TaskSet;
+use shard::routing::local_shards::LocalShards;
+use shard::routing::router::{Router, SlotOwners};
+use shard::routing::rpc::RpcHandlers;
+use shard::state::{Outbox, ShardListener, ShardStateMachine};
+use store::tables::Tables;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::membership::MembershipController;
+use inventory::{Inventory, StartPlan};
+use row_collector::RowCollector;
+
+/// How often to check for groups to start when no change is signalled.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Resolves to the background tasks of a group once it has started.
+type GroupStart = BoxFuture<'static, Result<TaskSet, raft::Error>>;
+
+/// Starts and removes the shard groups of this node and their background tasks.
+#[derive(Clone)]
+pub struct ShardSupervisor {
+    /// This node's Raft groups.
+    pub raft: Raft,
+    /// The applied state of this node's groups.
+    pub tables: Arc<dyn Tables>,
+    /// The size of the state caches of all shards together.
+    pub cache_bytes: u64,
+    /// Receives the events that the shards' state machines emit.
+    pub publish: Arc<dyn ShardListener>,
+    /// Routes the outboxes' commands to other shards.
+    pub router: Router,
+    /// Which group owns which slots.
+    pub owners: SlotOwners,
+    /// Which shards this node serves.
+    pub local: LocalShards,
+    /// Reconciles each group's membership with the cluster config.
+    pub membership: MembershipController,
+    /// Stops the supervisor and the groups' tasks.
+    pub stop: CancellationToken,
+}
+
+impl ShardSupervisor {
+    /// Starts the groups that need no other node to start, then continues as a task in `tasks`
+    /// until `stop` is cancelled.
+    ///
+    /// # Errors
+    /// If a group fails to start.
+    pub async fn start(
+        self,
+        tasks: &mut TaskSet,
+        handlers: &RpcHandlers,
+    ) -> Result<(), FatalError> {
+        removal::register_handler(handlers, self.raft.clone());
+        self.apply_config(&self.membership.meta.config());
+        let (mut replicas, mut collector) = (tasks.sibling(), RowCollector::default());
+        self.run_round(&mut replicas, &mut collector).await?;
+        tasks.spawn_critical("groups", async move {
+            let supervise = self.supervise(&mut replicas, &mut collector);
+            self.stop.run_until_cancelled(join(self.follow_config(), supervise)).await;
+            replicas.abort_all().await;
+        });
+        Ok(())
+    }
+
+    async fn follow_config(&self) {
+        let mut config_watch = self.membership.meta.watch_config();
+        config_watch.mark_changed();
+        // The watch closes only when the process is stopping.
+        while config_watch.changed().await.is_ok() {
+            self.apply_config(&self.membership.meta.config());
+        }
+    }
+
+    fn apply_config(&self, config: &ClusterConfig) {
+        self.raft.add_known_nodes(config.nodes.keys().copied());
+        self.owners.apply_config(config);
+        self.local.apply_config(config);
+    }
+
+    /// Never returns.
+    async fn supervise(&self, replicas: &mut TaskSet, collector: &mut RowCollector) {
+        // Signals a new cluster config too.
+        let mut owner_changes = self.owners.subscribe();
+        loop {
+            owner_changes.mark_unchanged();
+            replicas.reap();
+            if let Err(fatal) = self.run_round(replicas, collector).await {
+                self.raft.report_fatal(fatal);
+                return std::future::pending().await;
+            }
+            if collector.is_done() {
+                // `self` holds the sender, so the watch stays open.
+                let _ = timeout(CHECK_INTERVAL, owner_changes.changed()).await;
+            } else {
+                sleep(row_collector::STEP_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Starts the replicas that have state, deletes some of the rows that no replica owns and, once
+    /// none is left, starts the replicas without state.
+    async fn run_round(
+        &self,
+        replicas: &mut TaskSet,
+        collector: &mut RowCollector,
+    ) -> Result<(), FatalError> {
+        let (config, node) = (self.membership.meta.config(), self.membership.node);
+        let inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
+        for plan in inventory.stored_starts(&config, node) {
+            self.start_replica(&config, plan, replicas).await?;
+        }
+        collector.set_ranges(inventory.unowned_ranges(&config));
+        if !collector.is_done() {
+            let (mut moved, tables) = (std::mem::take(collector), Arc::clone(&self.tables));
+            *collector = self.run_blocking(move || moved.step(&*tables).map(|()| moved)).await?;
+        }
+        if !collector.is_done() {
+            return Ok(());
+        }
+        for plan in inventory.empty_starts(&config, node) {
+            // The replica writes to ranges that the collector has found empty.
+            *collector = RowCollector::default();
+            self.start_replica(&config, plan, replicas).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts a replica, and the task that runs until it is removed. Waits for the group to start
+    /// unless that takes a snapshot from another node.
+    async fn start_replica(
+        &self,
+        config: &ClusterConfig,
+        plan: StartPlan,
+        replicas: &mut TaskSet,
+    ) -> Result<(), FatalError> {
+        let (id, needs_snapshot) = (plan.group, plan.needs_snapshot);
+        let mut start = self.open_replica(config, plan)?;
+        if !needs_snapshot {
+            let tasks = start.await.map_err(to_fatal)?;
+            start = ready(Ok(tasks)).boxed();
+        }
+        let supervisor = self.clone();
+        replicas.spawn_finite("replica", async move {
+            if let Err(error) = supervisor.run_until_removed(id, start).await {
+                supervisor.raft.report_fatal(to_fatal(error));
+            }
+        });
+        Ok(())
+    }
+
+    /// Opens a replica's state machine, which holds its slots from then on.
+    fn open_replica(
+        &self,
+        config: &ClusterConfig,
+        plan: StartPlan,
+    ) -> Result<GroupStart, FatalError> {
+        let StartPlan { group: id, slots, mode, .. } = plan;
+        let outbox = Outbox::new(id, Arc::clone(&self.tables), self.router.clone());
+        let state_machine = ShardStateMachine::open(
+            id,
+            slots,
+            Arc::clone(&self.tables),
+            Arc::clone(&self.publish),
+            outbox.handle(),
+            self.owners.clone(),
+        )?
+        .with_cache_bytes(self.cache_bytes);
+        let leader = preferred_leader(config, id).unwrap_or(self.membership.node);
+        let Self { raft, owners, membership, stop, .. } = self.clone();
+        Ok(Box::pin(async move {
+            let group = raft.start(id, Box::new(state_machine), mode, leader).await?;
+            let mut tasks = TaskSet::new(&raft, &stop);
+            tasks.spawn_critical("outbox", outbox.run(group.clone(), stop.clone()));
+            tasks.spawn_until_stopped("voters", membership.reconcile_group(group));
+            owners.notify();
+            Ok::<_, raft::Error>(tasks)
+        }))
+    }
+
+    /// Runs `work` on the blocking pool, or inline in a simulation.
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        match self.raft.threading() {
+            ThreadingMode::Simulation => work(),
+            ThreadingMode::Dedicated(_) | ThreadingMode::Shared => blocking(work).await,
+        }
+    }
+}
+
+fn to_fatal(error: raft::Error) -> FatalError {
+    match error {
+        raft::Error::Fatal(fatal) => fatal,
+        other => FatalError::new(format!("cannot start or remove a shard's replica: {other}")),
+    }
+}
+
+/// Returns the preferred leader of a group, or `None` if it is unknown. Also covers a group from an
+/// unfinished split, which is not in the cluster config yet.
+fn preferred_leader(config: &ClusterConfig, id: GroupId) -> Option<NodeId> {
+    if let Some(first) = config.target_voters(id).first() {
+        return Some(*first);
+    }
+    // Match what the cluster config will say: the parent's second voter. It learns of the split
+    // after the parent's leader, so a majority has started the new group by the time it campaigns.
+    let (group, _) = config.pending_split_into(id)?;
+    let voters = config.target_voters(group);
+    voters.get(1).or(voters.first()).copied()
+}

@@ -1,0 +1,179 @@
+//! Removes a replica once it is proven that its shard has moved away.
+//!
+//! The proof has two parts, both from linearizable reads. The cluster config lists this node neither
+//! as a voter nor in a move's target. And one of the shard's voters names a committed position, at or
+//! after the end of the local log, whose membership is not joint and does not include this node. The
+//! config alone is not enough: after a cancelled move, this node may still be a voter.
+//!
+//! ```text
+//! 1. The group and its tasks stop.
+//! 2. The proof is checked again, because the node may have been added back meanwhile.
+//! 3. The supervisor calls `on_removed` on the shard listeners.
+//! 4. The applied state is deleted and flushed. From here on, the replica's rows are garbage.
+//! 5. The log is discarded up to the proven position. The vote stays.
+//! 6. The slots are released, and `row_collector` deletes the rows.
+//! ```
+//!
+//! After a crash before step 4 the replica starts as usual. After one before step 5 it starts without
+//! state, because its log has entries. In both cases it is then removed again.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_config::{ClusterConfig, GroupId, NodeId};
+use proto::keys;
+use raft::{FatalError, Position, Raft};
+use runtime::tasks::TaskSet;
+use serde::{Deserialize, Serialize};
+use shard::routing::rpc::{PeerRequest, RpcHandlers};
+use store::tables::{Batch, Tables};
+use tokio::time::{sleep, timeout};
+
+use super::inventory::is_placed;
+use super::{GroupStart, ShardSupervisor};
+
+/// The delay before a proof is requested again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a voter may take to answer. It makes a linearizable read.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// How often the cancellation of a group's start is repeated.
+const CANCEL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Asks a replica of `group` to prove that the sender is not a member.
+#[derive(Serialize, Deserialize)]
+struct RemovalProofRequest {
+    group: u32,
+}
+
+impl PeerRequest for RemovalProofRequest {
+    const NAME: &'static str = "removal_proof";
+    /// The term, node and index of the position that proves it, if there is one.
+    type Response = Option<(u64, u64, u64)>;
+}
+
+/// Answers other nodes' requests for a proof.
+pub(super) fn register_handler(handlers: &RpcHandlers, raft: Raft) {
+    handlers.register(move |from: NodeId, request: RemovalProofRequest| {
+        let group = raft.group(GroupId(request.group));
+        async move {
+            let group = group?;
+            let at = group.removal_position(from).await?;
+            Some((at.term, at.node, at.index))
+        }
+    });
+}
+
+/// Returns whether the cluster config has the shard and places it only on other nodes.
+pub(super) fn is_placed_elsewhere(config: &ClusterConfig, group: GroupId, node: NodeId) -> bool {
+    config.shards.contains_key(&group) && !is_placed(config, group, node)
+}
+
+/// Durably deletes the rows that make a replica the owner of all its other rows.
+pub(super) fn delete_applied_state(tables: &dyn Tables, group: GroupId) -> Result<(), FatalError> {
+    let mut batch = Batch::new();
+    batch.delete(keys::applied(group));
+    batch.delete(keys::installing(group));
+    tables.write(batch)?;
+    Ok(tables.flush()?)
+}
+
+impl ShardSupervisor {
+    /// Completes the start of a replica, and removes it once its shard has moved away. If the shard
+    /// returns before anything is deleted, the replica is only stopped and starts again.
+    pub(super) async fn run_until_removed(
+        &self,
+        id: GroupId,
+        mut start: GroupStart,
+    ) -> Result<(), raft::Error> {
+        let mut proof = pin!(self.wait_for_proof(id));
+        let (tasks, removed_at) = tokio::select! {
+            biased;
+            started = &mut start => {
+                let tasks = started?;
+                (Some(tasks), proof.as_mut().await)
+            }
+            removed_at = proof.as_mut() => (self.cancel_start(id, &mut start).await?, removed_at),
+        };
+        if let Some(mut tasks) = tasks {
+            tasks.abort_all().await;
+        }
+        self.raft.stop_group(id).await;
+        if self.has_moved_away(id) && self.raft.log_summary(id).is_covered_by(removed_at) {
+            self.delete_replica(id, removed_at).await?;
+        }
+        self.owners.release(id);
+        Ok(())
+    }
+
+    /// Ends the wait for a snapshot. Returns the group's tasks if it has started nevertheless.
+    async fn cancel_start(
+        &self,
+        id: GroupId,
+        start: &mut GroupStart,
+    ) -> Result<Option<TaskSet>, raft::Error> {
+        loop {
+            self.raft.stop_group(id).await;
+            match timeout(CANCEL_INTERVAL, &mut *start).await {
+                Ok(Err(raft::Error::Stopped)) => return Ok(None),
+                Ok(started) => return started.map(Some),
+                // It is receiving a snapshot, or had not begun to wait for one.
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn delete_replica(&self, id: GroupId, removed_at: Position) -> Result<(), raft::Error> {
+        let slots = self.owners.local_slots().remove(&id).unwrap_or_default();
+        tracing::info!(group = %id, ?slots, index = removed_at.index, "the shard has moved away; deleting this node's replica");
+        self.publish.on_removed(id, slots);
+        let tables = Arc::clone(&self.tables);
+        self.run_blocking(move || delete_applied_state(&*tables, id)).await?;
+        self.raft.discard_log(id, removed_at).await?;
+        metrics::counter!("synod_replicas_removed_total").increment(1);
+        Ok(())
+    }
+
+    /// Returns whether the local cluster config, which may be stale, places the shard elsewhere.
+    fn has_moved_away(&self, id: GroupId) -> bool {
+        is_placed_elsewhere(&self.membership.meta.config(), id, self.membership.node)
+    }
+
+    /// Waits until this node's removal from the group is proven, and returns its position.
+    async fn wait_for_proof(&self, id: GroupId) -> Position {
+        let mut config_watch = self.membership.meta.watch_config();
+        loop {
+            if !self.has_moved_away(id) || planted::bug(planted::Bug::RemovedReplicaKept) {
+                if config_watch.changed().await.is_err() {
+                    // The process is stopping.
+                    return std::future::pending().await;
+                }
+                continue;
+            }
+            if let Some(removed_at) = self.request_proof(id).await {
+                return removed_at;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn request_proof(&self, id: GroupId) -> Option<Position> {
+        if planted::bug(planted::Bug::ReplicaDeletedWithoutProof) {
+            return self.raft.log_summary(id).last;
+        }
+        self.membership.meta.read_barrier().await.ok()?;
+        let config = self.membership.meta.config();
+        if !is_placed_elsewhere(&config, id, self.membership.node) {
+            return None;
+        }
+        let (peers, request) = (&self.membership.peers, RemovalProofRequest { group: id.0 });
+        for &voter in config.replicas(id) {
+            let response = peers.request(voter, &request, REQUEST_TIMEOUT).await;
+            if let Ok(Some((term, node, index))) = response {
+                let removed_at = Position { term, node, index };
+                return self.raft.log_summary(id).is_covered_by(removed_at).then_some(removed_at);
+            }
+        }
+        None
+    }
+}

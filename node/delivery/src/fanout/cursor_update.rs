@@ -1,0 +1,109 @@
+//! An advance of one member's delivered and read cursors, and which sessions need to hear of it.
+//!
+//! Every member acknowledges every message. If each update went to all members, a message to a
+//! thousand members would cost a million hints, of which only a thousand change a status. Invariant
+//! D18: a session gets an update if and only if it may change what it sends to its client.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chat::{ConversationId, DeviceId, ReceiptWatermarks, Seq, UserId};
+use serde::{Deserialize, Serialize};
+use shard::read::history::SeqRanges;
+use shard::state::ShardEvent;
+
+/// Groups up to this size report each member's progress. Larger groups report only when all members
+/// have reached a message.
+const COUNTED_MEMBERS_MAX: usize = 64;
+
+/// An advance of one user's cursors in a conversation.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct CursorUpdate {
+    /// The conversation in which a cursor has moved.
+    pub conversation: ConversationId,
+    /// Whose cursor it is.
+    pub user: UserId,
+    /// The delivered cursor of the user's most advanced device, before and after. Never below the
+    /// seq at which the user joined.
+    pub delivered: (Seq, Seq),
+    /// The user's read cursor, before and after. Never below the seq at which the user joined.
+    pub read: (Seq, Seq),
+    /// The device whose read cursor advanced and its new position, for the user's other devices.
+    pub read_on: Option<(DeviceId, Seq)>,
+    /// The number of members in the conversation.
+    pub members: usize,
+    /// Whether the user has left the conversation. If so, the update matters only where all
+    /// remaining members now have a message.
+    pub has_left: bool,
+    /// The seqs up to which all members have received and read the conversation.
+    pub watermarks: Arc<ReceiptWatermarks>,
+}
+
+impl CursorUpdate {
+    /// Extracts the update from a cursor event. Returns `None` for other events.
+    pub(crate) fn from_event(event: &ShardEvent) -> Option<Self> {
+        let ShardEvent::Cursors {
+            conversation,
+            user,
+            delivered,
+            read,
+            read_on,
+            audience,
+            watermarks,
+        } = event
+        else {
+            return None;
+        };
+        Some(Self {
+            conversation: *conversation,
+            user: user.clone(),
+            delivered: audience.clamp_to_join(user, *delivered),
+            read: audience.clamp_to_join(user, *read),
+            read_on: *read_on,
+            members: audience.members.len(),
+            has_left: !audience.members.contains_key(user),
+            watermarks: Arc::clone(watermarks),
+        })
+    }
+
+    /// Returns the messages whose delivery status has changed for `user`, another member. In a
+    /// large group, or after a member left, only those that all members have now reached.
+    pub fn affected_ranges(&self, user: &UserId) -> SeqRanges {
+        let reached =
+            |to: Seq, watermark: Seq| if self.reports_counts() { to } else { to.min(watermark) };
+        let mut ranges = SeqRanges::default();
+        ranges.insert(self.delivered.0, reached(self.delivered.1, self.watermarks.delivered(user)));
+        ranges.insert(self.read.0, reached(self.read.1, self.watermarks.read(user)));
+        ranges
+    }
+
+    /// Returns whether a session of `user` needs this update. `wants_counts` says whether its
+    /// session reports how many members have a message, rather than only whether all do.
+    pub(crate) fn is_relevant_to(&self, user: &UserId, wants_counts: bool) -> bool {
+        if *user == self.user {
+            return self.read_on.is_some();
+        }
+        (wants_counts && self.reports_counts())
+            || self.raises_watermark((self.watermarks.delivered(user), self.watermarks.read(user)))
+    }
+
+    /// Returns the users, at most three, who may need this update, or `None` if all members may.
+    pub(crate) fn limited_recipients(&self) -> Option<BTreeSet<&UserId>> {
+        let affects_all = self.reports_counts() || self.raises_watermark(self.watermarks.overall());
+        (!affects_all).then(|| self.watermarks.furthest_behind().chain([&self.user]).collect())
+    }
+
+    fn reports_counts(&self) -> bool {
+        self.members <= COUNTED_MEMBERS_MAX && !self.has_left
+    }
+
+    /// Returns whether this update raised one of the given watermarks. Before it, no watermark was above
+    /// this user's old cursor.
+    fn raises_watermark(&self, (delivered, read): (Seq, Seq)) -> bool {
+        let passes = |(from, to): (Seq, Seq), watermark: Seq| from < to.min(watermark);
+        passes(self.delivered, delivered) || passes(self.read, read)
+    }
+}
+
+#[cfg(test)]
+mod tests;

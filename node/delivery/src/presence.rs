@@ -1,0 +1,279 @@
+//! Presence: whether a user is online, and when they were last seen.
+//!
+//! A user is online if any node has a live session for them. This node checks its own sessions and
+//! queries the other nodes. Connections report a silent client within five seconds, so presence
+//! needs no timer of its own.
+//!
+//! `lastSeen` is persisted in the user's record. It is updated when a device's first connection to
+//! this node opens, when its last one closes, and every few minutes in between. A node that crashes
+//! writes no final update, so the last periodic one is the best estimate.
+
+mod remote;
+mod watch;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use auth::tokens::Identity;
+use chat::{Timestamp, UserCommand, UserId};
+use futures::future::{BoxFuture, join_all};
+use lru::LruCache;
+use parking_lot::Mutex;
+use proto::Problem;
+use runtime::clock::Clock;
+use shard::read::query::Shards;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::fanout::{PartialMessage, SessionRegistry, TypingEvent};
+
+pub use remote::{PeerPresence, register_requests};
+pub use watch::{
+    PresencePoller, PresenceUpdate, WATCHED_MAX, WatchHandle, WatchRegistry, register_queries,
+};
+
+/// Timeout for catching up with the leader before the last-seen time is read.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(800);
+/// Minimum interval between last-seen updates of one device on one node. It bounds the writes that
+/// a flapping client causes.
+const UPDATE_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Maximum number of devices whose last update time is tracked.
+const TRACKED_DEVICES_MAX: usize = 65_536;
+/// The last-seen time of a connected device is refreshed after this long. Together with a full
+/// scan, this stays within the ten minutes that `docs/reference/protocol.md` promises. It costs a
+/// full node about fifty small commands per second.
+const REFRESH_AFTER: Duration = Duration::from_secs(7 * 60);
+/// How often to scan for devices that need a refresh.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of devices handled per scan.
+const SCAN_BATCH_MAX: usize = 2048;
+
+const _: () = assert!(
+    REFRESH_AFTER.as_secs()
+        + SCAN_INTERVAL.as_secs() * (TRACKED_DEVICES_MAX / SCAN_BATCH_MAX) as u64
+        <= chat::limits::LAST_SEEN_AGE_MAX_MS / 1000,
+    "a connected device's last-seen time must be at most ten minutes old"
+);
+
+/// Presence queries and typing indicators, sent to all other nodes.
+pub trait RemotePresence: Send + Sync + 'static {
+    /// Returns whether any other node has a live session of `user`. A node that does not respond in
+    /// time counts as having none. With `foreground_only`, sessions in the background do not count.
+    fn any_online(&self, user: &UserId, foreground_only: bool) -> BoxFuture<'static, bool>;
+    /// Returns, for each other node, which of `users` have a live session there, in the order of
+    /// `users`. A node that does not respond in time yields `None`.
+    fn online_by_node(
+        &self,
+        users: Arc<[UserId]>,
+    ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>>;
+    /// Sends a typing indicator to all other nodes, without retries.
+    fn broadcast_typing(
+        &self,
+        typing: &TypingEvent,
+        recipients: &[UserId],
+    ) -> BoxFuture<'static, ()>;
+    /// Sends a partial message to all other nodes that are reachable, without retries.
+    fn broadcast_partial(
+        &self,
+        partial: &PartialMessage,
+        recipients: &[UserId],
+    ) -> BoxFuture<'static, ()>;
+}
+
+/// A user's presence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PresenceStatus {
+    /// Whether any of the user's devices is connected to any node.
+    pub online: bool,
+    /// When the user was last active: the current time if online, `None` if never seen.
+    pub last_seen: Option<Timestamp>,
+}
+
+/// Answers presence queries and persists last-seen times.
+#[derive(Clone)]
+pub struct Presence {
+    session_registry: SessionRegistry,
+    remote: Arc<dyn RemotePresence>,
+    shards: Shards,
+    clock: Arc<dyn Clock>,
+    devices: Arc<Mutex<LruCache<Identity, UpdateState>>>,
+}
+
+/// Rate-limiting state for the last-seen updates of one device.
+struct UpdateState {
+    /// The earliest time of the next update.
+    next_allowed: Instant,
+    /// The disconnect time, in Unix milliseconds, of an update that waits for `next_allowed`.
+    /// Further disconnects only raise this value.
+    pending_disconnect: Weak<AtomicU64>,
+}
+
+impl Presence {
+    /// Combines the sessions of this node with those of the others.
+    pub fn new(
+        session_registry: SessionRegistry,
+        remote: Arc<dyn RemotePresence>,
+        shards: Shards,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let devices = Arc::new(Mutex::new(LruCache::unbounded()));
+        Self { session_registry, remote, shards, clock, devices }
+    }
+
+    /// Returns whether any node has a live session of `user`. A node that has not responded for
+    /// four seconds counts as having none.
+    pub async fn is_online(&self, user: &UserId) -> bool {
+        self.session_registry.is_online(user) || self.remote.any_online(user, false).await
+    }
+
+    /// Like [`Self::is_online`], but sessions in the background do not count.
+    pub async fn is_in_foreground(&self, user: &UserId) -> bool {
+        self.session_registry.is_in_foreground(user) || self.remote.any_online(user, true).await
+    }
+
+    /// Returns the presence of an existing user.
+    ///
+    /// # Errors
+    /// If the user is offline and no replica of their shard can be read.
+    pub async fn status(&self, user: &UserId) -> Result<PresenceStatus, Problem> {
+        let online = planted::bug(planted::Bug::AlwaysOnline) || self.is_online(user).await;
+        if online {
+            return Ok(PresenceStatus { online, last_seen: Some(self.clock.now()) });
+        }
+        // Catch up first, to see a recent disconnect from another node. Without a quorum, any
+        // replica will do.
+        let _ = timeout(CATCH_UP_TIMEOUT, self.shards.router().read_barrier(user.slot())).await;
+        let account = self.shards.user(user).await?;
+        let last_seen = account.map(|account| account.last_seen).filter(|at| *at > Timestamp(0));
+        Ok(PresenceStatus { online, last_seen })
+    }
+
+    /// Records that the device is connected to this node, unless its last-seen time was just
+    /// updated. A failed write is ignored; the next update corrects it.
+    pub async fn record_connected(&self, identity: &Identity) {
+        if self.try_start_update(identity) {
+            self.write_last_seen(identity, self.clock.now()).await;
+        }
+    }
+
+    /// Periodically refreshes the last-seen time of connected devices until `stop` is cancelled.
+    pub async fn run_refresh(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.refresh_loop()).await;
+    }
+
+    async fn refresh_loop(&self) {
+        loop {
+            sleep(SCAN_INTERVAL).await;
+            join_all(
+                self.devices_due_for_refresh()
+                    .iter()
+                    .map(|identity| self.record_connected(identity)),
+            )
+            .await;
+        }
+    }
+
+    /// Returns the connected devices that are due for a refresh. Due devices that are no longer
+    /// connected are evicted.
+    fn devices_due_for_refresh(&self) -> Vec<Identity> {
+        let mut devices = self.devices.lock();
+        let now = Instant::now();
+        let due =
+            devices.iter().rev().filter(|(_, state)| state.next_allowed + REFRESH_AFTER <= now);
+        let due: Vec<Identity> =
+            due.take(SCAN_BATCH_MAX).map(|(identity, _)| identity.clone()).collect();
+        let (connected, disconnected): (Vec<_>, Vec<_>) = due
+            .into_iter()
+            .partition(|identity| self.session_registry.is_device_connected(identity));
+        for identity in &disconnected {
+            devices.pop(identity);
+        }
+        connected
+    }
+
+    /// Records that the device's last connection to this node closed. If its last-seen time was
+    /// just updated, waits for the minimum interval and skips the update if the device has
+    /// reconnected. At most one update per device is pending.
+    pub async fn record_disconnected(&self, identity: &Identity) {
+        let Some((pending, mut due)) = self.enqueue_disconnect(identity, self.clock.now()) else {
+            return;
+        };
+        loop {
+            sleep_until(due).await;
+            match self.try_dequeue_disconnect(identity) {
+                Ok(()) => break,
+                Err(later) => due = later,
+            }
+        }
+        let disconnected_at = Timestamp(pending.load(Ordering::Relaxed));
+        if !self.session_registry.is_device_connected(identity) && self.try_start_update(identity) {
+            self.write_last_seen(identity, disconnected_at).await;
+        }
+    }
+
+    async fn write_last_seen(&self, identity: &Identity, at: Timestamp) {
+        let user = &identity.user;
+        let mark = UserCommand::MarkSeen { at, device: Some(identity.device) };
+        let command = proto::encode_user_command(user, &mark);
+        if let Err(error) = self.shards.router().submit(user.slot(), command).await {
+            tracing::debug!(%user, %error, "cannot update last-seen time");
+        }
+    }
+
+    /// Returns whether an update is allowed now, and if so starts the next minimum interval.
+    fn try_start_update(&self, identity: &Identity) -> bool {
+        self.with_state(identity, |state, now| {
+            let is_allowed = state.next_allowed <= now;
+            if is_allowed {
+                state.next_allowed = now + UPDATE_INTERVAL_MIN;
+            }
+            is_allowed
+        })
+    }
+
+    /// Registers a pending disconnect update and returns it with its due time. If one is already
+    /// pending, raises its timestamp to `at` and returns `None`.
+    fn enqueue_disconnect(
+        &self,
+        identity: &Identity,
+        at: Timestamp,
+    ) -> Option<(Arc<AtomicU64>, Instant)> {
+        self.with_state(identity, |state, _| {
+            if let Some(pending) = state.pending_disconnect.upgrade() {
+                pending.fetch_max(at.0, Ordering::Relaxed);
+                return None;
+            }
+            let pending = Arc::new(AtomicU64::new(at.0));
+            state.pending_disconnect = Arc::downgrade(&pending);
+            Some((pending, state.next_allowed))
+        })
+    }
+
+    /// Clears the pending update if it may be written now. Otherwise returns the new due time.
+    fn try_dequeue_disconnect(&self, identity: &Identity) -> Result<(), Instant> {
+        self.with_state(identity, |state, now| {
+            if state.next_allowed > now {
+                return Err(state.next_allowed);
+            }
+            state.pending_disconnect = Weak::new();
+            Ok(())
+        })
+    }
+
+    /// Calls `action` with the device's state, which is created if missing, and the current time.
+    fn with_state<T>(
+        &self,
+        identity: &Identity,
+        action: impl FnOnce(&mut UpdateState, Instant) -> T,
+    ) -> T {
+        let mut devices = self.devices.lock();
+        let now = Instant::now();
+        let new_state = || UpdateState { next_allowed: now, pending_disconnect: Weak::new() };
+        let result = action(devices.get_or_insert_mut(identity.clone(), new_state), now);
+        if devices.len() > TRACKED_DEVICES_MAX {
+            devices.pop_lru();
+        }
+        result
+    }
+}

@@ -1,0 +1,212 @@
+//! The request and response of the remote event stream, and the selection of a gateway's events.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{Change, ChangeKind, ConversationId, DeviceId, Member, Message, Seq, UserEvent, UserId};
+use serde::{Deserialize, Serialize};
+use shard::routing::rpc::{PeerRequest, encoded_len};
+use shard::state::{Audience, ShardEvent, ShardListener};
+
+use crate::fanout::{CursorUpdate, Hint, SessionRegistry};
+
+/// Approximate memory of an event without its content, and of one user id in it.
+const EVENT_BYTES: usize = 384;
+const USER_BYTES: usize = 64;
+
+/// Asks for the events after some checkpoints that concern the gateway's users.
+///
+/// The source keeps the gateway's user set. The response is `None` if it does not have this
+/// `version` of it, and the gateway must then start a new subscription.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Poll {
+    /// A random number that identifies the user set.
+    pub(super) subscription: u64,
+    /// How many polls have changed the user set. Version 0 creates it.
+    pub(super) version: u64,
+    /// Users and whether they are connected. The changes apply to the events after those in the
+    /// response, so that a new session gets no event from before it opened.
+    pub(super) user_changes: Vec<(UserId, bool)>,
+    /// Group ids with their checkpoints.
+    pub(super) shards: Vec<(u32, Option<u64>)>,
+    /// Whether the source waits for an event. Such a poll changes nothing, so it can be abandoned.
+    pub(super) may_wait: bool,
+}
+
+impl Poll {
+    pub(super) fn changes_users(&self) -> bool {
+        self.version == 0 || !self.user_changes.is_empty()
+    }
+}
+
+impl PeerRequest for Poll {
+    const NAME: &'static str = "poll_changefeed";
+    type Response = Option<Vec<ShardUpdate>>;
+}
+
+/// The part of a response that concerns one shard.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ShardUpdate {
+    pub(super) group: u32,
+    /// The checkpoint of the poll.
+    pub(super) after: Option<u64>,
+    /// `None` if the source has no replica.
+    pub(super) progress: Option<Progress>,
+    /// Whether the replica lags or is cut off from its group, so that another is a better source.
+    pub(super) is_stale: bool,
+}
+
+/// What a shard has applied since a checkpoint.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Progress {
+    pub(super) slots: Range<u16>,
+    /// The new checkpoint.
+    pub(super) index: u64,
+    /// `None` for a gap: the source does not have all events since the old checkpoint.
+    pub(super) events: Option<Vec<RemoteEvent>>,
+}
+
+/// A [`ShardEvent`] that names only the recipients on one gateway. The messages and changes of a
+/// channel name none, because the gateway knows its subscribers.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum RemoteEvent {
+    Message(Arc<Message>, Audience),
+    Change(Arc<Change>, Audience),
+    Cursor(CursorUpdate, Vec<UserId>),
+    Members { conversation: ConversationId, added: Vec<UserId>, removed: Vec<UserId> },
+    User(UserId, UserEvent),
+    ChannelRead { conversation: ConversationId, user: UserId, device: DeviceId, read: Seq },
+    GroupDeleted(ConversationId),
+}
+
+impl RemoteEvent {
+    /// Returns the form of `event` for a gateway with `users`, if that gateway needs it.
+    ///
+    /// Every gateway with users gets the changes of membership and visibility, because they decide
+    /// whose presence its users may watch. It also gets the messages, changes and deletion of every
+    /// channel, so subscribing to one needs no request to the source.
+    pub(super) fn select(event: &ShardEvent, users: &BTreeSet<UserId>) -> Option<Self> {
+        match event {
+            _ if users.is_empty() => None,
+            ShardEvent::Message { message, audience } => {
+                Some(Self::Message(Arc::clone(message), narrow(audience, users)?))
+            }
+            ShardEvent::Change { change, audience } => {
+                Some(Self::Change(Arc::clone(change), narrow(audience, users)?))
+            }
+            ShardEvent::Cursors { audience, .. } => {
+                let update = CursorUpdate::from_event(event)?;
+                let mut recipients: Vec<UserId> = match update.limited_recipients() {
+                    Some(few) => {
+                        few.into_iter().filter(|it| users.contains(*it)).cloned().collect()
+                    }
+                    None => members_among(audience, users).into_keys().collect(),
+                };
+                recipients.retain(|user| update.is_relevant_to(user, true));
+                (!recipients.is_empty()).then_some(Self::Cursor(update, recipients))
+            }
+            ShardEvent::Members { conversation, added, removed } => {
+                let (added, removed) = (added.clone(), removed.clone());
+                Some(Self::Members { conversation: *conversation, added, removed })
+            }
+            ShardEvent::ChannelRead { conversation, user, device, read }
+                if users.contains(user) =>
+            {
+                let (conversation, user) = (*conversation, user.clone());
+                Some(Self::ChannelRead { conversation, user, device: *device, read: *read })
+            }
+            ShardEvent::GroupDeleted(id) => Some(Self::GroupDeleted(*id)),
+            ShardEvent::User { user, event }
+                if users.contains(user) || *event == UserEvent::VisibilityChanged =>
+            {
+                Some(Self::User(user.clone(), event.clone()))
+            }
+            _ => None,
+        }
+    }
+
+    /// Posts the event on the gateway.
+    pub(super) fn post(self, sink: &dyn ShardListener, sessions: &SessionRegistry) {
+        let event = match self {
+            Self::Message(message, audience) => {
+                ShardEvent::Message { message, audience: Arc::new(audience) }
+            }
+            Self::Change(change, audience) => {
+                ShardEvent::Change { change, audience: Arc::new(audience) }
+            }
+            Self::Cursor(update, recipients) => {
+                return sessions.post_each(&recipients, &Hint::Cursor(Arc::new(update)));
+            }
+            Self::Members { conversation, added, removed } => {
+                ShardEvent::Members { conversation, added, removed }
+            }
+            Self::User(user, event) => ShardEvent::User { user, event },
+            Self::ChannelRead { conversation, user, device, read } => {
+                ShardEvent::ChannelRead { conversation, user, device, read }
+            }
+            Self::GroupDeleted(id) => ShardEvent::GroupDeleted(id),
+        };
+        sink.on_events(&[event]);
+    }
+}
+
+/// Removes each suspension that a later one of `events` lifts. It would close the connections that
+/// the user has opened since.
+pub(super) fn remove_lifted_suspensions(events: &mut Vec<RemoteEvent>) {
+    let mut reinstated = BTreeSet::new();
+    events.reverse();
+    events.retain(|event| {
+        let RemoteEvent::User(user, UserEvent::StateChanged { state }) = event else {
+            return true;
+        };
+        if *state == chat::AccountState::Active {
+            reinstated.insert(user.clone());
+        }
+        *state != chat::AccountState::Suspended || !reinstated.contains(user)
+    });
+    events.reverse();
+}
+
+/// Returns the part of `audience` that is among `users`, unless it is empty. That of a channel is
+/// always returned, without members.
+fn narrow(audience: &Audience, users: &BTreeSet<UserId>) -> Option<Audience> {
+    let is_channel = audience.is_channel;
+    let members = if is_channel { BTreeMap::new() } else { members_among(audience, users) };
+    (is_channel || !members.is_empty()).then(|| Audience {
+        kind: audience.kind.clone(),
+        members,
+        is_channel,
+    })
+}
+
+/// Iterates over the members or the users, whichever are fewer.
+fn members_among(audience: &Audience, users: &BTreeSet<UserId>) -> BTreeMap<UserId, Member> {
+    let owned = |(user, member): (&UserId, &Member)| (user.clone(), *member);
+    let members = &audience.members;
+    match members.len() <= users.len() {
+        true => members.iter().filter(|(user, _)| users.contains(*user)).map(owned).collect(),
+        false => users.iter().filter_map(|user| members.get_key_value(user)).map(owned).collect(),
+    }
+}
+
+/// Returns about how much memory `event` keeps allocated, or `None` if no gateway needs it.
+pub(super) fn estimated_bytes(event: &ShardEvent) -> Option<usize> {
+    let content = match event {
+        ShardEvent::Message { message, .. } => message.body.byte_len(),
+        ShardEvent::Change { change, audience } => match change.kind {
+            // Other events share their audience with earlier ones.
+            ChangeKind::Added { .. } | ChangeKind::Removed { .. } | ChangeKind::RoleSet { .. } => {
+                encoded_len(&**change) + audience.members.len() * USER_BYTES
+            }
+            _ => encoded_len(&**change),
+        },
+        ShardEvent::Members { added, removed, .. } => (added.len() + removed.len()) * USER_BYTES,
+        ShardEvent::Cursors { .. }
+        | ShardEvent::ChannelRead { .. }
+        | ShardEvent::GroupDeleted(_)
+        | ShardEvent::User { .. } => 0,
+        _ => return None,
+    };
+    Some(EVENT_BYTES + content)
+}

@@ -1,0 +1,197 @@
+//! Answers the polls of gateways. Events are filtered here, not on the Raft threads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::UserId;
+use parking_lot::Mutex;
+use raft::{GroupId, NodeId};
+use shard::routing::rpc::{RpcHandlers, encoded_len};
+use tokio::time::{Instant, timeout_at};
+
+use super::buffer::{AGE_MAX, BufferTail, EventBuffer};
+use super::cluster::Topology;
+use super::protocol::{Poll, Progress, RemoteEvent, ShardUpdate};
+
+/// A poll without events is answered after this long, with new checkpoints.
+pub(super) const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// It is also answered once it has passed this many events, so that the gateway's checkpoints stay
+/// within the buffer of a busy shard.
+const SCANNED_EVENTS_MAX: usize = 512;
+/// A response ends with the log entry that reaches this size.
+const RESPONSE_BYTES_TARGET: usize = 1 << 20;
+/// A log entry that would take a response beyond this size is reported as a gap.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// The user set of one gateway.
+struct Subscriber {
+    subscription: u64,
+    version: u64,
+    users: BTreeSet<UserId>,
+    polled_at: Instant,
+    /// When to check next whether the replicas are stale.
+    next_check_at: Instant,
+}
+
+/// The serving side of the remote event stream.
+pub struct RemoteEventSource {
+    buffer: EventBuffer,
+    topology: Arc<dyn Topology>,
+    subscribers: Mutex<BTreeMap<NodeId, Arc<Mutex<Subscriber>>>>,
+}
+
+impl RemoteEventSource {
+    /// Creates a source that answers polls from `buffer`.
+    pub fn new(buffer: EventBuffer, topology: Arc<dyn Topology>) -> Arc<Self> {
+        Arc::new(Self { buffer, topology, subscribers: Mutex::default() })
+    }
+
+    /// Answers polls from now on.
+    pub fn register(self: Arc<Self>, handlers: &RpcHandlers) {
+        handlers.register(move |from, poll: Poll| Arc::clone(&self).answer(from, poll));
+    }
+
+    pub(super) async fn answer(
+        self: Arc<Self>,
+        from: NodeId,
+        poll: Poll,
+    ) -> Option<Vec<ShardUpdate>> {
+        let subscriber = self.find_subscriber(from, &poll)?;
+        let mut published = self.buffer.subscribe();
+        let deadline = Instant::now() + CHECKPOINT_INTERVAL;
+        let unread = |&(group, after): &(u32, Option<u64>)| ShardUpdate {
+            group,
+            after,
+            progress: None,
+            is_stale: false,
+        };
+        let mut updates: Vec<ShardUpdate> = poll.shards.iter().map(unread).collect();
+        let mut scanned = 0;
+        loop {
+            {
+                let mut subscriber = subscriber.lock();
+                if (subscriber.subscription, subscriber.version)
+                    != (poll.subscription, poll.version)
+                {
+                    return None;
+                }
+                scanned += self.advance(&mut updates, &subscriber.users);
+                let is_due = scanned >= SCANNED_EVENTS_MAX || Instant::now() >= deadline;
+                if !poll.may_wait || is_due || updates.iter().any(has_news) {
+                    self.mark_stale(&mut subscriber, &mut updates);
+                    subscriber.apply_user_changes(poll);
+                    return Some(updates);
+                }
+            }
+            // The channel cannot close, because the buffer has its sender.
+            let _ = timeout_at(deadline, published.changed()).await;
+        }
+    }
+
+    /// Returns the user set of a gateway, and forgets those of gateways that have stopped polling.
+    fn find_subscriber(&self, from: NodeId, poll: &Poll) -> Option<Arc<Mutex<Subscriber>>> {
+        let (mut subscribers, now) = (self.subscribers.lock(), Instant::now());
+        if poll.version == 0 {
+            let subscriber = Subscriber {
+                subscription: poll.subscription,
+                version: 0,
+                users: BTreeSet::new(),
+                polled_at: now,
+                next_check_at: now + CHECKPOINT_INTERVAL,
+            };
+            subscribers.insert(from, Arc::new(Mutex::new(subscriber)));
+        }
+        // One that is locked is being polled.
+        subscribers.retain(|_, it| it.try_lock().is_none_or(|it| now <= it.polled_at + AGE_MAX));
+        subscribers.get(&from).cloned()
+    }
+
+    /// Moves `updates`, which have no events yet, past what their shards have published since.
+    /// Returns the number of events examined.
+    fn advance(&self, updates: &mut [ShardUpdate], users: &BTreeSet<UserId>) -> usize {
+        let share = RESPONSE_BYTES_TARGET / updates.len().max(1);
+        let mut scan = Scan { users, share, bytes: 0, scanned: 0 };
+        for update in updates {
+            let reached = update.progress.as_ref().map(|progress| progress.index);
+            let after = update.after.max(reached);
+            let tail = self.buffer.read(GroupId(update.group), after);
+            update.progress = tail.map(|tail| scan.select(tail, after.unwrap_or(0)));
+        }
+        scan.scanned
+    }
+
+    /// Flags the replicas that are behind the gateway's checkpoint or cut off from their group, so
+    /// that the gateway changes its source. Checks at most once per [`CHECKPOINT_INTERVAL`].
+    fn mark_stale(&self, subscriber: &mut Subscriber, updates: &mut [ShardUpdate]) {
+        let now = Instant::now();
+        if now < subscriber.next_check_at {
+            return;
+        }
+        subscriber.next_check_at = now + CHECKPOINT_INTERVAL;
+        for update in updates {
+            let index = update.progress.as_ref().map(|progress| progress.index);
+            update.is_stale =
+                index < update.after || !self.topology.is_connected(GroupId(update.group));
+        }
+    }
+}
+
+impl Subscriber {
+    fn apply_user_changes(&mut self, poll: Poll) {
+        self.polled_at = Instant::now();
+        self.version += u64::from(poll.changes_users());
+        for (user, is_connected) in poll.user_changes {
+            if is_connected {
+                self.users.insert(user);
+            } else {
+                self.users.remove(&user);
+            }
+        }
+    }
+}
+
+/// Returns whether the gateway must act on `update`: it has events, a gap or no replica.
+fn has_news(update: &ShardUpdate) -> bool {
+    let events = update.progress.as_ref().and_then(|progress| progress.events.as_ref());
+    events.is_none_or(|events| !events.is_empty())
+}
+
+/// One pass over the shards of a poll.
+struct Scan<'a> {
+    users: &'a BTreeSet<UserId>,
+    /// Each shard's part of [`RESPONSE_BYTES_TARGET`].
+    share: usize,
+    /// The size of the events of the shards so far.
+    bytes: usize,
+    scanned: usize,
+}
+
+impl Scan<'_> {
+    /// Selects the gateway's events after index `after`. Never stops within a log entry.
+    fn select(
+        &mut self,
+        BufferTail { slots, mut index, batches }: BufferTail,
+        after: u64,
+    ) -> Progress {
+        let Some(batches) = batches else { return Progress { slots, index, events: None } };
+        let (mut events, mut bytes, mut last) = (Vec::new(), 0, after);
+        let stored = batches.iter().flat_map(|batch| &batch.events);
+        for (at, event) in stored.filter(|(at, _)| *at > after) {
+            if bytes > self.share && *at > last {
+                index = last;
+                break;
+            }
+            last = *at;
+            self.scanned += 1;
+            let Some(event) = RemoteEvent::select(event, self.users) else { continue };
+            bytes += encoded_len(&event);
+            if self.bytes + bytes > RESPONSE_BYTES_MAX {
+                return Progress { slots, index, events: None };
+            }
+            events.push(event);
+        }
+        self.bytes += bytes;
+        Progress { slots, index, events: Some(events) }
+    }
+}

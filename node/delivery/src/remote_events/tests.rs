@@ -1,0 +1,376 @@
+//! Tests of the remote event stream between one gateway and two replicas, with scripted events and faults.
+
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+
+use auth::tokens::Identity;
+use chat::{ConversationId, ConversationKind, DeviceId, Member, Seq, UserEvent};
+use parking_lot::Mutex;
+use raft::NodeId;
+use runtime::clock::SeededEntropy;
+use shard::read::history::MessageRange;
+use shard::state::{Audience, ShardEvent};
+use shard::testing::{FakeCluster, user};
+use tokio::time::{sleep, timeout};
+
+use super::cluster::{Placement, PollFuture};
+use super::protocol::{Poll, RemoteEvent};
+use super::*;
+use crate::fanout::{Fanout, Hint, Mailbox, SessionRegistry};
+
+const SHARD: GroupId = GroupId(1);
+const SLOTS: Range<u16> = 0..1024;
+/// Long enough for any retry. Time is virtual.
+const SETTLE: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+struct FakeTopology {
+    placement: Mutex<Placement>,
+    sources: Mutex<Vec<Arc<RemoteEventSource>>>,
+    /// The index in `sources` of the source of every shard.
+    current: AtomicUsize,
+    /// While set, polls are answered but the responses are lost.
+    loses_responses: AtomicBool,
+    is_isolated: AtomicBool,
+    min_indexes: Mutex<BTreeMap<GroupId, u64>>,
+}
+
+impl Topology for Arc<FakeTopology> {
+    fn placement(&self) -> Placement {
+        self.placement.lock().clone()
+    }
+
+    fn is_connected(&self, _group: GroupId) -> bool {
+        !self.is_isolated.swap(false, Ordering::SeqCst)
+    }
+
+    fn source(&self, _group: GroupId) -> Option<NodeId> {
+        Some(NodeId(self.current.load(Ordering::SeqCst) as u64))
+    }
+
+    fn skip_source(&self, _group: GroupId, node: NodeId) {
+        self.current.store(1 - node.0 as usize, Ordering::SeqCst);
+    }
+
+    fn min_index(&self, group: GroupId) -> u64 {
+        self.min_indexes.lock().get(&group).copied().unwrap_or(0)
+    }
+
+    fn observe(&self, group: GroupId, _slots: &Range<u16>, index: u64) {
+        let index = index.max(self.min_index(group));
+        self.min_indexes.lock().insert(group, index);
+    }
+
+    fn poll(&self, node: NodeId, poll: Poll, wait: Duration) -> PollFuture {
+        let (source, this) = (Arc::clone(&self.sources.lock()[node.0 as usize]), Arc::clone(self));
+        Box::pin(async move {
+            let response = source.answer(NodeId(9), poll).await;
+            if this.loses_responses.load(Ordering::SeqCst) {
+                sleep(wait).await;
+                return None;
+            }
+            let encoded = postcard::to_stdvec(&response).expect("the response is encodable");
+            postcard::from_bytes(&encoded).expect("the response is decodable")
+        })
+    }
+}
+
+struct Fixture {
+    topology: Arc<FakeTopology>,
+    replicas: [EventBuffer; 2],
+    feed: RemoteEvents,
+    sessions: SessionRegistry,
+    placement_changed: watch::Sender<()>,
+}
+
+impl Fixture {
+    /// Starts a gateway that follows one shard, whose replicas have applied entry 10.
+    async fn start() -> Self {
+        let topology = Arc::new(FakeTopology::default());
+        topology.placement.lock().remote = vec![SHARD];
+        let shared: Arc<dyn Topology> = Arc::new(Arc::clone(&topology));
+        let replicas = [(); 2].map(|()| started_buffer());
+        let source =
+            |buffer: &EventBuffer| RemoteEventSource::new(buffer.clone(), Arc::clone(&shared));
+        *topology.sources.lock() = replicas.iter().map(source).collect();
+        let (feed, sessions) = (RemoteEvents::default(), SessionRegistry::default());
+        let poller = RemoteEventPoller {
+            feed: feed.clone(),
+            topology: shared,
+            buffer: EventBuffer::default(),
+            sink: Arc::new(Fanout::new(sessions.clone())),
+            sessions: sessions.clone(),
+            entropy: Arc::new(SeededEntropy::new(1)),
+        };
+        let placement_changed = watch::Sender::new(());
+        tokio::spawn(poller.run(placement_changed.subscribe()));
+        sleep(SETTLE).await;
+        Self { topology, replicas, feed, sessions, placement_changed }
+    }
+
+    async fn connect(&self, name: &str) -> Mailbox {
+        let mailbox = self.sessions.register(&Identity { user: user(name), device: DeviceId(1) });
+        timeout(SETTLE, self.feed.subscribe()).await.expect("subscribing ends");
+        mailbox
+    }
+
+    fn apply_on_both(&self, name: &str, indexes: &[u64]) {
+        self.replicas.iter().for_each(|replica| apply(replica, SHARD, name, indexes));
+    }
+
+    /// Returns the listener of the gateway's own replicas.
+    fn local_listener(&self) -> ServedEvents {
+        let topology = Arc::clone(&self.topology);
+        ServedEvents {
+            feed: self.feed.clone(),
+            sink: Arc::new(Fanout::new(self.sessions.clone())),
+            served: Box::new(move || topology.placement().local),
+        }
+    }
+
+    fn serve_locally(&self, local: Vec<(GroupId, Range<u16>)>) {
+        *self.topology.placement.lock() = Placement { local, ..Placement::default() };
+        self.placement_changed.send_replace(());
+    }
+
+    fn checkpoints(&self) -> AppliedIndexes {
+        self.feed.checkpoints(&AppliedIndexes::new())
+    }
+}
+
+fn started_buffer() -> EventBuffer {
+    let buffer = EventBuffer::default();
+    buffer.set_needed(true);
+    buffer.on_started(SHARD, SLOTS, 10);
+    buffer
+}
+
+fn conversation(index: u64) -> ConversationId {
+    ConversationId::direct(&user("alice"), &user(&format!("u{index}")))
+}
+
+/// Applies one batch. The entry at each of `indexes` has one event for user `name`.
+fn apply(listener: &dyn ShardListener, group: GroupId, name: &str, indexes: &[u64]) {
+    let event = |index: &u64| ShardEvent::User {
+        user: user(name),
+        event: UserEvent::Unlinked { conversation: conversation(*index) },
+    };
+    let events: Vec<ShardEvent> = indexes.iter().map(event).collect();
+    listener.on_batch(&EventBatch { group, events: &events, indexes });
+    listener.on_applied(group, indexes[indexes.len() - 1], &[].into());
+}
+
+/// Asserts that `mailbox` gets the events of exactly these entries, and a gap for exactly `gap`.
+async fn expect(mailbox: &Mailbox, indexes: &[u64], gap: Option<Range<u16>>) {
+    sleep(SETTLE).await;
+    let mut hints = Vec::new();
+    mailbox.take_all(&mut hints);
+    let actual: Vec<_> = hints.iter().filter_map(Hint::conversation).collect();
+    assert_eq!(actual, Vec::from_iter(indexes.iter().copied().map(conversation)));
+    assert_eq!(mailbox.take_lagging_slots(), Vec::from_iter(gap));
+    assert_eq!(mailbox.take_lag(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn session_gets_the_events_after_it_subscribed_and_queries_see_the_earlier_ones() {
+    let fixture = Fixture::start().await;
+    fixture.apply_on_both("alice", &[11]);
+    let alice = fixture.connect("alice").await;
+    assert_eq!(fixture.topology.min_index(SHARD), 11);
+    fixture.apply_on_both("alice", &[12]);
+    fixture.apply_on_both("bob", &[13]);
+    expect(&alice, &[12], None).await;
+    assert_eq!(fixture.checkpoints(), [(1, 13)].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_responses_lose_no_event_and_do_not_block_a_connect() {
+    let fixture = Fixture::start().await;
+    let alice = fixture.connect("alice").await;
+    fixture.topology.loses_responses.store(true, Ordering::SeqCst);
+    fixture.apply_on_both("alice", &[11]);
+    let bob = fixture.connect("bob").await;
+    fixture.apply_on_both("bob", &[12]);
+    expect(&alice, &[], None).await;
+    assert_eq!(fixture.checkpoints(), [(1, 10)].into(), "no token passes an undelivered event");
+    fixture.topology.loses_responses.store(false, Ordering::SeqCst);
+    expect(&alice, &[11], None).await;
+    expect(&bob, &[12], None).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn isolated_source_is_replaced_by_one_with_other_batches() {
+    let fixture = Fixture::start().await;
+    let alice = fixture.connect("alice").await;
+    apply(&fixture.replicas[0], SHARD, "alice", &[11, 12]);
+    apply(&fixture.replicas[1], SHARD, "alice", &[11, 12, 13, 14]);
+    expect(&alice, &[11, 12], None).await;
+    fixture.topology.is_isolated.store(true, Ordering::SeqCst);
+    expect(&alice, &[13, 14], None).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_on_the_source_is_a_gap_in_its_slots() {
+    let fixture = Fixture::start().await;
+    let alice = fixture.connect("alice").await;
+    fixture.replicas[0].on_started(SHARD, SLOTS, 50);
+    expect(&alice, &[], Some(SLOTS)).await;
+    fixture.apply_on_both("alice", &[51]);
+    expect(&alice, &[51], None).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn split_is_a_gap_only_in_the_new_shard() {
+    let fixture = Fixture::start().await;
+    let (alice, child) = (fixture.connect("alice").await, GroupId(2));
+    for replica in &fixture.replicas {
+        replica.on_started(child, 512..1024, 12);
+        replica.on_slots_reduced(SHARD, 0..512);
+    }
+    fixture.apply_on_both("alice", &[11, 12]);
+    fixture.topology.placement.lock().remote.push(child);
+    fixture.placement_changed.send_replace(());
+    expect(&alice, &[11, 12], Some(512..1024)).await;
+    apply(&fixture.replicas[0], child, "alice", &[13]);
+    expect(&alice, &[13], None).await;
+    assert_eq!(fixture.checkpoints(), [(1, 12), (2, 13)].into());
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_replica_counts_only_once_it_is_served_and_past_what_was_seen() {
+    let fixture = Fixture::start().await;
+    let alice = fixture.connect("alice").await;
+    let local = fixture.local_listener();
+    local.on_started(SHARD, SLOTS, 7);
+    apply(&local, SHARD, "alice", &[8]);
+    expect(&alice, &[], None).await;
+    assert_eq!(fixture.feed.checkpoints(&[(1, 8)].into()), [(1, 10)].into());
+
+    fixture.serve_locally(vec![(SHARD, SLOTS)]);
+    expect(&alice, &[], Some(SLOTS)).await;
+    assert_eq!(fixture.feed.checkpoints(&[(1, 8)].into()), [(1, 10)].into());
+    apply(&local, SHARD, "alice", &[9, 10, 11]);
+    fixture.apply_on_both("alice", &[11]);
+    // The split announces the new shard, and so does its state machine when it opens.
+    local.on_started(GroupId(2), 512..1024, 11);
+    local.on_started(GroupId(2), 512..1024, 11);
+    apply(&local, GroupId(2), "alice", &[12]);
+    expect(&alice, &[11, 12], None).await;
+    local.on_started(GroupId(2), 512..1024, 50);
+    expect(&alice, &[], Some(512..1024)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn replayed_split_does_not_hide_the_events_of_the_new_shard() {
+    let fixture = Fixture::start().await;
+    let (alice, child) = (fixture.connect("alice").await, GroupId(2));
+    let local = fixture.local_listener();
+    fixture.serve_locally(vec![(SHARD, SLOTS)]);
+    expect(&alice, &[], Some(SLOTS)).await;
+    // The gateway has seen the parent at entry 10, and its own replica now applies entry 8.
+    local.on_started(child, 512..1024, 8);
+    fixture.serve_locally(vec![(SHARD, 0..512), (child, 512..1024)]);
+    expect(&alice, &[], Some(512..1024)).await;
+    apply(&local, child, "alice", &[9]);
+    expect(&alice, &[9], None).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn buffer_is_bounded_by_age_and_size_and_empty_unless_needed() {
+    let covers = |buffer: &EventBuffer, after: u64| {
+        buffer.read(SHARD, Some(after)).expect("the shard has started").batches.is_some()
+    };
+    let events = started_buffer();
+    apply(&events, SHARD, "alice", &[11]);
+    assert!(covers(&events, 10) && !covers(&events, 9));
+    sleep(buffer::AGE_MAX * 2).await;
+    assert!(covers(&events, 11) && !covers(&events, 10));
+    // More than a sixteenth of the buffer, since every event takes over 256 bytes.
+    let last = 11 + (buffer::BYTES_MAX / 16 / 256) as u64;
+    (12..=last).for_each(|index| apply(&events, SHARD, "alice", &[index]));
+    assert!(covers(&events, last - 100) && !covers(&events, 11));
+
+    let unneeded = started_buffer();
+    unneeded.set_needed(false);
+    apply(&unneeded, SHARD, "alice", &[11]);
+    assert!(!covers(&unneeded, 10));
+    apply(&unneeded, SHARD, "alice", &[12]);
+    assert!(covers(&unneeded, 11), "a shard that is being polled is stored");
+    unneeded.on_removed(SHARD, SLOTS);
+    assert!(unneeded.read(SHARD, Some(12)).is_none());
+}
+
+#[test]
+fn message_is_sent_only_to_a_gateway_with_a_recipient_and_names_only_those() {
+    let fake = FakeCluster::new();
+    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let id = ConversationId::direct(&alice.user, &bob.user);
+    fake.send_direct(&alice, "bob", "hello");
+    let message = fake.messages(id, MessageRange::single(Seq(1))).expect("memory").remove(0);
+    let kind: ConversationKind = fake.head(id).expect("memory").expect("it exists").kind;
+    let members: BTreeMap<_, Member> = fake.members(id).expect("memory");
+    let audience = Arc::new(Audience { kind, members, is_channel: false });
+    let event = ShardEvent::Message { message: Arc::new(message), audience };
+    assert!(RemoteEvent::select(&event, &[user("carol")].into()).is_none());
+    let selected = RemoteEvent::select(&event, &[user("bob"), user("carol")].into());
+    let Some(RemoteEvent::Message(_, audience)) = selected else { panic!("{selected:?}") };
+    assert_eq!(Vec::from_iter(audience.members.into_keys()), [bob.user]);
+}
+
+#[test]
+fn only_suspensions_that_are_lifted_later_are_removed() {
+    use chat::AccountState::{Active, Suspended};
+
+    use super::protocol::{RemoteEvent, remove_lifted_suspensions};
+
+    let event = |(name, state): (&str, chat::AccountState)| {
+        RemoteEvent::User(shard::testing::user(name), chat::UserEvent::StateChanged { state })
+    };
+    let all = [("ann", Suspended), ("ben", Suspended), ("ann", Active), ("ann", Suspended)];
+    let mut events = Vec::from(all.map(event));
+    remove_lifted_suspensions(&mut events);
+    assert_eq!(format!("{events:?}"), format!("{:?}", &all.map(event)[1..]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn channel_events_reach_the_subscribers_of_a_gateway_that_has_no_admin() {
+    let fake = FakeCluster::new();
+    let (alice, bob) = (fake.create_user("alice", 1), fake.create_user("bob", 2));
+    let id = fake.create_news(&alice, &bob, chat::HistoryVisibility::All);
+    fake.send_in(id, &alice, None, "post");
+    let message = fake.messages(id, MessageRange::single(Seq(1))).expect("memory").remove(0);
+    let kind = fake.head(id).expect("memory").expect("it exists").kind;
+    let audience = Audience { kind, members: fake.members(id).expect("memory"), is_channel: true };
+    let post = ShardEvent::Message { message: Arc::new(message), audience: Arc::new(audience) };
+    let selected = RemoteEvent::select(&post, &[user("alice")].into());
+    assert!(matches!(selected, Some(RemoteEvent::Message(_, it)) if it.members.is_empty()));
+    let read = ShardEvent::ChannelRead {
+        conversation: id,
+        user: bob.user,
+        device: bob.device,
+        read: Seq(1),
+    };
+    assert!(RemoteEvent::select(&read, &[alice.user].into()).is_none());
+
+    let fixture = Fixture::start().await;
+    let (staying, leaving) = (fixture.connect("bob").await, fixture.connect("carol").await);
+    staying.subscribe(id);
+    leaving.subscribe(id);
+    let removed = vec![user("carol")];
+    let removal = ShardEvent::Members { conversation: id, added: Vec::new(), removed };
+    let events = [removal, post, read, ShardEvent::GroupDeleted(id)];
+    let batch = EventBatch { group: SHARD, events: &events, indexes: &[11, 12, 13, 14] };
+    fixture.replicas[0].on_batch(&batch);
+    fixture.replicas[0].on_applied(SHARD, 14, &[].into());
+    sleep(SETTLE).await;
+    let [staying, leaving] = [staying, leaving].map(|mailbox| {
+        let mut hints = Vec::new();
+        mailbox.take_all(&mut hints);
+        hints
+    });
+    assert!(
+        matches!(staying[..], [Hint::Message(_), Hint::ChannelRead(_), Hint::Removed(_)]),
+        "{staying:?}"
+    );
+    assert!(matches!(leaving[..], [Hint::Removed(_)]), "{leaving:?}");
+}

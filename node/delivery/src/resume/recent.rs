@@ -1,0 +1,352 @@
+//! Tracks recently changed conversations and the log index of each change, per shard.
+//!
+//! A conversation also counts as changed when the user's shard adds it to a conversation list.
+//! Recent cursor movements are tracked as well. Updates arrive on the Raft threads, after the
+//! events of the same batch, and never wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{ConversationId, UserId};
+use lru::LruCache;
+use parking_lot::Mutex;
+use raft::GroupId;
+use shard::read::history::SeqRanges;
+use shard::state::{ShardEvent, ShardListener};
+
+use super::AppliedIndexes;
+use super::cursor_history::{CursorAdvance, CursorHistory};
+
+/// Number of conversations tracked per shard with 16 shards. Each takes about 130 bytes, plus up to
+/// 400 if cursors move: about 35 MB in total and 140 MB at most. With more shards the total stays
+/// the same and each gets its [`scaled_capacity`]. A device whose token is older than a shard's
+/// tracked changes checks all of its conversations in that shard.
+const TRACKED_MAX: usize = 16_384;
+/// Up to this many shards each track [`TRACKED_MAX`] conversations; more divide the same total.
+const FULL_CAPACITY_SHARDS: usize = 16;
+
+/// Returns how many conversations a shard with `slots` tracks.
+fn scaled_capacity(slots: &Range<u16>) -> usize {
+    (TRACKED_MAX * FULL_CAPACITY_SHARDS * slots.len() / usize::from(chat::SLOTS)).min(TRACKED_MAX)
+}
+
+/// The recent changes of one conversation.
+#[derive(Default)]
+struct ChangeRecord {
+    /// The log index of its last change.
+    index: u64,
+    cursor_history: CursorHistory,
+}
+
+/// The recent changes of one shard.
+struct ShardChanges {
+    slots: Range<u16>,
+    /// All events up to this index have been published.
+    published_index: u64,
+    /// Every change after this index is tracked.
+    tracked_after: u64,
+    /// Ordered by last change, so the highest index comes first.
+    records: LruCache<ConversationId, ChangeRecord>,
+    /// The groups that were split off by the batch that is being published. That batch may have
+    /// changed their conversations, so their indexes are withheld until its events are out.
+    unpublished_splits: Vec<u32>,
+}
+
+impl ShardChanges {
+    /// Returns the entry of `indexes` for this shard, `group`, if every later change is tracked.
+    fn tracked_index(&self, group: u32, indexes: &AppliedIndexes) -> Option<u64> {
+        indexes.get(&group).copied().filter(|index| *index >= self.tracked_after)
+    }
+
+    fn record_change(&mut self, index: u64, id: ConversationId) {
+        self.records.get_or_insert_mut(id, ChangeRecord::default).index = index;
+        while self.records.len() > scaled_capacity(&self.slots)
+            && let Some((_, evicted)) = self.records.pop_lru()
+        {
+            self.tracked_after = self.tracked_after.max(evicted.index);
+        }
+    }
+}
+
+/// The recently changed conversations of all shards on this node. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct RecentChanges {
+    shards: Arc<Mutex<BTreeMap<u32, Arc<Mutex<ShardChanges>>>>>,
+    /// Cursor advances of the batches being published, whose log index is only reported after their
+    /// events.
+    pending_advances: Arc<Mutex<Vec<CursorAdvance>>>,
+}
+
+impl RecentChanges {
+    /// Returns the index up to which each replica on this node has published its events.
+    pub fn applied_indexes(&self) -> AppliedIndexes {
+        let (mut indexes, mut withheld) = (AppliedIndexes::new(), Vec::<u32>::new());
+        for (group, shard) in self.shards.lock().iter() {
+            let shard = shard.lock();
+            indexes.insert(*group, shard.published_index);
+            withheld.extend(&shard.unpublished_splits);
+        }
+        indexes.retain(|group, _| !withheld.contains(group));
+        indexes
+    }
+
+    /// Returns whether every change of `group` after `indexes` is still tracked.
+    pub fn covers(&self, group: GroupId, indexes: &AppliedIndexes) -> bool {
+        self.shard(group)
+            .is_some_and(|shard| shard.lock().tracked_index(group.0, indexes).is_some())
+    }
+
+    /// Returns whether `group` has changed conversation `id`, or added it to a user's list, after
+    /// `indexes`. Returns `None` if its record does not reach back that far.
+    pub fn has_changed(
+        &self,
+        group: GroupId,
+        indexes: &AppliedIndexes,
+        id: ConversationId,
+    ) -> Option<bool> {
+        let shard = self.shard(group)?;
+        let shard = shard.lock();
+        let after = shard.tracked_index(group.0, indexes)?;
+        Some(shard.records.peek(&id).is_some_and(|record| record.index > after))
+    }
+
+    /// Returns the seq ranges of conversation `id` that users other than `user` received or read
+    /// between two sets of indexes. The result may include extra messages, but omits none as long
+    /// as [`RecentChanges::covers`] holds for `since` afterwards.
+    pub fn cursor_changes(
+        &self,
+        group: GroupId,
+        id: ConversationId,
+        user: &UserId,
+        (since, until): (&AppliedIndexes, &AppliedIndexes),
+    ) -> SeqRanges {
+        let Some(shard) = self.shard(group) else { return SeqRanges::default() };
+        // Without an upper bound, no hint can be relied on to report the later advances.
+        let until = until.get(&group.0).copied().unwrap_or(u64::MAX);
+        let between = (since.get(&group.0).copied().unwrap_or_default(), until);
+        let shard = shard.lock();
+        let record = shard.records.peek(&id);
+        record.map(|record| record.cursor_history.between(between, user)).unwrap_or_default()
+    }
+
+    fn shard(&self, group: GroupId) -> Option<Arc<Mutex<ShardChanges>>> {
+        self.shards.lock().get(&group.0).cloned()
+    }
+
+    fn buffer_advances(&self, events: &[ShardEvent]) {
+        let advances: Vec<CursorAdvance> =
+            events.iter().filter_map(CursorAdvance::from_event).collect();
+        if !advances.is_empty() {
+            self.pending_advances.lock().extend(advances);
+        }
+    }
+
+    fn reset_shard(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        let shard = ShardChanges {
+            slots,
+            published_index: index,
+            tracked_after: index,
+            records: LruCache::unbounded(),
+            unpublished_splits: Vec::new(),
+        };
+        let mut shards = self.shards.lock();
+        shards.remove(&group.0);
+        // Only a split starts a shard in the slots of another.
+        for parent in shards.values() {
+            let mut parent = parent.lock();
+            if parent.slots.contains(&shard.slots.start) {
+                parent.unpublished_splits.push(group.0);
+            }
+        }
+        shards.insert(group.0, Arc::new(Mutex::new(shard)));
+    }
+
+    fn set_slots(&self, group: GroupId, slots: Range<u16>) {
+        if let Some(shard) = self.shards.lock().get(&group.0) {
+            shard.lock().slots = slots;
+        }
+    }
+
+    fn record_batch(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
+        let shard = self.shard(group).expect("a shard is registered before its first batch");
+        let mut shard = shard.lock();
+        // Every conversation in which this batch moved a cursor is in `conversations`. So are those
+        // of other shards that it added to a list, whose advances their own shard must record.
+        let (slots, was_split) = (shard.slots.clone(), !shard.unpublished_splits.is_empty());
+        let is_in_batch = |advance: &mut CursorAdvance| {
+            conversations.contains(&advance.conversation)
+                && (was_split || slots.contains(&advance.conversation.slot()))
+        };
+        let advances: Vec<CursorAdvance> =
+            self.pending_advances.lock().extract_if(.., is_in_batch).collect();
+        conversations.iter().for_each(|id| shard.record_change(index, *id));
+        let indexes = (index.min(shard.published_index + 1), index);
+        for advance in advances {
+            if let Some(record) = shard.records.peek_mut(&advance.conversation) {
+                record.cursor_history.record(indexes, &advance);
+            }
+        }
+        shard.published_index = shard.published_index.max(index);
+        shard.unpublished_splits.clear();
+    }
+}
+
+impl ShardListener for RecentChanges {
+    fn on_events(&self, events: &[ShardEvent]) {
+        self.buffer_advances(events);
+    }
+
+    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
+        self.record_batch(group, index, conversations);
+    }
+
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        self.reset_shard(group, slots, index);
+    }
+
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        self.set_slots(group, slots);
+    }
+
+    fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
+        self.shards.lock().remove(&group.0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::{Command, HistoryVisibility, Seq};
+
+    use super::*;
+    use auth::tokens::Identity;
+    use shard::testing::{FakeCluster, user};
+
+    const ONE: GroupId = GroupId(1);
+
+    fn id(number: usize) -> ConversationId {
+        ConversationId::direct(&user("alice"), &user(&format!("u{number}")))
+    }
+
+    fn since(recent: &RecentChanges, index: u64) -> Option<BTreeSet<ConversationId>> {
+        let mut changed = BTreeSet::new();
+        for id in [0, 1, 2, TRACKED_MAX].map(id) {
+            changed.extend(recent.has_changed(ONE, &[(1, index)].into(), id)?.then_some(id));
+        }
+        Some(changed)
+    }
+
+    #[test]
+    fn changed_since_lists_only_later_changes_of_listed_conversations() {
+        let recent = RecentChanges::default();
+        recent.reset_shard(ONE, 0..chat::SLOTS, 7);
+        recent.record_batch(ONE, 8, &[id(1), id(2)].into());
+        recent.record_batch(ONE, 9, &[id(3)].into());
+        recent.record_batch(ONE, 10, &[id(1)].into());
+        assert_eq!(recent.applied_indexes(), [(1, 10)].into());
+        assert_eq!(since(&recent, 7), Some([id(1), id(2)].into()));
+        assert_eq!(since(&recent, 8), Some([id(1)].into()));
+        assert_eq!(since(&recent, 10), Some(BTreeSet::new()));
+        assert_eq!(since(&recent, 99), Some(BTreeSet::new()), "this node is behind");
+        assert_eq!(since(&recent, 6), None, "older than this node's record");
+    }
+
+    #[test]
+    fn token_from_before_a_split_falls_back_only_in_the_new_shard() {
+        let (alice, half) = (user("alice"), chat::SLOTS / 2);
+        let (kept, moved) = match alice.slot() < half {
+            true => (0..half, half..chat::SLOTS),
+            false => (half..chat::SLOTS, 0..half),
+        };
+        let in_moved = (0..40).map(id).find(|id| moved.contains(&id.slot())).expect("there is one");
+        let recent = RecentChanges::default();
+        recent.reset_shard(ONE, 0..chat::SLOTS, 7);
+        recent.reset_shard(GroupId(2), moved, 8);
+        recent.set_slots(ONE, kept);
+        assert_eq!(recent.applied_indexes(), [(1, 7)].into(), "the batch is not published yet");
+        recent.record_batch(ONE, 8, &BTreeSet::new());
+        assert_eq!(recent.applied_indexes(), [(1, 8), (2, 8)].into());
+        let (before, after): (AppliedIndexes, AppliedIndexes) =
+            ([(1, 7)].into(), [(1, 8), (2, 8)].into());
+        assert!(recent.covers(ONE, &before) && !recent.covers(GroupId(2), &before));
+
+        // The user's shard adds one of the new shard's conversations to their list.
+        recent.record_batch(ONE, 9, &[in_moved].into());
+        assert_eq!(recent.has_changed(ONE, &after, in_moved), Some(true));
+        assert_eq!(recent.has_changed(GroupId(2), &after, in_moved), Some(false));
+        recent.on_removed(GroupId(2), 0..0);
+        assert_eq!(recent.has_changed(GroupId(2), &after, in_moved), None);
+    }
+
+    #[test]
+    fn cursor_changes_exclude_messages_from_before_a_member_joined() {
+        let (fake, recent) = (FakeCluster::new(), RecentChanges::default());
+        fake.add_listener(recent.clone());
+        let (anna, ben, cara) =
+            (fake.create_user("anna", 1), fake.create_user("ben", 2), fake.create_user("cara", 3));
+        let group = chat::GroupId::parse("team").expect("valid");
+        let id = ConversationId::group(&group);
+        let (owner, members) = (anna.user.clone(), [ben.user.clone()].into());
+        let (name, history) = (String::new(), HistoryVisibility::All);
+        fake.apply(
+            id,
+            &Command::CreateGroup {
+                group,
+                name,
+                owner,
+                members,
+                history,
+                passive: false,
+                custom: None,
+                channel: false,
+            },
+        );
+        let read = |reader: &Identity, seq: u64| {
+            let (user, device, seq) = (reader.user.clone(), reader.device, Seq(seq));
+            fake.apply(
+                id,
+                &Command::Confirm {
+                    user,
+                    device,
+                    seq,
+                    read: true,
+                    hidden: false,
+                    unreadable: Default::default(),
+                },
+            );
+            recent.applied_indexes()
+        };
+        let newest_range = |since: &AppliedIndexes, until: &AppliedIndexes| {
+            recent.cursor_changes(ONE, id, &anna.user, (since, until)).newest()
+        };
+        for text in ["m1", "m2", "m3"] {
+            fake.send_in(id, &anna, None, text);
+        }
+        let start = recent.applied_indexes();
+        let after_ben = read(&ben, 2);
+        let (by, members) = (anna.user.clone(), [cara.user.clone()].into());
+        fake.apply(id, &Command::AddMembers { by, members, passive: false });
+        fake.send_in(id, &anna, None, "m4");
+        let after_cara = read(&cara, 4);
+        assert_eq!(newest_range(&start, &start), None);
+        assert_eq!(newest_range(&start, &after_ben), Some((Seq(0), Seq(2))));
+        assert_eq!(newest_range(&after_ben, &after_cara), Some((Seq(3), Seq(4))));
+    }
+
+    #[test]
+    fn evicted_changes_make_older_tokens_unusable() {
+        let recent = RecentChanges::default();
+        recent.reset_shard(ONE, 0..chat::SLOTS, 0);
+        for number in 0..=TRACKED_MAX {
+            recent.record_batch(ONE, number as u64 + 1, &[id(number)].into());
+        }
+        assert_eq!(since(&recent, 0), None, "the first change was evicted");
+        assert_eq!(since(&recent, 1), Some([1, 2, TRACKED_MAX].map(id).into()));
+        let covers = |index: u64| recent.covers(ONE, &[(1, index)].into());
+        assert!(!covers(0) && covers(1));
+        let last = TRACKED_MAX as u64;
+        assert_eq!(since(&recent, last), Some([id(TRACKED_MAX)].into()));
+        recent.reset_shard(ONE, 0..chat::SLOTS, last);
+        assert_eq!(since(&recent, last - 1), None, "the shard's state was replaced");
+    }
+}

@@ -1,0 +1,107 @@
+//! Delivers typing indicators and partial messages to the members' sessions. They are never stored
+//! or retried, and are dropped when a queue is full.
+//!
+//! The sender's node reads the recipients and names them in its broadcast, so the other nodes read
+//! no rows.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{ConversationId, UserId};
+use proto::Problem;
+use runtime::cost;
+use serde::{Deserialize, Serialize};
+use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Shards};
+
+use crate::fanout::{Hint, PartialMessage, SessionRegistry, TypingEvent};
+
+/// What the sender is charged for each recipient, whose session is woken on some node and writes a
+/// frame. That work cannot be measured here.
+const RECIPIENT_COST: Duration = Duration::from_micros(10);
+
+/// Answers this module's queries for other nodes.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<ReadRecipients>();
+}
+
+/// Reads the members without a blocked user, who neither sends nor receives indicators: those of
+/// the blocker would reveal their presence. Returns nobody unless `from` is among them, and nobody
+/// in a channel.
+#[derive(Serialize, Deserialize)]
+struct ReadRecipients {
+    conversation: ConversationId,
+    from: UserId,
+}
+
+impl Query for ReadRecipients {
+    const NAME: &'static str = "typing_recipients";
+    type Output = Vec<UserId>;
+
+    fn slot(&self) -> u16 {
+        self.conversation.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Vec<UserId>, QueryError> {
+        // A non-member must not cause a read of all members.
+        if shard.member(self.conversation, &self.from)?.is_none() {
+            return Ok(Vec::new());
+        }
+        if shard.head(self.conversation)?.is_none_or(|head| head.is_channel()) {
+            return Ok(Vec::new());
+        }
+        let mut members = shard.members(self.conversation)?;
+        if members.len() == 2 {
+            let blocks = shard.blocks(self.conversation)?;
+            if blocks.by_low {
+                members.pop_last();
+            }
+            if blocks.by_high {
+                members.pop_first();
+            }
+        }
+        Ok(if members.contains_key(&self.from) {
+            members.into_keys().collect()
+        } else {
+            Vec::new()
+        })
+    }
+}
+
+/// Finds the recipients of indicators, and posts them to this node's sessions. Cheap to clone.
+#[derive(Clone)]
+pub struct TypingNotifier {
+    session_registry: SessionRegistry,
+    shards: Shards,
+}
+
+impl TypingNotifier {
+    /// Creates a notifier for the sessions of this node.
+    pub fn new(session_registry: SessionRegistry, shards: Shards) -> Self {
+        Self { session_registry, shards }
+    }
+
+    /// Returns who gets the indicators of `from`: nobody if that user is blocked or not a member.
+    ///
+    /// # Errors
+    /// If the conversation's shard cannot be read.
+    pub async fn recipients(
+        &self,
+        conversation: ConversationId,
+        from: &UserId,
+    ) -> Result<Vec<UserId>, Problem> {
+        let recipients =
+            self.shards.query(ReadRecipients { conversation, from: from.clone() }).await?;
+        cost::charge_cpu(RECIPIENT_COST * recipients.len() as u32);
+        Ok(recipients)
+    }
+
+    /// Posts the indicator to the local sessions of `recipients`.
+    pub fn notify(&self, typing: TypingEvent, recipients: &[UserId]) {
+        self.session_registry.post_each(recipients, &Hint::Typing(Arc::new(typing)));
+    }
+
+    /// Like [`Self::notify`], for the text of an unfinished message.
+    pub(crate) fn notify_partial(&self, partial: PartialMessage, recipients: &[UserId]) {
+        self.session_registry.post_each(recipients, &Hint::Partial(Arc::new(partial)));
+    }
+}

@@ -1,0 +1,212 @@
+//! What each payer has used of the node's CPU time and of the Raft log.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use lru::LruCache;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
+
+use super::Payer;
+use crate::config::{LimitsConfig, RateLimit};
+use crate::stats;
+
+/// Most payers tracked. The least recently used one is forgotten, which can only favour it.
+const PAYERS_MAX: usize = 65_536;
+/// A payer spends its burst of CPU time at no more than this many times its sustained rate, like the
+/// peak rate of RFC 2698. Spent in one piece, the burst would stall everyone else.
+const PEAK_RATE_FACTOR: u32 = 2;
+/// The CPU time that may be used in one piece, in milliseconds.
+const PEAK_BURST_MS: u32 = 10;
+/// The waiting tasks of one payer wake this far apart, so that waking them is no burst itself.
+const WAKE_INTERVAL: Duration = Duration::from_micros(250);
+/// No task sleeps for longer than this after the debt is paid, however many have queued or given up.
+const WAKE_QUEUE_MAX: Duration = Duration::from_secs(1);
+
+/// The CPU time charged, in nanoseconds, to users, backends and clients without a credential.
+static CPU_CHARGED: [AtomicU64; 3] = [const { AtomicU64::new(0) }; 3];
+
+/// Returns the CPU time that this process has charged to each kind of caller.
+pub fn cpu_charged() -> impl Iterator<Item = (&'static str, Duration)> {
+    let times = CPU_CHARGED.iter().map(|total| Duration::from_nanos(total.load(Ordering::Relaxed)));
+    ["user", "backend", "anonymous"].into_iter().zip(times)
+}
+
+/// A token bucket that is charged after the fact, and can therefore be in debt.
+#[derive(Debug)]
+struct DebtBucket {
+    rate: RateLimit,
+    /// When all charges so far are paid off.
+    full_at: Instant,
+}
+
+impl DebtBucket {
+    fn charge(&mut self, now: Instant, tokens: f64) {
+        let refill_time = Duration::from_secs_f64(tokens / f64::from(self.rate.per_second));
+        self.full_at = self.full_at.max(now) + refill_time;
+    }
+
+    /// Returns when the bucket is out of debt, or `None` if it is now.
+    fn available_at(&self, now: Instant) -> Option<Instant> {
+        let burst_time = Duration::from_secs(self.rate.burst.into()) / self.rate.per_second;
+        (self.full_at > now + burst_time).then(|| self.full_at - burst_time)
+    }
+}
+
+#[derive(Debug)]
+struct Buckets {
+    cpu: DebtBucket,
+    peak_cpu: DebtBucket,
+    log: DebtBucket,
+    /// When the task that began to wait last will wake.
+    last_wake_at: Instant,
+}
+
+/// Returns the rates of `cpu`, `peak_cpu` and `log`.
+fn rates(limits: &LimitsConfig) -> [RateLimit; 3] {
+    let per_second = limits.cpu_ms.per_second.saturating_mul(PEAK_RATE_FACTOR);
+    [limits.cpu_ms, RateLimit { per_second, burst: PEAK_BURST_MS }, limits.log_bytes]
+}
+
+/// What one payer has used on this node, shared by all of its requests and connections.
+#[derive(Debug)]
+pub struct Budget {
+    /// `None` if the payer is not limited.
+    buckets: Option<Mutex<Buckets>>,
+    cpu_used: Mutex<Duration>,
+    cpu_metric: Option<&'static AtomicU64>,
+}
+
+impl Budget {
+    fn new(payer: &Payer, limits: &LimitsConfig) -> Self {
+        let [user, backend, anonymous] = &CPU_CHARGED;
+        let cpu_metric = match payer {
+            Payer::User(_) | Payer::AssetLinks(_) => Some(user),
+            Payer::Address(_) | Payer::NewConnections(_) => Some(anonymous),
+            // These act for the whole application, so the node's capacity is theirs to spend.
+            Payer::ApiKey(_) | Payer::Operator(_) => {
+                return Self { cpu_metric: Some(backend), ..Self::unlimited() };
+            }
+        };
+        let now = Instant::now();
+        let [cpu, peak_cpu, log] = rates(limits).map(|rate| DebtBucket { rate, full_at: now });
+        let buckets = Some(Mutex::new(Buckets { cpu, peak_cpu, log, last_wake_at: now }));
+        Self { buckets, cpu_used: Mutex::default(), cpu_metric }
+    }
+
+    /// Creates a budget that only counts.
+    pub(super) fn unlimited() -> Self {
+        Self { buckets: None, cpu_used: Mutex::default(), cpu_metric: None }
+    }
+
+    /// Returns all CPU time that was ever charged.
+    pub(crate) fn cpu_used(&self) -> Duration {
+        *self.cpu_used.lock()
+    }
+
+    pub(crate) fn charge_cpu(&self, time: Duration) {
+        *self.cpu_used.lock() += time;
+        if let Some(total) = self.cpu_metric {
+            total.fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
+        }
+        if let Some(buckets) = &self.buckets {
+            let (mut buckets, now, ms) = (buckets.lock(), Instant::now(), time.as_secs_f64() * 1e3);
+            buckets.cpu.charge(now, ms);
+            buckets.peak_cpu.charge(now, ms);
+        }
+    }
+
+    /// Charges `bytes` to `limits.log_bytes`, which may leave a debt.
+    pub fn charge_log(&self, bytes: usize) {
+        if let Some(buckets) = &self.buckets {
+            buckets.lock().log.charge(Instant::now(), bytes as f64);
+        }
+    }
+
+    /// Returns when the payer is within `limits.cpu_ms` again, or `None` if it is now.
+    pub fn cpu_available_at(&self) -> Option<Instant> {
+        let (buckets, now) = (self.buckets.as_ref()?.lock(), Instant::now());
+        buckets.cpu.available_at(now).max(buckets.peak_cpu.available_at(now))
+    }
+
+    /// Returns when the payer is within `limits.log_bytes` again, or `None` if it is now.
+    pub fn log_available_at(&self) -> Option<Instant> {
+        self.buckets.as_ref()?.lock().log.available_at(Instant::now())
+    }
+
+    /// Returns whether the payer is above either limit.
+    pub fn is_in_debt(&self) -> bool {
+        self.cpu_available_at().or(self.log_available_at()).is_some()
+    }
+
+    /// Waits until the payer is within `limits.cpu_ms`.
+    pub async fn wait_for_cpu(&self) {
+        while let Some(wake_at) = self.queue_for_cpu() {
+            sleep_until(wake_at).await;
+        }
+    }
+
+    /// Waits until the payer is within `limits.log_bytes`.
+    pub async fn wait_for_log(&self) {
+        while let Some(available_at) = self.log_available_at() {
+            stats::LOG_THROTTLED.increment(1);
+            sleep_until(available_at).await;
+        }
+    }
+
+    /// If the payer is above `limits.cpu_ms`, queues a task behind its other waiting tasks and returns
+    /// when to ask again. The queue is made of timers, not of a lock, because a connection that is
+    /// blocked in a write does not poll its other futures.
+    pub(super) fn queue_for_cpu(&self) -> Option<Instant> {
+        let available_at = self.cpu_available_at()?;
+        stats::CPU_THROTTLED.increment(1);
+        let last_wake_at = &mut self.buckets.as_ref()?.lock().last_wake_at;
+        *last_wake_at =
+            (*last_wake_at + WAKE_INTERVAL).clamp(available_at, available_at + WAKE_QUEUE_MAX);
+        Some(*last_wake_at)
+    }
+}
+
+/// The budgets of a node's recent payers.
+#[derive(Debug)]
+pub struct Budgets(Mutex<BudgetTable>);
+
+#[derive(Debug)]
+struct BudgetTable {
+    limits: LimitsConfig,
+    by_payer: LruCache<Payer, Arc<Budget>>,
+}
+
+impl Budgets {
+    /// Creates a table in which no payer has used anything.
+    pub fn new(limits: &LimitsConfig) -> Self {
+        Self(Mutex::new(BudgetTable { limits: *limits, by_payer: LruCache::unbounded() }))
+    }
+
+    /// Returns the budget of `payer`.
+    pub fn of(&self, payer: &Payer) -> Arc<Budget> {
+        let BudgetTable { limits, by_payer } = &mut *self.0.lock();
+        let new_budget = || Arc::new(Budget::new(payer, limits));
+        let budget = Arc::clone(by_payer.get_or_insert_ref(payer, new_budget));
+        if by_payer.len() > PAYERS_MAX {
+            by_payer.pop_lru();
+        }
+        budget
+    }
+
+    /// Returns the limits that apply now.
+    pub fn limits(&self) -> LimitsConfig {
+        self.0.lock().limits
+    }
+
+    /// Applies new limits, also to open connections. Debts remain.
+    pub fn set_limits(&self, limits: &LimitsConfig) {
+        let mut table = self.0.lock();
+        table.limits = *limits;
+        for buckets in table.by_payer.iter().filter_map(|(_, budget)| budget.buckets.as_ref()) {
+            let Buckets { cpu, peak_cpu, log, .. } = &mut *buckets.lock();
+            [cpu.rate, peak_cpu.rate, log.rate] = rates(limits);
+        }
+    }
+}

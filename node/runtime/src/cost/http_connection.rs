@@ -1,0 +1,144 @@
+//! Charges what an HTTP connection costs apart from its handlers, and stops reading from it while
+//! its payer is in debt. That also slows floods of requests that are refused at once.
+
+use std::any::Any;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use transport::client_listener::{ConnectionMeter, ConnectionMeters, address_bucket};
+
+use super::{Budget, Budgets, CpuStopwatch, Payer};
+
+/// A connection counts as new until it has used this much CPU time, so that it can present a
+/// credential during a flood from its address.
+const GRACE_CPU_TIME: Duration = Duration::from_millis(2);
+/// Reading this many bytes also uses the grace up, because they are buffered before they cost time.
+const GRACE_BYTES: usize = 16 << 10;
+/// The grace returns at one part in this many of the time that passes, which covers keep-alive pings.
+const GRACE_REFILL_DIVISOR: u32 = 20_000;
+/// How long an account pays for a connection after its last lease. Without an end, the holder of a
+/// revoked token could spend the account's share for ever.
+const LEASE_LINGER_TIME: Duration = Duration::from_secs(30);
+
+/// Held by each authenticated request or session on a connection.
+#[derive(Debug, Clone, Default)]
+pub struct ConnectionLease(Arc<()>);
+
+#[derive(Debug)]
+struct HttpConnectionMeter(Mutex<MeterState>);
+
+#[derive(Debug)]
+struct MeterState {
+    address: Arc<Budget>,
+    new_connections: Arc<Budget>,
+    /// The last read was within the grace, so `new_connections` pays for the work that follows.
+    is_new: bool,
+    /// The budget of the account that last authenticated, and when a lease was last held.
+    account: Option<(Arc<Budget>, Instant)>,
+    lease: ConnectionLease,
+    grace_used: Duration,
+    measured_at: Instant,
+}
+
+impl MeterState {
+    fn budget(&self, is_new: bool) -> &Budget {
+        match &self.account {
+            Some((budget, _)) => budget,
+            None if is_new => &self.new_connections,
+            None => &self.address,
+        }
+    }
+}
+
+/// Makes the current task's payer pay for the connection of `meter`, while the lease is held.
+pub fn pay_for_connection(meter: &dyn ConnectionMeter) -> Option<ConnectionLease> {
+    let HttpConnectionMeter(state) = (meter as &dyn Any).downcast_ref()?;
+    let mut state = state.lock();
+    state.account = Some((super::current_budget()?, Instant::now()));
+    Some(state.lease.clone())
+}
+
+impl ConnectionMeters for Budgets {
+    fn open(&self, address: IpAddr) -> Arc<dyn ConnectionMeter> {
+        let address = Some(address_bucket(address));
+        Arc::new(HttpConnectionMeter(Mutex::new(MeterState {
+            address: self.of(&Payer::Address(address)),
+            new_connections: self.of(&Payer::NewConnections(address)),
+            is_new: true,
+            account: None,
+            lease: ConnectionLease::default(),
+            grace_used: Duration::ZERO,
+            measured_at: Instant::now(),
+        })))
+    }
+}
+
+impl ConnectionMeter for HttpConnectionMeter {
+    fn measure(&self, poll: &mut dyn FnMut()) {
+        let stopwatch = CpuStopwatch::start();
+        poll();
+        let (time, now, state) = (stopwatch.finish(), Instant::now(), &mut *self.0.lock());
+        let refill = (now - std::mem::replace(&mut state.measured_at, now)) / GRACE_REFILL_DIVISOR;
+        state.grace_used = state.grace_used.saturating_sub(refill) + time;
+        state.budget(state.is_new).charge_cpu(time);
+        match &mut state.account {
+            Some((_, leased_at)) if Arc::strong_count(&state.lease.0) > 1 => *leased_at = now,
+            Some((_, leased_at)) if now - *leased_at > LEASE_LINGER_TIME => {
+                (state.account, state.grace_used) = (None, Duration::ZERO);
+            }
+            _ => {}
+        }
+    }
+
+    fn paused_until(&self, read_bytes: usize) -> Option<Instant> {
+        let mut state = self.0.lock();
+        state.grace_used += GRACE_CPU_TIME.mul_f64(read_bytes as f64 / GRACE_BYTES as f64);
+        let is_new = state.grace_used < GRACE_CPU_TIME;
+        let until = state.budget(is_new).queue_for_cpu();
+        if until.is_none() {
+            state.is_new = is_new;
+        }
+        until
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(name: &str) -> chat::UserId {
+        chat::UserId::parse(name).expect("valid")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_connections_of_an_address_share_a_limit_of_their_own() {
+        let (budgets, address) = (Budgets::new(&Default::default()), IpAddr::from([10, 0, 0, 1]));
+        budgets.of(&Payer::Address(Some(address))).charge_cpu(Duration::from_secs(9));
+        let meter = budgets.open(address);
+        assert_eq!(meter.paused_until(0), None);
+        assert!(meter.paused_until(GRACE_BYTES).is_some());
+        budgets.of(&Payer::NewConnections(Some(address))).charge_cpu(Duration::from_secs(9));
+        assert!(budgets.open(address).paused_until(0).is_some(), "reconnecting gains nothing");
+        assert_eq!(budgets.open(IpAddr::from([10, 0, 0, 2])).paused_until(0), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn account_pays_for_a_connection_only_while_it_uses_it() {
+        let budgets = Budgets::new(&Default::default());
+        let meter = budgets.open(IpAddr::from([10, 0, 0, 1]));
+        let alice = Some(budgets.of(&Payer::User(user("alice"))));
+        let lease = super::super::metered(alice, async { pay_for_connection(&*meter) }).await;
+        let account_pays_later = async || {
+            tokio::time::advance(2 * LEASE_LINGER_TIME).await;
+            meter.measure(&mut || {});
+            let HttpConnectionMeter(state) = (&*meter as &dyn Any).downcast_ref().expect("ours");
+            state.lock().account.is_some()
+        };
+        assert!(account_pays_later().await);
+        drop(lease);
+        assert!(!account_pays_later().await);
+    }
+}

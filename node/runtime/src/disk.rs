@@ -1,0 +1,582 @@
+//! Opens a node's data directory: the encryption keys, the journal, the tables and the blob stores.
+//! Only one process can have it open.
+//!
+//! Damaged data is never deleted or repaired in place. It is quarantined by renaming it, at most
+//! once.
+//!
+//! * After losing its tables, a node starts with empty state. Its log and votes are intact, so each
+//!   group recovers from its log or from its peers.
+//! * After losing its journal, whether it is corrupt or missing, a node must rejoin under a new id
+//!   (see the `rejoin` module of `identity`). Under the old id it could break the promises of its
+//!   earlier votes. The same applies if peers report that its disk was rolled back.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_config::ClusterConfig;
+use futures::future::join_all;
+use store::disk::{Disk as _, DiskSpace};
+use store::encryption::{DataCipher, NodeKey, SystemEntropy};
+use store::tables::{
+    Engine, Tables, TablesOptions, are_suspect, open_tables, verify_suspect_tables,
+};
+use store::{BlobStore, FsBlobDirs, FsDisk, Journal, JournalConfig, StoreError};
+use tokio::time::Instant;
+
+use crate::clock::{Clock as _, SystemClock};
+use crate::config;
+use crate::corruption::CorruptionReports;
+use crate::node_key;
+
+/// The journal's subdirectory.
+pub const JOURNAL_DIR: &str = "journal";
+/// The tables' subdirectory.
+pub const TABLES_DIR: &str = "tables";
+/// A marker file next to the node's identity key. It exists once the node may have voted or
+/// acknowledged entries.
+const STARTED_MARKER: &str = "begun";
+/// A marker file in the same directory. It exists once peers have seen a newer state of this node
+/// than its disk holds.
+const ROLLED_BACK_MARKER: &str = "behind";
+/// Separates a quarantined directory's original name from its timestamp.
+const QUARANTINE_INFIX: &str = ".damaged-";
+/// How often to poll the disk, for example for free space or for the removal of a quarantined
+/// directory.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long suspect tables are verified at startup, for which service managers allow ten minutes.
+/// The next start resumes the verification.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// How long a node whose tables were verified at startup runs before it may restart because of them
+/// again.
+const REVERIFY_DELAY: Duration = Duration::from_secs(60 * 60);
+
+/// A node's opened stores.
+pub struct NodeStorage {
+    /// The Raft logs of all groups.
+    pub journal: Journal,
+    /// The applied state of all groups.
+    pub tables: Arc<dyn Tables>,
+    /// The contents of assets.
+    pub blobs: BlobStore,
+    /// The files of the search index.
+    pub index: BlobStore,
+}
+
+/// A data directory and the node that owns it.
+pub struct DataDir<'a> {
+    /// Where the directory is.
+    pub path: &'a Path,
+    /// The `[storage]` section of the configuration.
+    pub storage: &'a config::StorageConfig,
+    /// The cluster's name.
+    pub cluster: &'a str,
+    /// The node's id.
+    pub node: u64,
+    /// Whether other nodes may hold the state, so that damaged tables can be rebuilt.
+    pub has_peers: bool,
+    /// The file that proves that this node has had a journal. `None` if the directory belongs to no
+    /// node yet.
+    pub started_marker: Option<PathBuf>,
+}
+
+/// Opens the data directory of `config`, creating it if necessary.
+///
+/// # Errors
+/// If another process has it open, it belongs to another node or cluster, the node key is wrong, or
+/// a file is corrupt.
+pub fn open(config: &config::Config) -> Result<NodeStorage, StoreError> {
+    let data_dir = data_dir_of(config);
+    let opened = open_data_dir(&data_dir)?;
+    data_dir.mark_started()?;
+    Ok(opened)
+}
+
+/// Like [`open`], for the surviving node in disaster recovery. Damaged tables are not quarantined,
+/// because no other node has their contents.
+///
+/// # Errors
+/// As for [`open`].
+pub fn open_survivor(config: &config::Config) -> Result<NodeStorage, StoreError> {
+    open_data_dir(&DataDir { has_peers: false, ..data_dir_of(config) })
+}
+
+fn data_dir_of(config: &config::Config) -> DataDir<'_> {
+    let (path, storage) = (&config.data, &config.storage);
+    // A cluster created by `synod init` may have gained nodes since, so its log may be replicated.
+    let has_peers = !config.is_static_cluster() || config.cluster.nodes.len() > 1;
+    // The marker lives next to the key that identifies this node.
+    let started_marker = Some(match config.is_static_cluster() {
+        true => path.join(STARTED_MARKER),
+        false => path.join("identity").join(STARTED_MARKER),
+    });
+    let (cluster, node) = (config.cluster.id.as_str(), config.node);
+    DataDir { path, storage, cluster, node, has_peers, started_marker }
+}
+
+impl DataDir<'_> {
+    /// Records that a journal exists. Must be called before anything is written to it.
+    fn mark_started(&self) -> Result<(), StoreError> {
+        self.started_marker
+            .as_ref()
+            .filter(|marker| !marker.exists())
+            .map_or(Ok(()), |marker| create_marker(marker))
+    }
+
+    /// Returns the path of the rolled-back marker.
+    fn rolled_back_marker(&self) -> Option<PathBuf> {
+        Some(self.started_marker.as_ref()?.with_file_name(ROLLED_BACK_MARKER))
+    }
+
+    /// Returns whether this node once had a journal and now has none. An unreadable directory is an
+    /// error, not a lost journal.
+    fn is_journal_lost(&self, journal: &Path) -> std::io::Result<bool> {
+        for entry in std::fs::read_dir(journal)? {
+            if entry?.path().extension().is_some_and(|extension| extension == "segment") {
+                return Ok(false);
+            }
+        }
+        self.started_marker.as_deref().map_or(Ok(false), Path::try_exists)
+    }
+}
+
+/// Creates an empty file and fsyncs it and its directory.
+fn create_marker(path: &Path) -> Result<(), StoreError> {
+    let dir = path.parent().expect("a marker has a parent directory");
+    std::fs::File::create(path)
+        .and_then(|file| file.sync_all())
+        .and_then(|()| std::fs::File::open(dir)?.sync_all())
+        .map_err(|error| StoreError::io(path, error))
+}
+
+/// Records that peers have seen a newer state of this node than its disk holds. From now on its
+/// journal counts as corrupt.
+///
+/// # Errors
+/// If the marker cannot be written.
+pub fn mark_rolled_back(config: &config::Config) -> Result<(), StoreError> {
+    data_dir_of(config).rolled_back_marker().map_or(Ok(()), |marker| create_marker(&marker))
+}
+
+/// Opens a data directory, creating it if necessary.
+///
+/// # Errors
+/// As for [`open`].
+pub fn open_data_dir(data_dir: &DataDir<'_>) -> Result<NodeStorage, StoreError> {
+    let dir = data_dir.path;
+    std::fs::create_dir_all(dir).map_err(|error| StoreError::io(dir, error))?;
+    // First, so that files of another format are neither modified nor mistaken for damage.
+    store::tables::check_format(dir.join(TABLES_DIR))?;
+    let cipher = open_cipher(data_dir)?;
+    let journal = open_journal(data_dir, &cipher)?;
+    let blob_dirs = Arc::new(FsBlobDirs::new(dir.join("assets")));
+    // Leftovers of interrupted uploads are removed later, because there may be millions of files.
+    let blobs = BlobStore::new(blob_dirs, Some(cipher.clone()));
+    let index = Arc::new(FsBlobDirs::new(dir.join("search")));
+    let index = BlobStore::new(index, Some(cipher.clone()));
+    index.remove_abandoned()?;
+    let tables = match open_verified_tables(data_dir, &cipher) {
+        Err(damage @ StoreError::Corrupt { .. }) if data_dir.has_peers => {
+            quarantine_tables(dir, damage)?;
+            open_node_tables(data_dir, &cipher)?
+        }
+        opened => opened?,
+    };
+    Ok(NodeStorage { journal, tables, blobs, index })
+}
+
+fn open_journal(data_dir: &DataDir<'_>, cipher: &Arc<DataCipher>) -> Result<Journal, StoreError> {
+    let mut config = JournalConfig::new(journal_owner_id(data_dir));
+    config.segment_bytes = data_dir.storage.segment_bytes;
+    config.cipher = Some(cipher.clone());
+    let dir = data_dir.path.join(JOURNAL_DIR);
+    let disk = FsDisk::open(dir.clone())?;
+    if data_dir.is_journal_lost(&dir).map_err(|error| StoreError::io(&dir, error))? {
+        return Err(StoreError::corrupt(
+            dir,
+            0,
+            "the journal is missing, so this node has lost its Raft log and votes",
+        ));
+    }
+    if data_dir.rolled_back_marker().is_some_and(|marker| marker.exists()) {
+        return Err(StoreError::corrupt(
+            dir,
+            0,
+            "the journal was rolled back: peers have seen a newer state of this node than its \
+             disk holds",
+        ));
+    }
+    Journal::open(Arc::new(disk), config)
+}
+
+fn open_node_tables(
+    data_dir: &DataDir<'_>,
+    cipher: &Arc<DataCipher>,
+) -> Result<Arc<dyn Tables>, StoreError> {
+    let options = TablesOptions::for_node(data_dir.node);
+    let cache_bytes = data_dir.storage.block_cache_size(super::memory::limit_bytes());
+    let options = TablesOptions { cache_bytes, cipher: Some(cipher.clone()), ..options };
+    open_tables(store_engine(data_dir.storage.engine), data_dir.path.join(TABLES_DIR), &options)
+}
+
+/// Opens the tables, and first reads every row if they are suspect and peers could replace them.
+/// Damaged tables would otherwise open normally and fail at the same row after every restart.
+fn open_verified_tables(
+    data_dir: &DataDir<'_>,
+    cipher: &Arc<DataCipher>,
+) -> Result<Arc<dyn Tables>, StoreError> {
+    let (tables, dir) = (open_node_tables(data_dir, cipher)?, data_dir.path.join(TABLES_DIR));
+    if data_dir.has_peers && are_suspect(&dir) {
+        tracing::warn!(
+            "the tables may be damaged after an earlier failure; verifying all rows before \
+             starting"
+        );
+        let deadline = Instant::now() + VERIFY_TIMEOUT;
+        verify_suspect_tables(&*tables, &dir, || Instant::now() > deadline)?;
+    }
+    Ok(tables)
+}
+
+/// Returns whether the journal is corrupt or lost, and with it this node's votes and log.
+pub fn is_journal_corrupt(config: &config::Config) -> bool {
+    let data_dir = data_dir_of(config);
+    let opened = open_cipher(&data_dir).and_then(|cipher| open_journal(&data_dir, &cipher));
+    matches!(opened, Err(StoreError::Corrupt { .. }))
+}
+
+/// Reads the last applied cluster config from the tables, without opening the journal. Returns
+/// `None` if there is none.
+///
+/// # Errors
+/// If the tables cannot be opened or the row cannot be decoded.
+pub fn read_cluster_config(config: &config::Config) -> Result<Option<ClusterConfig>, StoreError> {
+    let data_dir = data_dir_of(config);
+    let row = open_node_tables(&data_dir, &open_cipher(&data_dir)?)?
+        .get(&proto::keys::cluster_config())?;
+    let damaged =
+        |error| StoreError::corrupt(data_dir.path.join(TABLES_DIR), 0, format!("{error}"));
+    row.map(|row| proto::cluster::decode_cluster_config(&row).map_err(damaged)).transpose()
+}
+
+/// Waits until the disk of `dir` has free space again. A node that exited on a full disk would fail
+/// on every restart, and its service manager would give up before space is freed.
+pub async fn wait_for_free_space(dir: &Path, reason: &str) {
+    let disk = FsDisk::read_only(dir);
+    wait_while_full(|| disk.space().is_some_and(DiskSpace::is_critically_low), reason).await;
+}
+
+async fn wait_while_full(is_full: impl Fn() -> bool, reason: &str) {
+    if is_full() {
+        tracing::error!(
+            reason,
+            "the node has stopped and its disk is full; waiting for free space before exiting \
+             for a restart"
+        );
+    }
+    while is_full() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the journal directory in `data` disappears, because it was deleted or its disk was
+/// removed. The node must then stop: it would acknowledge writes that no restart could find.
+pub async fn wait_for_journal_removal(data: &Path) -> StoreError {
+    let journal = data.join(JOURNAL_DIR);
+    // If the check itself fails, assume that the directory exists.
+    while journal.try_exists().unwrap_or(true) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let what = "the journal was deleted or its disk removed while the node was running. Restart the \
+         node; if it then belongs to no cluster, replace it with `synod node replace`";
+    StoreError::IncompatibleDirectory {
+        path: journal.display().to_string(),
+        detail: what.to_owned(),
+    }
+}
+
+/// Returns whether the tables in `data` have failed and have not been fully verified since.
+pub fn are_tables_suspect(data: &Path) -> bool {
+    are_suspect(data.join(TABLES_DIR))
+}
+
+/// Waits until the tables in `data` are suspect and a restart would repair them. That requires that
+/// no tables are quarantined yet and that the cluster can spare this node (`is_dispensable`);
+/// otherwise it is better to keep serving the readable rows. If the tables `were_suspect` at
+/// startup, waits at least [`REVERIFY_DELAY`].
+pub async fn wait_for_repairable_damage(
+    data: &Path,
+    were_suspect: bool,
+    is_dispensable: impl Fn() -> bool,
+) {
+    if were_suspect {
+        tokio::time::sleep(REVERIFY_DELAY).await;
+    }
+    while !(are_tables_suspect(data)
+        && find_quarantined(data, TABLES_DIR).is_none()
+        && is_dispensable())
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the path of a quarantined copy of `name` in `dir`, if there is one.
+pub fn find_quarantined(dir: &Path, name: &str) -> Option<PathBuf> {
+    let (entries, prefix) = (std::fs::read_dir(dir).ok()?, format!("{name}{QUARANTINE_INFIX}"));
+    let is_quarantined = |path: &PathBuf| {
+        path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(&prefix))
+    };
+    entries.filter_map(|entry| Some(entry.ok()?.path())).find(is_quarantined)
+}
+
+/// Quarantines `name` in `dir` by renaming it durably, and returns its new path.
+///
+/// # Errors
+/// If the rename or the fsync fails.
+pub fn quarantine(dir: &Path, name: &str, now_ms: u64) -> std::io::Result<PathBuf> {
+    let to = dir.join(format!("{name}{QUARANTINE_INFIX}{now_ms}"));
+    std::fs::rename(dir.join(name), &to)?;
+    std::fs::File::open(dir)?.sync_all()?;
+    Ok(to)
+}
+
+/// Quarantines damaged tables.
+///
+/// # Errors
+/// `damage` itself if tables are already quarantined: a disk that fails repeatedly needs an
+/// operator.
+fn quarantine_tables(dir: &Path, damage: StoreError) -> Result<(), StoreError> {
+    if find_quarantined(dir, TABLES_DIR).is_some() {
+        return Err(damage);
+    }
+    let to = quarantine(dir, TABLES_DIR, SystemClock.now().0)
+        .map_err(|error| StoreError::io(dir, error))?;
+    tracing::error!(%damage, to = %to.display(), "quarantined the damaged tables");
+    Ok(())
+}
+
+/// Reports quarantined directories as damage until the operator removes them.
+pub async fn report_quarantined(dir: PathBuf, reports: CorruptionReports) {
+    let tables = "the tables were damaged; the state is rebuilt from the log and from other nodes";
+    let journal = "the journal was damaged; the node rejoined under a new id and copies its state from \
+         other nodes";
+    let kinds = [(TABLES_DIR, tables), (JOURNAL_DIR, journal)];
+    join_all(kinds.map(|(name, summary)| report_until_removed(&dir, &reports, name, summary)))
+        .await;
+}
+
+async fn report_until_removed(dir: &Path, reports: &CorruptionReports, name: &str, summary: &str) {
+    while let Some(path) = find_quarantined(dir, name) {
+        let path = path.display();
+        let description = format!(
+            "{summary}. The old data is in `{path}`: remove it once all shards are healthy, \
+             and check the disk"
+        );
+        reports.report(name, description);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    reports.clear(name);
+}
+
+fn open_cipher(data_dir: &DataDir<'_>) -> Result<Arc<DataCipher>, StoreError> {
+    let path = node_key::path(data_dir.path, data_dir.storage);
+    let data_keys = data_dir.path.join(node_key::DATA_KEYS);
+    // A newly generated key could not decrypt anything, and would take the place of the right one.
+    if data_keys.exists() && !path.try_exists().unwrap_or(true) {
+        let what = format!(
+            "the node key {} is missing, and the data cannot be decrypted without it; restore \
+             the file",
+            path.display()
+        );
+        return Err(StoreError::IncompatibleDirectory {
+            path: data_dir.path.display().to_string(),
+            detail: what,
+        });
+    }
+    let node_key = NodeKey::load_or_create(&path, &SystemEntropy)?;
+    let cipher = DataCipher::open(&data_keys, node_key, Box::new(SystemEntropy))?;
+    Ok(Arc::new(cipher))
+}
+
+fn store_engine(engine: config::StorageEngine) -> Engine {
+    match engine {
+        config::StorageEngine::Fjall => Engine::Fjall,
+        config::StorageEngine::Sled => Engine::Sled,
+        config::StorageEngine::Memory => Engine::Memory,
+    }
+}
+
+/// Returns the owner id stored in the journal: 8 bytes of the hash of the cluster's name, then the
+/// node id.
+fn journal_owner_id(data_dir: &DataDir<'_>) -> [u8; 16] {
+    let hashed = ring::digest::digest(&ring::digest::SHA256, data_dir.cluster.as_bytes());
+    let mut id = [0; 16];
+    id[..8].copy_from_slice(&hashed.as_ref()[..8]);
+    id[8..].copy_from_slice(&data_dir.node.to_be_bytes());
+    id
+}
+
+/// The subdirectory of the data directory that holds what a restore has not moved into place yet.
+pub const RESTORE_STAGING_DIR: &str = "restoring";
+
+/// Returns whether a restore into the data directory `data` was started and has not finished.
+///
+/// # Errors
+/// If the staging directory cannot be read.
+pub fn is_restore_incomplete(data: &Path) -> std::io::Result<bool> {
+    match std::fs::read_dir(data.join(RESTORE_STAGING_DIR)) {
+        Ok(mut entries) => Ok(entries.next().is_some()),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use store::{Batch, Direction, KeyRange};
+
+    use super::*;
+
+    const DYNAMIC_CONFIG: &str = "data = \"data\"\n";
+    const STATIC_CONFIG: &str = "node = 1\ndata = \"data\"\n[cluster]\nid = \"c\"\nreplication = 1\n[[cluster.nodes]]\n\
+        id = 1\nclient = \"127.0.0.1:1\"\npeer = \"127.0.0.1:2\"\noperations = \"127.0.0.1:3\"\n\
+        [tls]\nca_file = \"ca.pem\"\nclient_certificate = \"c.pem\"\nclient_key = \"c.key\"\n\
+        peer_certificate = \"p.pem\"\npeer_key = \"p.key\"\n";
+
+    #[tokio::test(start_paused = true)]
+    async fn node_stopped_by_a_full_disk_exits_once_space_is_free() {
+        let (checks, started) = (std::cell::Cell::new(0), tokio::time::Instant::now());
+        let is_full = || checks.replace(checks.get() + 1) < 3;
+        wait_while_full(is_full, "the disk is full").await;
+        let waited = || started.elapsed().as_secs() / POLL_INTERVAL.as_secs();
+        assert_eq!(waited(), 2);
+        wait_while_full(|| false, "something else").await;
+        assert_eq!(waited(), 2, "there is nothing to wait for");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_restarts_for_damaged_tables_only_if_that_repairs_them() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (data, soon) = (dir.path(), REVERIFY_DELAY / 2);
+        let restarts = async |within, were_suspect, is_dispensable| {
+            let damaged = wait_for_repairable_damage(data, were_suspect, || is_dispensable);
+            tokio::time::timeout(within, damaged).await.is_ok()
+        };
+        std::fs::create_dir(data.join(TABLES_DIR)).expect("writable");
+        assert!(!restarts(soon, false, true).await, "the tables are not suspect");
+        std::fs::write(data.join(TABLES_DIR).join("suspect"), "").expect("writable");
+        assert!(restarts(soon, false, true).await);
+        assert!(!restarts(soon, false, false).await, "a shard would lose its quorum");
+        assert!(!restarts(soon, true, true).await && restarts(3 * soon, true, true).await);
+        std::fs::create_dir(data.join(format!("{TABLES_DIR}{QUARANTINE_INFIX}1")))
+            .expect("writable");
+        assert!(!restarts(soon, false, true).await, "the node could not start again");
+    }
+
+    #[test]
+    fn missing_node_key_is_generated_only_for_an_empty_directory() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let config = config::Config::parse(DYNAMIC_CONFIG, dir.path()).expect("a valid config");
+        std::fs::create_dir_all(config.data.join("identity")).expect("the directory is created");
+        open(&config).expect("a new data directory opens").journal.close();
+        let key = config.data.join("node.key");
+        std::fs::remove_file(&key).expect("the key was generated");
+        let error =
+            open(&config).map(|_| ()).expect_err("the data cannot be decrypted").to_string();
+        assert!(error.contains("node.key is missing"), "{error}");
+        assert!(!key.exists(), "no new key takes the place of the missing one");
+    }
+
+    #[test]
+    fn lost_journal_is_not_recreated() {
+        for file in [DYNAMIC_CONFIG, STATIC_CONFIG] {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let config = config::Config::parse(file, dir.path()).expect("a valid config");
+            std::fs::create_dir_all(config.data.join("identity"))
+                .expect("the directory is created");
+            open(&config).expect("a new data directory opens").journal.close();
+            open(&config).expect("an existing data directory opens").journal.close();
+            for lost in [JOURNAL_DIR, TABLES_DIR] {
+                std::fs::remove_dir_all(config.data.join(lost)).expect("the directory exists");
+            }
+            // The failed attempt must not leave a journal that the second one accepts.
+            for _ in 0..2 {
+                let result = open(&config).map(|_| ());
+                assert!(matches!(result, Err(StoreError::Corrupt { .. })), "{result:?}");
+                assert!(is_journal_corrupt(&config));
+            }
+        }
+    }
+
+    /// Returns the engine's data files below `dir`, excluding its write-ahead log.
+    fn table_files(dir: &Path) -> Vec<PathBuf> {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let (dirs, files): (Vec<_>, Vec<_>) =
+            entries.map(|entry| entry.path()).partition(|path| path.is_dir());
+        let is_table_file = |file: &PathBuf| {
+            let bytes = file.metadata().map_or(0, |metadata| metadata.len());
+            bytes > 1 << 18 && file.extension().is_none()
+        };
+        let nested = dirs.iter().flat_map(|dir| table_files(dir));
+        files.into_iter().filter(is_table_file).chain(nested).collect()
+    }
+
+    /// Writes enough rows to flush a table file, but too few to trigger a compaction.
+    async fn fill(data_dir: &DataDir<'_>) {
+        let cipher = Some(open_cipher(data_dir).expect("the keys load"));
+        let options =
+            TablesOptions { write_buffer_bytes: 1 << 20, cipher, ..TablesOptions::default() };
+        let dir = data_dir.path.join(TABLES_DIR);
+        let tables = open_tables(Engine::Fjall, &dir, &options).expect("the tables are intact");
+        for number in 0..160_u16 {
+            let mut batch = Batch::new();
+            batch.put([&b"row"[..], &number.to_be_bytes()].concat(), vec![1_u8; 16 << 10]);
+            tables.write(batch).expect("the disk has space");
+        }
+        tables.flush().expect("the disk has space");
+        while table_files(&dir).is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn suspect_tables_are_verified_at_startup_and_quarantined() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let config = config::Config::parse(DYNAMIC_CONFIG, dir.path()).expect("a valid config");
+        std::fs::create_dir_all(config.data.join("identity")).expect("the directory is created");
+        let tables = config.data.join(TABLES_DIR);
+        let data_dir = data_dir_of(&config);
+        let filled = tokio::time::timeout(Duration::from_secs(60), fill(&data_dir));
+        filled.await.expect("a table file is flushed");
+        for file in table_files(&tables) {
+            let mut bytes = std::fs::read(&file).expect("readable");
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 4;
+            std::fs::write(file, bytes).expect("writable");
+        }
+
+        // The engine does not verify files on open, so the damage shows only when that row is read.
+        let NodeStorage { journal, tables: rows, .. } =
+            open(&config).expect("the damaged tables open");
+        let range = KeyRange::new("row", "rox");
+        let read = rows.scan(range.clone(), Direction::Ascending, 1000);
+        assert!(matches!(read, Err(StoreError::Corrupt { .. })), "{read:?}");
+        journal.close();
+        drop(rows);
+        assert!(are_suspect(&tables));
+
+        let NodeStorage { journal, tables: rows, .. } =
+            open(&config).expect("the node starts with empty tables");
+        let read =
+            rows.scan(range, Direction::Ascending, 1000).expect("the new tables are readable");
+        assert!(read.is_empty() && !are_suspect(&tables));
+        journal.close();
+        drop(rows);
+        let quarantined = find_quarantined(&config.data, TABLES_DIR).expect("nothing was deleted");
+        assert!(!table_files(&quarantined).is_empty());
+
+        // Suspect tables that turn out to be intact stay in place.
+        std::fs::write(tables.join("suspect"), "").expect("writable");
+        open(&config).expect("the tables are intact").journal.close();
+        assert!(!are_suspect(&tables));
+    }
+}

@@ -1,0 +1,80 @@
+//! Metric handles for the message path, assets, search and the REST API.
+//!
+//! Handles are created once because the `metrics` macros look up the name on every call. Values
+//! that are only sampled at scrape time, and the description of every metric, are in the
+//! `admin::operations` module. Labels never hold a user, a conversation or any other unbounded
+//! value.
+
+use std::sync::LazyLock;
+
+use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+
+/// Latency from receiving a message frame to acknowledging it.
+pub static ACK_SECONDS: LazyLock<Histogram> = LazyLock::new(|| histogram!("synod_ack_seconds"));
+/// Messages accepted from this node's client connections.
+pub static MESSAGES_SENT: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_messages_sent_total"));
+/// Messages written to this node's client connections.
+pub static MESSAGES_DELIVERED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_messages_delivered_total"));
+/// Hints dropped because a mailbox was full.
+pub static HINTS_DROPPED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_hints_dropped_total"));
+/// Messages that admission control refused.
+pub static SENDS_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "overloaded"));
+/// Error responses delayed because their address exceeded `limits.rejected`.
+pub static REJECTIONS_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "rejected_requests"));
+/// Waits of callers above `limits.cpu_ms`.
+pub(crate) static CPU_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "cpu"));
+/// Waits of callers above `limits.log_bytes`.
+pub(crate) static LOG_THROTTLED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_throttled_total", "reason" => "log_bytes"));
+/// Assets stored on this node's disk, whether uploaded here or replicated.
+pub static ASSETS_STORED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_assets_stored_total"));
+/// Total size of those assets.
+pub static ASSET_BYTES_STORED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_asset_bytes_stored_total"));
+/// Asset bytes served to clients and peers.
+pub static ASSET_BYTES_READ: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_asset_bytes_read_total"));
+
+/// Documents in the search index: one per message and one per conversation.
+pub static SEARCH_DOCUMENTS: LazyLock<Gauge> = LazyLock::new(|| gauge!("synod_search_documents"));
+/// Commits of the search index.
+pub static SEARCH_COMMITS: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_search_commits_total"));
+/// Messages that the indexer read from the tables.
+pub static SEARCH_MESSAGES_READ: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_search_messages_read_total"));
+/// How long the oldest unindexed update has been waiting, in seconds.
+pub static SEARCH_LAG_SECONDS: LazyLock<Gauge> =
+    LazyLock::new(|| gauge!("synod_search_lag_seconds"));
+
+/// Metrics of one REST endpoint: responses by status class, and latency.
+pub struct EndpointMetrics {
+    responses: [Counter; 5],
+    latency: Histogram,
+}
+
+impl EndpointMetrics {
+    /// Registers the metrics of `endpoint`, such as `GET /v1/users/{user}`. Pass the route pattern,
+    /// never a path supplied by a client.
+    pub fn new(endpoint: &str) -> Self {
+        let counter = |status: &'static str| counter!("synod_requests_total", "route" => endpoint.to_owned(), "status" => status);
+        Self {
+            responses: ["1xx", "2xx", "3xx", "4xx", "5xx"].map(counter),
+            latency: histogram!("synod_request_seconds"),
+        }
+    }
+
+    /// Records a response and the time until its headers were ready.
+    pub fn record(&self, status: u16, seconds: f64) {
+        let status_class = usize::from(status / 100).clamp(1, self.responses.len());
+        self.responses[status_class - 1].increment(1);
+        self.latency.record(seconds);
+    }
+}

@@ -1,0 +1,103 @@
+//! Per-conversation queues of the messages and changes that wait behind one whose approval is
+//! pending: a call of the before-send hook, or granting the conversation access to its
+//! attachments.
+//!
+//! This preserves send order without affecting other conversations. Queued proposals are
+//! unanswered, so the session's in-flight limits bound their number, and the driver their bytes.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use chat::{ChangeMessage, Command, ConversationId, MessageOp};
+
+use super::protocol::Ticket;
+use crate::send::Proposal;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct QueuedProposal {
+    pub(crate) ticket: Ticket,
+    pub(crate) proposal: Proposal,
+    /// The size of its content when it arrived.
+    pub(crate) bytes: usize,
+}
+
+impl QueuedProposal {
+    pub(crate) fn new(ticket: Ticket, proposal: Proposal) -> Self {
+        let bytes = match &proposal.command {
+            Command::Send(message) => {
+                message.body.byte_len() + message.body.mentions.len() * chat::limits::ID_BYTES_MAX
+            }
+            Command::Change(ChangeMessage { op: MessageOp::Edit(text), .. }) => text.len(),
+            _ => 0,
+        };
+        Self { ticket, proposal, bytes }
+    }
+}
+
+/// The queues of one connection. A conversation has one, possibly empty, while an approval is
+/// pending.
+#[derive(Debug, Default)]
+pub(crate) struct ApprovalQueues(BTreeMap<ConversationId, VecDeque<QueuedProposal>>);
+
+impl ApprovalQueues {
+    /// Returns the proposal if it may proceed, and otherwise queues it. Only messages and changes
+    /// wait; delivery and read confirmations do not.
+    pub(crate) fn admit(&mut self, queued: QueuedProposal) -> Option<QueuedProposal> {
+        let is_ordered = matches!(queued.proposal.command, Command::Send(_) | Command::Change(_));
+        match self.0.get_mut(&queued.proposal.conversation).filter(|_| is_ordered) {
+            Some(queue) => {
+                queue.push_back(queued);
+                None
+            }
+            None => Some(queued),
+        }
+    }
+
+    /// Holds back the conversation's further proposals.
+    pub(crate) fn block(&mut self, id: ConversationId) {
+        self.0.entry(id).or_default();
+    }
+
+    /// Takes the conversation's oldest waiting proposal. If there is none, stops holding back.
+    pub(crate) fn next_or_unblock(&mut self, id: ConversationId) -> Option<QueuedProposal> {
+        let next = self.0.get_mut(&id)?.pop_front();
+        if next.is_none() {
+            self.0.remove(&id);
+        }
+        next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::{DeviceId, MessageId, Seq};
+
+    use super::*;
+    use shard::testing::user;
+
+    fn with(peer: &str) -> ConversationId {
+        ConversationId::direct(&user("alice"), &user(peer))
+    }
+
+    fn deletion(ticket: Ticket, peer: &str) -> QueuedProposal {
+        let change = ChangeMessage {
+            by: user("alice"),
+            device: DeviceId(1),
+            change_id: MessageId::parse("c").expect("valid"),
+            seq: Seq(1),
+            op: MessageOp::Delete,
+        };
+        QueuedProposal::new(ticket, Proposal::new(with(peer), Command::Change(change)))
+    }
+
+    #[test]
+    fn pending_approval_holds_back_only_its_conversation() {
+        let mut queues = ApprovalQueues::default();
+        queues.block(with("bob"));
+        assert!(queues.admit(deletion(1, "bob")).is_none(), "it must not overtake");
+        assert!(queues.admit(deletion(2, "bob")).is_none());
+        assert!(queues.admit(deletion(3, "carol")).is_some());
+        let released = std::iter::from_fn(|| queues.next_or_unblock(with("bob")));
+        assert_eq!(released.map(|queued| queued.ticket).collect::<Vec<_>>(), [1, 2]);
+        assert!(queues.admit(deletion(4, "bob")).is_some());
+    }
+}

@@ -1,0 +1,459 @@
+//! The JSON codec, for the text protocol of `docs/design/specification.md`.
+//!
+//! A response echoes fields of its request, so these are retained until the outcome arrives. The
+//! responses to one frame are sent in one frame, as the specification shows, unless some of them
+//! take too long.
+//!
+//! The codec reads no shard. Output that needs a current delivery status waits until the driver has
+//! read it.
+
+mod changes;
+mod responses;
+mod statuses;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use chat::{
+    CanonicalId, ChangeNumber, ConversationId, ConversationKind, Message, MessagePatch, Seq,
+};
+use delivery::fanout::{PartialMessage, SharedMessage};
+use proto::spec_json::{
+    self, InboundFrame, InvalidItem, JsonError, MessageEcho, PayloadBuilder, PayloadItem, Recipient,
+};
+use proto::{Destination, Problem};
+use serde_json::json;
+use shard::read::history::DeliveryStatuses;
+use shard::state::Audience;
+use tokio::time::Instant;
+
+use self::responses::{PendingItem, ReadyResponse, ResponseBatcher};
+pub(crate) use self::statuses::READS_PER_ITERATION;
+use self::statuses::StatusQueue;
+use super::{BATCH_BYTES_MAX, FrameBuffer, check_watch_limit};
+use crate::protocol::{ChannelStart, ClientRequest, SendAck, SessionOutput};
+use crate::send::SubmittedMessage;
+
+/// The closing bytes of a payload frame.
+const PAYLOAD_SUFFIX: &[u8] = b"]}";
+
+/// The current status of acknowledged messages, or why it could not be read.
+pub(crate) type AckStatuses =
+    BTreeMap<(ConversationId, Seq), Result<spec_json::DeliveryStatus, Problem>>;
+
+/// Stored messages with their patches and statuses.
+type Page<'a> = (&'a [Message], &'a BTreeMap<Seq, MessagePatch>, &'a DeliveryStatuses);
+
+#[derive(Default)]
+pub(crate) struct JsonCodec {
+    connection_id: String,
+    /// The authenticated user, who is the default sender of a message.
+    user: String,
+    /// The bytes of a payload frame before its first item.
+    payload_prefix: Vec<u8>,
+    /// The unfinished frame of live messages.
+    live: Vec<u8>,
+    /// The unfinished frame of catch-up messages.
+    backlog: Option<PayloadBuilder>,
+    responses: ResponseBatcher,
+    /// Frames of responses that wait for [`JsonCodec::encode_acks`].
+    awaiting_status: Vec<Vec<ReadyResponse>>,
+    status_queue: StatusQueue,
+    /// Message operations that await their outcome, by tag.
+    pending_changes: BTreeMap<u64, changes::PendingOp>,
+    /// Change confirmations that await their outcome, by tag.
+    pending_change_confirms: BTreeMap<u64, (ConversationId, ChangeNumber)>,
+}
+
+impl JsonCodec {
+    pub(super) fn decode(&mut self, frame: &[u8], requests: &mut Vec<ClientRequest>) {
+        let inbound = std::str::from_utf8(frame)
+            .map_err(|_| Problem::new(proto::ProblemCode::InvalidRequest, "not UTF-8"))
+            .and_then(|text| spec_json::parse(text).map_err(|invalid| json_problem(&invalid)));
+        match inbound {
+            Ok(inbound) => self.decode_inbound(inbound, requests),
+            Err(problem) => {
+                requests.push(ClientRequest::Invalid(Box::new(SessionOutput::Failed(problem))))
+            }
+        }
+    }
+
+    fn decode_inbound(&mut self, inbound: InboundFrame, requests: &mut Vec<ClientRequest>) {
+        match inbound {
+            InboundFrame::Token { token, resume, content: rest } => {
+                requests.push(ClientRequest::Hello { token, resume });
+                match rest {
+                    Some(Ok(rest)) => self.decode_inbound(*rest, requests),
+                    Some(Err(invalid)) => {
+                        requests.push(ClientRequest::Invalid(Box::new(SessionOutput::Failed(
+                            json_problem(&invalid),
+                        ))));
+                    }
+                    None => {}
+                }
+            }
+            InboundFrame::Payload { items, .. } => self.decode_items(items, requests),
+            InboundFrame::Changes(items) => self.decode_changes(items, requests),
+            InboundFrame::Typing(typing) => requests.push(changes::typing_request(typing)),
+            InboundFrame::Watch(users) => requests.push(match check_watch_limit(users) {
+                Ok(users) => ClientRequest::Watch(users),
+                Err(problem) => ClientRequest::Invalid(Box::new(SessionOutput::Failed(problem))),
+            }),
+        }
+    }
+
+    fn decode_items(
+        &mut self,
+        items: Vec<Result<PayloadItem, Box<InvalidItem>>>,
+        requests: &mut Vec<ClientRequest>,
+    ) {
+        let mut frame = self.responses.start_frame();
+        for item in items {
+            requests.push(match item {
+                Ok(PayloadItem::Message(item)) => {
+                    let tag = frame.add_item(PendingItem::Message {
+                        sender: item.sender.as_ref().map(|id| id.as_str().to_owned()),
+                        to: item.to.clone(),
+                        message_id: item.message_id.clone(),
+                    });
+                    ClientRequest::Send(SubmittedMessage::from_item(tag, item))
+                }
+                Ok(PayloadItem::Confirm(item)) => {
+                    // A confirmation is answered only if it fails, and then in its own frame.
+                    let tag = frame.add_confirmation(item.conversation, item.seq);
+                    let (conversation, seq, read) = (item.conversation, item.seq, item.read);
+                    ClientRequest::Confirm {
+                        tag,
+                        conversation,
+                        seq,
+                        read,
+                        unreadable: item.unreadable,
+                    }
+                }
+                Ok(PayloadItem::ConfirmChanges(conversation, change)) => {
+                    let tag = frame.allocate_tag();
+                    self.pending_change_confirms.insert(tag, (conversation, change));
+                    ClientRequest::ConfirmChanges { tag, conversation, change }
+                }
+                Err(invalid) => {
+                    let result = Err(json_problem(&invalid.error));
+                    // The response echoes the readable fields of the item, which are retained here.
+                    let (conversation, message_id) = (None, String::new());
+                    let tag = frame.add_item(PendingItem::Invalid(invalid));
+                    ClientRequest::Invalid(Box::new(SessionOutput::SendResult {
+                        tag,
+                        conversation,
+                        message_id,
+                        result,
+                    }))
+                }
+            });
+        }
+    }
+
+    #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
+    pub(super) fn encode(&mut self, output: SessionOutput, now: Instant, out: &mut FrameBuffer) {
+        match output {
+            SessionOutput::Live(delivery) => return self.encode_live(&delivery, out),
+            SessionOutput::Messages { kind, messages, patches, statuses, catching_up: true } => {
+                return self.encode_backlog(&kind, (&messages, &patches, &statuses), out);
+            }
+            SessionOutput::Status(updates) => return self.queue_status(updates),
+            _ => self.flush_messages(out),
+        }
+        match output {
+            SessionOutput::Welcome { connection_id, identity, resume, reset } => {
+                let empty = PayloadBuilder::new(&connection_id).finish().into_bytes();
+                let payload_prefix = empty
+                    .strip_suffix(PAYLOAD_SUFFIX)
+                    .expect("a payload frame ends with the payload suffix");
+                self.payload_prefix = payload_prefix.to_vec();
+                out.push(spec_json::connected_frame(&connection_id, &resume, reset).into());
+                self.connection_id = connection_id;
+                identity.user.as_str().clone_into(&mut self.user);
+            }
+            SessionOutput::Messages { kind, messages, patches, statuses, .. } => {
+                self.encode_stored(&kind, (&messages, &patches, &statuses), out);
+            }
+            SessionOutput::ChangeResult { tag, result, .. } => {
+                self.encode_change_result(tag, result, out)
+            }
+            SessionOutput::Changes(changes) => self.encode_changes(&changes, out),
+            SessionOutput::ChangesConfirmed { tag, result, .. } => {
+                self.encode_changes_confirmed(tag, result.err(), out);
+            }
+            SessionOutput::Typing(typing) => {
+                let (id, user) = (typing.conversation, &typing.user);
+                out.push(
+                    spec_json::typing_frame(&self.connection_id, id, user, typing.is_typing).into(),
+                );
+            }
+            SessionOutput::Partial(partial) => {
+                let PartialMessage { conversation, user, message_id, text } = &*partial;
+                let id = &self.connection_id;
+                out.push(
+                    spec_json::partial_frame(id, *conversation, user, message_id, text).into(),
+                );
+            }
+            SessionOutput::SendResult { tag, conversation, result, .. } => {
+                let id = result.map(|ack| {
+                    let conversation = conversation.expect("a stored message has a conversation");
+                    (CanonicalId { conversation, seq: ack.seq }, ack)
+                });
+                self.responses.complete(now, tag, id);
+            }
+            SessionOutput::Presence(updates) => {
+                let items =
+                    updates.iter().map(|(user, presence)| (user, changes::presence_item(presence)));
+                out.push(spec_json::presence_frame(&self.connection_id, items).into());
+            }
+            SessionOutput::Confirmed { tag, result, .. } => {
+                self.encode_confirmed(tag, result.err(), out)
+            }
+            SessionOutput::ReadElsewhere { conversation, seq } => {
+                out.push(self.read_elsewhere_frame(conversation, seq).into());
+            }
+            SessionOutput::ChannelHeads(heads) => out.push(self.channels_frame(&heads).into()),
+            SessionOutput::Failed(problem) => {
+                let frame = json!({
+                    "connection_id": self.connection_id,
+                    "payload": [],
+                    "error": problem.to_error_object(),
+                });
+                out.push(frame.to_string().into());
+            }
+            SessionOutput::Resume { token, reset } => {
+                out.push(spec_json::connected_frame(&self.connection_id, &token, reset).into());
+            }
+            SessionOutput::GoAway { addresses, resume } => {
+                out.push(self.go_away_frame(&addresses, resume.as_deref()).into());
+            }
+            // The JSON protocol has no frames for these. Catch-up has no end marker.
+            SessionOutput::CaughtUp
+            | SessionOutput::Left(_)
+            | SessionOutput::NewGroup(_)
+            | SessionOutput::HistoryPage { .. }
+            | SessionOutput::Pong { .. }
+            | SessionOutput::WatchRejected { .. }
+            | SessionOutput::NodesChanged => {}
+            SessionOutput::Live(_) | SessionOutput::Status(_) => unreachable!("handled above"),
+        }
+    }
+
+    fn read_elsewhere_frame(&self, conversation: ConversationId, seq: Seq) -> String {
+        let frame = json!({
+            "connection_id": self.connection_id,
+            "payload": [],
+            "read": { "conversationId": conversation.to_string(), "sequence": seq.0 },
+        });
+        frame.to_string()
+    }
+
+    fn channels_frame(&self, heads: &[ChannelStart]) -> String {
+        let channels = heads.iter().map(|head| {
+            json!({
+                "conversationId": head.conversation.to_string(),
+                "groupId": head.group.as_str(),
+                "lastSequence": head.last_seq.0,
+                "lastChange": head.last_change.0,
+                "readSequence": head.read.0,
+            })
+        });
+        let frame = json!({
+            "connection_id": self.connection_id,
+            "payload": [],
+            "channels": Vec::from_iter(channels),
+        });
+        frame.to_string()
+    }
+
+    fn go_away_frame(&self, addresses: &[String], resume: Option<&str>) -> String {
+        let mut frame = json!({
+            "connection_id": self.connection_id,
+            "payload": [],
+            "goAway": { "addresses": addresses },
+        });
+        if let Some(resume) = resume {
+            frame["resume"] = json!(resume);
+        }
+        frame.to_string()
+    }
+
+    pub(super) fn flush(&mut self, now: Instant, out: &mut FrameBuffer) {
+        self.flush_messages(out);
+        for ready in self.responses.drain(now) {
+            let is_current = ready.iter().all(|response| outdated_status(response).is_none());
+            match is_current && self.awaiting_status.is_empty() {
+                true => self.encode_responses(&ready, &AckStatuses::new(), out),
+                false => self.awaiting_status.push(ready),
+            }
+        }
+    }
+
+    /// Returns the messages whose acknowledgements wait for their current status, each with the
+    /// status that is known.
+    pub(crate) fn outdated_acks(&self) -> Vec<(CanonicalId, spec_json::DeliveryStatus)> {
+        self.awaiting_status.iter().flatten().filter_map(outdated_status).collect()
+    }
+
+    /// Encodes the responses that waited for the statuses of [`JsonCodec::outdated_acks`].
+    pub(crate) fn encode_acks(&mut self, statuses: &AckStatuses, out: &mut FrameBuffer) {
+        for ready in std::mem::take(&mut self.awaiting_status) {
+            self.encode_responses(&ready, statuses, out);
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.responses.poll_timeout()
+    }
+
+    fn encode_live(&mut self, delivery: &SharedMessage, out: &mut FrameBuffer) {
+        let item = delivery.text(encode_live_item);
+        if self.live.len() + item.len() > BATCH_BYTES_MAX {
+            self.flush_messages(out);
+        }
+        match self.live.is_empty() {
+            true => self.live.extend_from_slice(&self.payload_prefix),
+            false => self.live.push(b','),
+        }
+        self.live.extend_from_slice(item);
+    }
+
+    fn encode_backlog(
+        &mut self,
+        kind: &ConversationKind,
+        (messages, patches, statuses): Page<'_>,
+        out: &mut FrameBuffer,
+    ) {
+        for message in messages {
+            let payload = || PayloadBuilder::catching_up(&self.connection_id);
+            let payload = self.backlog.get_or_insert_with(payload);
+            let (to, patch) =
+                (Destination::for_sender(kind, &message.sender), patches.get(&message.seq));
+            payload.add_message(message, patch, to, statuses.status_of(message));
+            // Measure the encoded size: the message may have been edited, and escaping can turn one
+            // byte into six.
+            if payload.size_bytes() > BATCH_BYTES_MAX {
+                self.flush_messages(out);
+            }
+        }
+    }
+
+    fn encode_stored(
+        &self,
+        kind: &ConversationKind,
+        (messages, patches, statuses): Page<'_>,
+        out: &mut FrameBuffer,
+    ) {
+        let mut payload = PayloadBuilder::new(&self.connection_id);
+        for message in messages {
+            let (to, patch) =
+                (Destination::for_sender(kind, &message.sender), patches.get(&message.seq));
+            payload.add_message(message, patch, to, statuses.status_of(message));
+            if payload.size_bytes() > BATCH_BYTES_MAX {
+                let full =
+                    std::mem::replace(&mut payload, PayloadBuilder::new(&self.connection_id));
+                push_payload(full, out);
+            }
+        }
+        push_payload(payload, out);
+    }
+
+    fn flush_messages(&mut self, out: &mut FrameBuffer) {
+        if let Some(payload) = self.backlog.take() {
+            push_payload(payload, out);
+        }
+        if !self.live.is_empty() {
+            self.live.extend_from_slice(PAYLOAD_SUFFIX);
+            out.push(std::mem::take(&mut self.live).into());
+        }
+    }
+
+    fn encode_confirmed(&mut self, tag: u64, problem: Option<Problem>, out: &mut FrameBuffer) {
+        let Some((conversation, seq)) = self.responses.take_confirmation(tag) else { return };
+        let Some(problem) = problem else { return };
+        let mut payload = PayloadBuilder::new(&self.connection_id);
+        payload.add_confirm_failed(conversation, seq, &problem);
+        push_payload(payload, out);
+    }
+
+    fn encode_responses(
+        &self,
+        ready: &[ReadyResponse],
+        statuses: &AckStatuses,
+        out: &mut FrameBuffer,
+    ) {
+        let mut payload = PayloadBuilder::new(&self.connection_id);
+        for ReadyResponse { request, result, .. } in ready {
+            match (request, result) {
+                (PendingItem::Invalid(invalid), _) => payload.add_invalid(invalid),
+                (PendingItem::Message { sender, to, message_id }, result) => {
+                    let echo = MessageEcho {
+                        sender: sender.as_deref().unwrap_or(&self.user),
+                        to: to.destination(),
+                        message_id: message_id.as_str(),
+                    };
+                    match result {
+                        Ok((id, ack)) => match statuses.get(&(id.conversation, id.seq)) {
+                            Some(Ok(status)) => {
+                                payload.add_stored(echo, *id, ack.order, ack.at, *status)
+                            }
+                            Some(Err(problem)) => payload.add_failed(echo, problem),
+                            None => payload.add_stored(
+                                echo,
+                                *id,
+                                ack.order,
+                                ack.at,
+                                known_status(to, ack),
+                            ),
+                        },
+                        Err(problem) => payload.add_failed(echo, problem),
+                    }
+                }
+            }
+        }
+        push_payload(payload, out);
+    }
+}
+
+/// Returns the delivery status that the session knew when it acknowledged a message.
+fn known_status(to: &Recipient, ack: &SendAck) -> spec_json::DeliveryStatus {
+    let counts = matches!(to, Recipient::Group(_)).then_some((0, 0));
+    spec_json::DeliveryStatus { delivered: ack.delivered, read: ack.read, counts }
+}
+
+/// Returns the message and its known status if `response` acknowledges a duplicate, or a message that
+/// other members may already have received.
+fn outdated_status(response: &ReadyResponse) -> Option<(CanonicalId, spec_json::DeliveryStatus)> {
+    let (PendingItem::Message { to, .. }, Ok((id, ack))) = (&response.request, &response.result)
+    else {
+        return None;
+    };
+    (ack.duplicate || ack.delivered || response.status_changed)
+        .then(|| (*id, known_status(to, ack)))
+}
+
+fn json_problem(invalid: &JsonError) -> Problem {
+    Problem::from(invalid)
+}
+
+fn push_payload(payload: PayloadBuilder, out: &mut FrameBuffer) {
+    if !payload.is_empty() {
+        out.push(payload.finish().into());
+    }
+}
+
+/// Encodes a live message as a bare payload item, which all recipients share.
+fn encode_live_item(message: &Message, Audience { kind, .. }: &Audience) -> Bytes {
+    let counts = matches!(kind, ConversationKind::Group { .. }).then_some((0, 0));
+    // No member has received it yet.
+    let status = spec_json::DeliveryStatus { delivered: false, read: false, counts };
+    let empty = PayloadBuilder::new("").finish();
+    let mut payload = PayloadBuilder::new("");
+    payload.add_message(message, None, Destination::for_sender(kind, &message.sender), status);
+    let frame = Bytes::from(payload.finish());
+    frame.slice(empty.len() - PAYLOAD_SUFFIX.len()..frame.len() - PAYLOAD_SUFFIX.len())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,190 @@
+//! Batches JSON responses: the responses to one request frame are sent together, in request order.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use chat::{CanonicalId, ConversationId, MessageId, Seq};
+use proto::Problem;
+use proto::spec_json::{InvalidItem, Recipient};
+use tokio::time::Instant;
+
+use crate::protocol::SendAck;
+
+/// How long the first response of a frame waits for the others. The items of a frame usually
+/// complete together, but they may belong to different shards, one of which may have no leader.
+const BATCH_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The fields of a request that its response echoes.
+#[derive(Debug, Clone)]
+pub(super) enum PendingItem {
+    Message { sender: Option<String>, to: Recipient, message_id: MessageId },
+    Invalid(Box<InvalidItem>),
+}
+
+/// A response that is ready to be encoded.
+#[derive(Debug)]
+pub(super) struct ReadyResponse {
+    pub(super) request: PendingItem,
+    pub(super) result: Result<(CanonicalId, SendAck), Problem>,
+    /// Other members received the message in the meantime. Its status must be read from the
+    /// replica, so that it does not move back.
+    pub(super) status_changed: bool,
+}
+
+#[derive(Debug, Default)]
+struct RequestFrame {
+    pending: BTreeMap<u64, PendingItem>,
+    ready: BTreeMap<u64, ReadyResponse>,
+    /// When the oldest unsent response became ready.
+    since: Option<Instant>,
+    /// How far other members have progressed in each conversation since the frame arrived.
+    progress: BTreeMap<ConversationId, Seq>,
+}
+
+impl RequestFrame {
+    /// Whether other members reached this message while its response was pending.
+    fn is_status_outdated(&self, ready: &ReadyResponse) -> bool {
+        let Ok((id, _)) = &ready.result else { return false };
+        self.progress.get(&id.conversation).is_some_and(|up_to| id.seq <= *up_to)
+    }
+}
+
+/// The request frames that have unsent responses.
+#[derive(Debug, Default)]
+pub(super) struct ResponseBatcher {
+    next_tag: u64,
+    /// Keyed by the frame's first tag. Its other tags are consecutive.
+    frames: BTreeMap<u64, RequestFrame>,
+    confirmations: BTreeMap<u64, (ConversationId, Seq)>,
+}
+
+/// Assigns tags to the items of one request frame.
+pub(super) struct FrameRegistrar<'a> {
+    batcher: &'a mut ResponseBatcher,
+    first_tag: u64,
+}
+
+impl FrameRegistrar<'_> {
+    /// Registers an item that is answered together with the rest of its frame. Returns its tag.
+    pub(super) fn add_item(&mut self, item: PendingItem) -> u64 {
+        let tag = self.allocate_tag();
+        let frame = self.batcher.frames.entry(self.first_tag).or_default();
+        frame.pending.insert(tag, item);
+        tag
+    }
+
+    /// Registers a confirmation, which is answered separately. Returns its tag.
+    pub(super) fn add_confirmation(&mut self, conversation: ConversationId, seq: Seq) -> u64 {
+        let tag = self.allocate_tag();
+        self.batcher.confirmations.insert(tag, (conversation, seq));
+        tag
+    }
+
+    /// Returns a new tag, for an item that the caller tracks and answers itself.
+    pub(super) fn allocate_tag(&mut self) -> u64 {
+        let tag = self.batcher.next_tag;
+        self.batcher.next_tag += 1;
+        tag
+    }
+}
+
+impl ResponseBatcher {
+    pub(super) fn start_frame(&mut self) -> FrameRegistrar<'_> {
+        let first_tag = self.next_tag;
+        FrameRegistrar { batcher: self, first_tag }
+    }
+
+    /// Records the result of the item with `tag`.
+    pub(super) fn complete(
+        &mut self,
+        now: Instant,
+        tag: u64,
+        result: Result<(CanonicalId, SendAck), Problem>,
+    ) {
+        let frame = self.frames.range_mut(..=tag).next_back().map(|(_, frame)| frame);
+        let frame = frame.expect("a response belongs to a frame");
+        let request = frame.pending.remove(&tag).expect("each item is answered once");
+        frame.ready.insert(tag, ReadyResponse { request, result, status_changed: false });
+        frame.since.get_or_insert(now);
+    }
+
+    /// Records, for all pending responses, that other members have reached `up_to` in a
+    /// conversation.
+    pub(super) fn record_progress(&mut self, conversation: ConversationId, up_to: Seq) {
+        for frame in self.frames.values_mut() {
+            let before = frame.progress.entry(conversation).or_default();
+            *before = up_to.max(*before);
+        }
+    }
+
+    /// Removes and returns the confirmation with `tag`.
+    pub(super) fn take_confirmation(&mut self, tag: u64) -> Option<(ConversationId, Seq)> {
+        self.confirmations.remove(&tag)
+    }
+
+    /// Takes the ready responses of each frame that is complete or has waited for
+    /// [`BATCH_TIMEOUT`].
+    pub(super) fn drain(&mut self, now: Instant) -> Vec<Vec<ReadyResponse>> {
+        let mut batches = Vec::new();
+        for frame in self.frames.values_mut() {
+            let timed_out = frame.since.is_some_and(|since| since + BATCH_TIMEOUT <= now);
+            if !frame.ready.is_empty() && (timed_out || frame.pending.is_empty()) {
+                frame.since = None;
+                let ready = std::mem::take(&mut frame.ready).into_values();
+                batches.push(
+                    ready
+                        .map(|response| ReadyResponse {
+                            status_changed: frame.is_status_outdated(&response),
+                            ..response
+                        })
+                        .collect(),
+                );
+            }
+        }
+        if !batches.is_empty() {
+            self.frames.retain(|_, frame| !frame.pending.is_empty() || !frame.ready.is_empty());
+        }
+        batches
+    }
+
+    /// Returns when the next incomplete frame times out, and `drain` must be called.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.frames
+            .values()
+            .filter_map(|frame| frame.since)
+            .min()
+            .map(|since| since + BATCH_TIMEOUT)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::{GroupId, OrderNumber, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn only_responses_overtaken_by_progress_need_status_lookup() {
+        let conversation = ConversationId::group(&GroupId::parse("team").expect("valid"));
+        let now = Instant::now();
+        let mut batcher = ResponseBatcher::default();
+        let mut frame = batcher.start_frame();
+        let tags = [3, 4].map(|seq| {
+            let to = Recipient::Group(GroupId::parse("team").expect("valid"));
+            let message_id = MessageId::parse("m").expect("valid");
+            (frame.add_item(PendingItem::Message { sender: None, to, message_id }), Seq(seq))
+        });
+        batcher.record_progress(conversation, Seq(3));
+        for (tag, seq) in tags {
+            let (at, order) = (Timestamp(1), OrderNumber(1));
+            let (duplicate, delivered, read) = (false, false, false);
+            let ack = SendAck { seq, at, order, duplicate, contiguous: false, delivered, read };
+            batcher.complete(now, tag, Ok((CanonicalId { conversation, seq }, ack)));
+        }
+        let ready = batcher.drain(now).remove(0);
+        assert_eq!(
+            ready.iter().map(|response| response.status_changed).collect::<Vec<_>>(),
+            [true, false]
+        );
+    }
+}

@@ -1,0 +1,123 @@
+//! Sends JSON status updates: one item for each of the user's messages whose delivery status
+//! changed.
+//!
+//! One cursor move can cover a whole history, so the queue holds seq ranges instead of messages.
+//! Each loop iteration reads a few messages from them, and the connection handles its other input
+//! and output in between. Updates to a message that is still queued are merged and sent once.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, VecDeque};
+
+use chat::{ConversationId, Seq};
+use proto::Destination;
+use proto::spec_json::{MessageEcho, PayloadBuilder};
+use shard::read::history::{DeliveryStatuses, SeqRanges};
+
+use super::{JsonCodec, push_payload};
+use crate::codec::FrameBuffer;
+use crate::protocol::StatusUpdate;
+use crate::reads::OwnMessages;
+
+/// Messages, from any sender, read per iteration. Bounds both memory use and the time for which the
+/// connection does nothing else.
+pub(crate) const READS_PER_ITERATION: usize = 64;
+
+/// Status updates that have not been sent yet. Bounded by the number of the user's conversations.
+#[derive(Debug, Default)]
+pub(super) struct StatusQueue {
+    pending: BTreeMap<ConversationId, StatusUpdate>,
+    /// The keys of `pending`, in round-robin order, except those whose shard is unavailable.
+    order: VecDeque<ConversationId>,
+}
+
+impl StatusQueue {
+    fn push(&mut self, update: StatusUpdate) {
+        if update.affected.is_empty() {
+            return;
+        }
+        match self.pending.entry(update.conversation) {
+            Entry::Vacant(entry) => {
+                self.order.push_back(update.conversation);
+                entry.insert(update);
+            }
+            Entry::Occupied(mut queued) => {
+                let queued = queued.get_mut();
+                queued.affected.insert_all(&update.affected);
+                if update.watermarks.read > queued.watermarks.read {
+                    queued.unreadable = update.unreadable;
+                }
+                queued.watermarks.raise(update.watermarks);
+            }
+        }
+    }
+
+    fn pop(&mut self) -> Option<StatusUpdate> {
+        let first = self.order.pop_front()?;
+        Some(self.pending.remove(&first).expect("a queued conversation has a pending update"))
+    }
+}
+
+impl JsonCodec {
+    /// Queues a status update, and records it for the responses that are still pending.
+    pub(super) fn queue_status(&mut self, update: StatusUpdate) {
+        if let Some((_, up_to)) = update.affected.newest() {
+            self.responses.record_progress(update.conversation, up_to);
+        }
+        self.status_queue.push(update);
+    }
+
+    pub(in crate::codec) fn has_statuses(&self) -> bool {
+        !self.status_queue.order.is_empty() || !self.awaiting_status.is_empty()
+    }
+
+    /// Removes the next update, for the driver to read its newest affected messages.
+    pub(crate) fn pop_status(&mut self) -> Option<StatusUpdate> {
+        self.status_queue.pop()
+    }
+
+    /// Keeps an update whose shard is unavailable until [`JsonCodec::retry_statuses`].
+    pub(crate) fn postpone_status(&mut self, update: StatusUpdate) {
+        self.status_queue.pending.insert(update.conversation, update);
+    }
+
+    pub(crate) fn retry_statuses(&mut self) {
+        self.status_queue.order = self.status_queue.pending.keys().copied().collect();
+    }
+
+    /// Encodes an item for each of the user's `messages`, and queues what remains of `update`.
+    pub(crate) fn encode_status(
+        &mut self,
+        mut update: StatusUpdate,
+        OwnMessages { messages, view, .. }: OwnMessages,
+        out: &mut FrameBuffer,
+    ) {
+        // The common case, true for every member but the sender.
+        if messages.is_empty() && view.is_none() {
+            return self.status_queue.push(update);
+        }
+        let visible_from = view.as_ref().and_then(|view| view.visible_from(&update.user));
+        let visible = |seq: Seq| visible_from.is_some_and(|first| first <= seq);
+        if !update.affected.newest().is_some_and(|(_, to)| visible(to)) {
+            update.affected = SeqRanges::default();
+        }
+        let statuses = DeliveryStatuses::new(view);
+        let mut payload = PayloadBuilder::new(&self.connection_id);
+        for message in messages.iter().filter(|message| visible(message.seq)) {
+            let mut status = statuses.status_of(message);
+            status.delivered |= message.seq <= update.watermarks.delivered;
+            status.read |=
+                message.seq <= update.watermarks.read && !update.unreadable.contains(message.seq);
+            let reached = status.delivered || status.counts.is_some_and(|counts| counts.0 > 0);
+            if reached {
+                let echo = MessageEcho::from_message(
+                    message,
+                    Destination::for_sender(&update.kind, &message.sender),
+                );
+                let id = message.canonical_id();
+                payload.add_stored(echo, id, message.order, message.at, status);
+            }
+        }
+        push_payload(payload, out);
+        self.status_queue.push(update);
+    }
+}

@@ -1,0 +1,62 @@
+//! The session's handling of [channels](crate::deliveries::channels).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chat::{ConversationId, Seq};
+
+use super::Session;
+use crate::deliveries::DevicePosition;
+use crate::protocol::SessionOutput;
+
+/// Most channel heads in one frame, which then takes about 25 KiB at most.
+const HEADS_PER_FRAME: usize = 64;
+
+impl Session {
+    /// Whether this connection has a position in the conversation, and it is a channel.
+    pub(crate) fn is_channel(&self, id: ConversationId) -> bool {
+        self.deliveries.is_channel(id)
+    }
+
+    /// Whether this connection knows of any channel of the user.
+    pub(crate) fn has_channels(&self) -> bool {
+        self.deliveries.has_channels()
+    }
+
+    /// Requests a check of a channel. Requests that are pending together share one action.
+    pub(crate) fn request_channel_check(&mut self, id: ConversationId) {
+        self.deliveries.request_channel_check(id);
+    }
+
+    /// Records that a channel ended at `seq` when the client was welcomed, so that it is sent the
+    /// later posts.
+    pub(crate) fn start_channel_after(&mut self, id: ConversationId, seq: Seq) {
+        self.deliveries.start_channel_after(id, seq);
+    }
+
+    /// Handles the result of the check of `channels`. Those that could not be read are missing from
+    /// `positions`, and `None` means that the user is not a member.
+    pub(crate) fn handle_channels(
+        &mut self,
+        channels: BTreeSet<ConversationId>,
+        mut positions: BTreeMap<ConversationId, Option<DevicePosition>>,
+    ) {
+        if self.identity().is_none() {
+            return;
+        }
+        let mut heads = Vec::new();
+        for id in channels {
+            match positions.remove(&id) {
+                Some(Some(position)) => heads.extend(self.deliveries.accept_channel(id, position)),
+                Some(None) => {
+                    self.emit_left(id);
+                    self.deliveries.untrack(id);
+                }
+                None => self.deliveries.distrust_hints(id),
+            }
+        }
+        for heads in heads.chunks(HEADS_PER_FRAME) {
+            self.emit(SessionOutput::ChannelHeads(heads.to_vec()));
+        }
+        self.emit_caught_up();
+    }
+}

@@ -1,0 +1,485 @@
+//! The outbound half of a session: delivers messages in seq order, and reports the delivery status
+//! of the user's own messages.
+//!
+//! Status is derived from a conversation's watermarks: the seqs up to which all other members have
+//! received and read it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{
+    ChangeNumber, ConversationId, ConversationKind, DeviceId, Message, ReceiptWatermarks, Seq,
+    Timestamp, UnreadableRanges, UserId,
+};
+use delivery::fanout::{CursorUpdate, Hint, MailboxLag};
+use shard::read::history::SeqRanges;
+
+use super::Session;
+use crate::deliveries::{DeliveryBatch, DevicePosition, HintAction, StoredPage};
+use crate::protocol::{Action, SessionOutput, StatusUpdate, Watermarks};
+use crate::sends::PendingSends;
+
+/// Limit on the untracked conversations for which progress is buffered. On overflow, all positions
+/// are reloaded instead.
+const EARLY_PROGRESS_MAX: usize = 256;
+
+impl Session {
+    /// Handles the result of [`Action::LoadPositions`]. `fresh` holds the slots that were read
+    /// linearizably.
+    pub(crate) fn handle_positions(
+        &mut self,
+        positions: Vec<(ConversationId, DevicePosition)>,
+        fresh: &BTreeSet<u16>,
+    ) {
+        self.handle_fresh(fresh);
+        for conversation in self.deliveries.load_positions(positions) {
+            self.actions.push_back(Action::RefreshPosition(conversation));
+        }
+        self.emit_caught_up();
+    }
+
+    /// Like [`Self::handle_positions`], for a reload of only the conversations in `slots`. Also
+    /// repeats the reads there that failed while their shard was unavailable.
+    pub(crate) fn handle_slot_positions(
+        &mut self,
+        positions: Vec<(ConversationId, DevicePosition)>,
+        fresh: &BTreeSet<u16>,
+        slots: &[Range<u16>],
+    ) {
+        let is_affected = |id: &ConversationId| slots.iter().any(|it| it.contains(&id.slot()));
+        self.handle_fresh(fresh);
+        let unlisted = self.deliveries.load_positions(positions).into_iter();
+        let unread = unlisted.chain(self.early_progress.keys().copied());
+        self.actions.extend(unread.filter(is_affected).map(Action::RefreshPosition));
+        let deferred = self.freshness.deferred_conversations();
+        self.actions.extend(deferred.filter(is_affected).map(Action::ReadWatermarks));
+        self.emit_caught_up();
+    }
+
+    /// Records that `slots` could not be read when a JSON client connected, at `opened_at`. The
+    /// messages that it would have skipped there are skipped once they are read.
+    pub(crate) fn record_unreadable(&mut self, slots: &BTreeSet<u16>, opened_at: Timestamp) {
+        self.deliveries.record_unreadable(slots, opened_at);
+    }
+
+    /// Handles the failure of [`Action::ReadMessages`] because the shard is unavailable.
+    pub(crate) fn handle_unavailable(&mut self, conversation: ConversationId) {
+        self.deliveries.postpone(conversation);
+        self.emit_caught_up();
+    }
+
+    /// Returns the conversations that this connection has a position in.
+    pub(crate) fn tracked_conversations(&self) -> BTreeSet<ConversationId> {
+        self.deliveries.tracked()
+    }
+
+    pub(crate) fn has_position(&self, conversation: ConversationId) -> bool {
+        self.deliveries.kind(conversation).is_some()
+    }
+
+    /// Records that messages are sent together with their delivery status, as the JSON codec does.
+    pub(crate) fn enable_inline_status(&mut self) {
+        self.with_status = true;
+    }
+
+    /// Records that the connection resumed: it tracks a conversation only once that changes.
+    pub(crate) fn handle_resumed(&mut self) {
+        self.resumed = true;
+    }
+
+    /// Tells the client that its resume token turned out to be unusable for some or all of its
+    /// conversations.
+    pub(crate) fn handle_reset(&mut self) {
+        if self.identity().is_some() {
+            self.emit(SessionOutput::Resume { token: String::new(), reset: true });
+        }
+    }
+
+    /// Sends the client a new resume token.
+    pub(crate) fn handle_resume_token(&mut self, token: String) {
+        if self.identity().is_some() {
+            self.emit(SessionOutput::Resume { token, reset: false });
+        }
+    }
+
+    /// Returns the conversations in which the device's next connection would have something to
+    /// deliver, even if nothing else happened. `None` if that cannot be determined yet.
+    pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
+        let mut unconfirmed = self.deliveries.unconfirmed()?;
+        for action in &self.actions {
+            match action {
+                Action::LoadPositions => return None,
+                Action::RefreshPosition(conversation) | Action::ReadWatermarks(conversation) => {
+                    unconfirmed.insert(*conversation);
+                }
+                _ => {}
+            }
+        }
+        unconfirmed.extend(
+            self.early_progress.keys().copied().chain(self.freshness.deferred_conversations()),
+        );
+        Some(unconfirmed)
+    }
+
+    /// Whether a status update for the user's own messages is still waiting to be sent.
+    pub(crate) fn has_unsent_status(&self) -> bool {
+        let is_status = |action: &Action| {
+            matches!(action, Action::ReadWatermarks(_) | Action::Emit(SessionOutput::Status(_)))
+        };
+        !self.early_progress.is_empty()
+            || self.freshness.deferred_conversations().next().is_some()
+            || self.actions.iter().any(is_status)
+    }
+
+    /// Returns the highest seq that this connection knows to exist in a conversation.
+    pub(crate) fn last_seq(&self, conversation: ConversationId) -> Seq {
+        self.deliveries.last_seq(conversation)
+    }
+
+    /// Returns whether the hint for an acknowledged own message is still to come and would add
+    /// nothing. If so, records the hint as seen, and the caller may suppress it.
+    pub(crate) fn try_skip_hint(&mut self, conversation: ConversationId, seq: Seq) -> bool {
+        self.deliveries.try_skip_hint(conversation, seq)
+    }
+
+    /// Handles the result of [`Action::RefreshPosition`]. `None` means that the user is not a
+    /// member.
+    pub(crate) fn handle_position(
+        &mut self,
+        conversation: ConversationId,
+        position: Option<DevicePosition>,
+    ) {
+        match &position {
+            None => self.emit_left(conversation),
+            // The group's creation and its entry in the user's list each cause a refresh, so the last
+            // of these frames follows the entry.
+            Some(position) if is_empty_group(position) && self.identity().is_some() => {
+                self.emit(SessionOutput::NewGroup(conversation));
+            }
+            Some(_) => {}
+        }
+        self.deliveries.update_position(conversation, position);
+        self.report_early_progress(conversation);
+        self.emit_caught_up();
+    }
+
+    /// Handles a fan-out hint for one of the user's conversations.
+    pub(crate) fn handle_hint(&mut self, hint: Hint) {
+        let Some(identity) = self.identity() else { return };
+        let action = match &hint {
+            Hint::Message(delivery) => {
+                let message = delivery.message();
+                let (id, seq) = (message.conversation, message.seq);
+                let is_own_send = is_own(&self.sends, identity.device, message);
+                // The client may already have seen a later status of the user's message elsewhere,
+                // so read it from the replica. In a channel the status never changes.
+                let needs_status =
+                    self.with_status && !is_own_send && message.sender == identity.user;
+                if needs_status && !self.deliveries.is_channel(id) {
+                    self.deliveries.offer_for_read(id, seq)
+                } else {
+                    self.deliveries.offer_message(id, seq, is_own_send)
+                }
+            }
+            Hint::Cursor(moved) if moved.user == identity.user => {
+                return self.report_own_read(moved.conversation, moved.read_on);
+            }
+            Hint::ChannelRead(marker) => {
+                return self
+                    .report_own_read(marker.conversation, Some((marker.device, marker.read)));
+            }
+            Hint::Cursor(moved) => {
+                let user = identity.user.clone();
+                return self.handle_progress(&user, moved);
+            }
+            Hint::Change(change) => self.deliveries.offer_change(change),
+            Hint::MembershipChanged(conversation) => {
+                self.deliveries.start_channel_after(*conversation, Seq(0));
+                self.deliveries.request_refresh(*conversation)
+            }
+            // Typing hints go to `handle_typing`, which is given the time.
+            Hint::Typing(_) => HintAction::Nothing,
+            Hint::Partial(partial) => {
+                return self.emit(SessionOutput::Partial(Arc::clone(partial)));
+            }
+            Hint::Removed(conversation) => {
+                // Sent even if this connection does not track the conversation, because the client
+                // may know it.
+                if !self.deliveries.has_left(*conversation) {
+                    self.emit(SessionOutput::Left(*conversation));
+                }
+                self.deliveries.untrack(*conversation);
+                // If positions are still being loaded, they may bring the conversation back.
+                let action = self.deliveries.request_refresh(*conversation);
+                self.emit_caught_up();
+                action
+            }
+        };
+        match (action, hint) {
+            (HintAction::Deliver, Hint::Message(delivery)) => {
+                self.emit(SessionOutput::Live(delivery))
+            }
+            (HintAction::Deliver, Hint::Change(change)) => {
+                self.emit(SessionOutput::Changes(vec![change]))
+            }
+            (HintAction::Refresh, hint) => {
+                let conversation =
+                    hint.conversation().expect("only a hint about a conversation causes a refresh");
+                self.actions.push_back(Action::RefreshPosition(conversation));
+            }
+            (HintAction::Deliver | HintAction::Nothing, _) => {}
+        }
+    }
+
+    /// Tells the client how far the user has read, if that was on another device.
+    fn report_own_read(&mut self, conversation: ConversationId, read_on: Option<(DeviceId, Seq)>) {
+        let own_device = self.identity().map(|identity| identity.device);
+        if let Some((_, seq)) = read_on.filter(|(device, _)| Some(*device) != own_device) {
+            self.emit(SessionOutput::ReadElsewhere { conversation, seq });
+        }
+    }
+
+    /// Recovers from dropped hints by reading the affected conversations from the shard.
+    pub(crate) fn handle_lag(&mut self, lag: MailboxLag) {
+        if self.identity().is_none() {
+            return;
+        }
+        match lag {
+            MailboxLag::All => self.actions.push_back(Action::LoadPositions),
+            MailboxLag::Conversations(conversations) => {
+                for conversation in conversations {
+                    self.actions.push_back(Action::RefreshPosition(conversation));
+                    if !self.deliveries.is_channel(conversation) {
+                        self.actions.push_back(Action::ReadWatermarks(conversation));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Handles the result of [`Action::ReadMessages`]. `None` means that the user may no longer
+    /// read the conversation.
+    pub(crate) fn handle_page(&mut self, conversation: ConversationId, page: Option<StoredPage>) {
+        let Some(identity) = self.identity().cloned() else { return };
+        if page.is_none() {
+            self.emit_left(conversation);
+        }
+        let (sends, skip_own_until) = (&self.sends, self.deliveries.skip_own_until(conversation));
+        let cutoff = self.deliveries.cutoff(conversation);
+        let should_skip = |message: &Message| {
+            let is_old = message.seq <= skip_own_until || cutoff.is_old_message(message);
+            let sent_earlier = message.device == identity.device && is_old;
+            sent_earlier || is_own(sends, identity.device, message)
+        };
+        // Another node may have sent the client a later status of an own message than this replica
+        // has.
+        let may_lag = self.with_status && !self.freshness.is_fresh(conversation);
+        let must_wait = |message: &Message| may_lag && message.sender == identity.user;
+        if let Some(batch) = self.deliveries.accept_page(conversation, page, should_skip, must_wait)
+        {
+            let DeliveryBatch { kind, messages, patches, statuses, catching_up } = batch;
+            self.emit(SessionOutput::Messages { kind, messages, patches, statuses, catching_up });
+        }
+        if self.deliveries.is_paused(conversation) {
+            self.wait_until_fresh(conversation);
+        }
+        self.emit_caught_up();
+    }
+
+    /// Tells the client that the user is no longer a member, if this connection tracked the
+    /// conversation.
+    pub(super) fn emit_left(&mut self, conversation: ConversationId) {
+        if self.deliveries.kind(conversation).is_some() {
+            self.emit(SessionOutput::Left(conversation));
+        }
+    }
+
+    /// Marks `slots` as fresh, and continues the deliveries and status updates that waited for
+    /// them.
+    pub(crate) fn handle_fresh(&mut self, slots: &BTreeSet<u16>) {
+        for conversation in self.freshness.mark_fresh(slots) {
+            self.deliveries.unpause(conversation);
+            if self.freshness.has_deferred(conversation) {
+                self.request_watermarks(conversation);
+            }
+        }
+    }
+
+    /// Requests a read of the conversation's watermarks, which are then sent to the client.
+    pub(crate) fn request_watermarks(&mut self, conversation: ConversationId) {
+        self.actions.push_back(Action::ReadWatermarks(conversation));
+    }
+
+    /// Handles the result of [`Action::ReadWatermarks`].
+    pub(crate) fn handle_watermarks(
+        &mut self,
+        conversation: ConversationId,
+        watermarks: &ReceiptWatermarks,
+    ) {
+        let Some(user) = self.identity().map(|identity| identity.user.clone()) else { return };
+        let unreadable = watermarks.unreadable(&user);
+        let watermarks =
+            Watermarks { delivered: watermarks.delivered(&user), read: watermarks.read(&user) };
+        if self.ensure_fresh(conversation, &SeqRanges::default()) {
+            let affected = self.freshness.take_deferred(conversation);
+            self.emit_status(conversation, watermarks, unreadable, affected);
+            self.deliveries.mark_watermarks_read(conversation);
+        }
+    }
+
+    /// Reports other members' progress over the `affected` messages, for which this connection got
+    /// no hint.
+    pub(crate) fn handle_missed_progress(&mut self, id: ConversationId, affected: &SeqRanges) {
+        if self.deliveries.is_channel(id) {
+            return;
+        }
+        if self.deliveries.has_watermarks(id) {
+            // Comparing the current watermarks with the ones last sent shows what changed.
+            self.request_watermarks(id);
+        } else if self.deliveries.kind(id).is_none() {
+            self.buffer_early_progress(id, affected);
+        } else if self.ensure_fresh(id, affected) {
+            // Include the progress that hints reported in the meantime.
+            let mut all = self.early_progress.remove(&id).unwrap_or_default();
+            all.insert_all(&self.freshness.take_deferred(id));
+            all.insert_all(affected);
+            self.emit_status(id, Watermarks::default(), UnreadableRanges::default(), all);
+        }
+    }
+
+    /// Sends the current status of the `newest` messages, changed or not. Used when it is unknown
+    /// which updates the client has missed.
+    pub(crate) fn resend_status(&mut self, id: ConversationId, newest: SeqRanges) {
+        if self.deliveries.kind(id).is_some() && self.ensure_fresh(id, &newest) {
+            self.emit_status(id, Watermarks::default(), UnreadableRanges::default(), newest);
+        }
+    }
+
+    /// Handles a cursor move by a member other than `user`, the owner of this connection.
+    fn handle_progress(&mut self, user: &UserId, progress: &CursorUpdate) {
+        let id = progress.conversation;
+        let watermarks = Watermarks {
+            delivered: progress.watermarks.delivered(user),
+            read: progress.watermarks.read(user),
+        };
+        let affected = progress.affected_ranges(user);
+        if self.deliveries.kind(id).is_none() {
+            self.buffer_early_progress(id, &affected);
+        } else if self.deliveries.has_watermarks(id) {
+            self.emit_status(id, watermarks, progress.watermarks.unreadable(user), affected);
+        } else {
+            self.report_after_watermarks_read(id, &affected);
+        }
+    }
+
+    /// Buffers `affected` and reports it once the watermarks have been read from the replica. The first
+    /// hint of a conversation cannot be trusted: it may have been queued before the slot became
+    /// fresh.
+    fn report_after_watermarks_read(&mut self, id: ConversationId, affected: &SeqRanges) {
+        if !self.ensure_fresh(id, affected) {
+            return;
+        }
+        let already_requested = self.freshness.has_deferred(id);
+        self.freshness.defer(id, affected);
+        if !already_requested {
+            self.request_watermarks(id);
+        }
+    }
+
+    /// Returns whether status may be sent now. If the replica may lag, buffers `affected`, starts
+    /// waiting for the slot and returns `false`.
+    fn ensure_fresh(&mut self, id: ConversationId, affected: &SeqRanges) -> bool {
+        if self.freshness.is_fresh(id) {
+            return true;
+        }
+        self.freshness.defer(id, affected);
+        self.wait_until_fresh(id);
+        false
+    }
+
+    fn wait_until_fresh(&mut self, id: ConversationId) {
+        if !self.freshness.has_waiters(id.slot()) {
+            self.actions.push_back(Action::ReadBarrier(id.slot()));
+        }
+        self.freshness.add_waiter(id);
+    }
+
+    /// Buffers progress in a conversation whose position is not loaded yet. An own message may be
+    /// read while the connection is still opening, and that hint is not repeated.
+    fn buffer_early_progress(&mut self, id: ConversationId, affected: &SeqRanges) {
+        if self.early_progress.len() == EARLY_PROGRESS_MAX && !self.early_progress.contains_key(&id)
+        {
+            self.early_progress.clear();
+            return self.actions.push_back(Action::LoadPositions);
+        }
+        self.early_progress.entry(id).or_default().insert_all(affected);
+        if self.deliveries.request_refresh(id) == HintAction::Refresh {
+            self.actions.push_back(Action::RefreshPosition(id));
+        }
+    }
+
+    /// Reports the progress that was buffered before the conversation's position was loaded.
+    fn report_early_progress(&mut self, id: ConversationId) {
+        let Some(affected) = self.early_progress.remove(&id) else { return };
+        if self.identity().is_some() && self.deliveries.kind(id).is_some() {
+            self.report_after_watermarks_read(id, &affected);
+        }
+    }
+
+    /// Emits a status update if `affected` is not empty or the watermarks rose above those last sent.
+    ///
+    /// Messages between the old and new watermarks count as affected only if the old watermarks had been
+    /// read from the replica.
+    pub(super) fn emit_status(
+        &mut self,
+        id: ConversationId,
+        watermarks: Watermarks,
+        unreadable: UnreadableRanges,
+        mut affected: SeqRanges,
+    ) {
+        let had_watermarks = self.deliveries.has_watermarks(id);
+        let before = self.deliveries.raise_watermarks(id, watermarks, unreadable);
+        let current = self.deliveries.watermarks(id);
+        if let Some(before) = before.filter(|_| had_watermarks) {
+            affected.insert(before.delivered, current.delivered);
+            affected.insert(before.read, current.read);
+        }
+        let watermarks_moved = before.is_some();
+        let (Some(kind), Some(identity)) = (self.deliveries.kind(id), self.identity()) else {
+            return;
+        };
+        let has_changed = watermarks_moved || !affected.is_empty();
+        if has_changed && !planted::bug(planted::Bug::ReceiptNotSent) {
+            let (user, kind) = (identity.user.clone(), Arc::clone(kind));
+            let update = StatusUpdate {
+                user,
+                conversation: id,
+                kind,
+                watermarks: current,
+                unreadable: self.deliveries.unreadable_ranges(id),
+                watermarks_moved,
+                affected,
+            };
+            self.emit(SessionOutput::Status(update));
+        }
+    }
+
+    pub(super) fn emit_caught_up(&mut self) {
+        if self.identity().is_some() && self.deliveries.take_caught_up() {
+            self.emit(SessionOutput::CaughtUp);
+        }
+    }
+}
+
+/// Whether this is a group of which no message, change or channel head would tell the client.
+fn is_empty_group(position: &DevicePosition) -> bool {
+    let is_group = matches!(*position.kind, ConversationKind::Group { .. });
+    let is_empty = position.last == Seq(0) && position.last_change == ChangeNumber(0);
+    is_group && is_empty && !position.is_channel
+}
+
+/// Whether this connection sent `message` and has no definite outcome for it yet.
+fn is_own(sends: &PendingSends, device: DeviceId, message: &Message) -> bool {
+    message.device == device && sends.is_unresolved(message.conversation, &message.message_id)
+}

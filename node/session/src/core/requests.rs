@@ -1,0 +1,227 @@
+//! The inbound half of a session: turns sends, confirmations and history requests into actions, and
+//! their outcomes into responses.
+
+use std::time::Duration;
+
+use auth::rate_limits::TokenBucket;
+use auth::tokens::Identity;
+use chat::{Command, CommitInfo, ConversationId, Outcome, Seq, UnreadableRanges};
+use proto::{Problem, ProblemCode};
+use shard::read::history::{HistoryPage, HistoryQuery, SeqRanges};
+use shard::routing::router::Certainty;
+use tokio::time::Instant;
+
+use super::Session;
+use crate::confirmations::{ConfirmBatch, Confirmation, covers};
+use crate::protocol::{Action, SendAck, SessionOutput, Ticket, Watermarks};
+use crate::send::{Proposal, ProposalError, SubmittedMessage, commit_or_problem};
+use crate::sends::PendingSend;
+
+/// Limit on a session's history requests in flight.
+const HISTORY_REQUESTS_MAX: usize = 8;
+/// Retry delay suggested at that limit. A page takes milliseconds.
+const HISTORY_RETRY_AFTER: Duration = Duration::from_millis(100);
+
+impl Session {
+    pub(super) fn send_message(
+        &mut self,
+        now: Instant,
+        identity: &Identity,
+        rate_limiter: &TokenBucket,
+        message: SubmittedMessage,
+    ) {
+        let (tag, message_id) = (message.request.tag, message.request.message_id.clone());
+        let refuse = |conversation, problem| {
+            let message_id = message_id.as_str().to_owned();
+            SessionOutput::SendResult { tag, conversation, message_id, result: Err(problem) }
+        };
+        let mut proposal = match message.into_proposal(identity) {
+            Ok(proposal) => proposal,
+            Err(problem) => return self.emit(refuse(None, problem)),
+        };
+        let conversation = proposal.conversation;
+        if self.deliveries.kind(conversation).is_some() {
+            proposal.new_direct_peer = None;
+        }
+        if let Err(rate_limited) = rate_limiter.take(now) {
+            return self.emit(refuse(Some(conversation), rate_limited.into()));
+        }
+        let ticket = self.allocate_ticket();
+        self.sends.start(ticket, PendingSend { tag, conversation, message_id, received_at: now });
+        self.actions.push_back(Action::Propose { ticket, proposal });
+    }
+
+    pub(super) fn confirm(
+        &mut self,
+        identity: &Identity,
+        conversation: ConversationId,
+        confirmation: Confirmation,
+    ) {
+        let mut cursor = self.deliveries.cursor(conversation);
+        if self.deliveries.is_channel(conversation) {
+            // A channel stores only how far the user has read, so any delivery counts as confirmed.
+            // Only the shard can say whether a later message exists.
+            let last_seq = self.deliveries.last_seq(conversation);
+            cursor.delivered = cursor.delivered.max(confirmation.seq.min(last_seq));
+        }
+        if covers(cursor, &confirmation) || planted::bug(planted::Bug::ConfirmNotWritten) {
+            return self.emit_confirmed(confirmation.tag, conversation, Ok(cursor));
+        }
+        if let Some(batch) = self.confirmations.offer(conversation, confirmation) {
+            self.propose_confirm_batch(identity, batch);
+        }
+    }
+
+    /// Answers a confirmation, and on success raises the connection's cursor. The leader and the
+    /// local replica both supply cursors, and either may be the older one, so the response has the
+    /// highest that this connection has seen.
+    fn emit_confirmed(
+        &mut self,
+        tag: u64,
+        id: ConversationId,
+        result: Result<Watermarks, Problem>,
+    ) {
+        let result = result.map(|marks| self.deliveries.raise_cursor(id, marks));
+        self.emit(SessionOutput::Confirmed { tag, conversation: Some(id), result });
+    }
+
+    fn propose_confirm_batch(&mut self, identity: &Identity, batch: ConfirmBatch) {
+        let command = if self.is_background && !batch.read {
+            let (user, device) = (identity.user.clone(), identity.device);
+            Command::ConfirmInBackground { user, device, seq: batch.seq }
+        } else {
+            Command::Confirm {
+                user: identity.user.clone(),
+                device: identity.device,
+                seq: batch.seq,
+                read: batch.read,
+                // Set by the send pipeline if the user hides read receipts.
+                hidden: false,
+                unreadable: batch.unreadable.clone(),
+            }
+        };
+        let proposal = Proposal::new(batch.conversation, command);
+        let ticket = self.allocate_ticket();
+        self.confirmations.start(ticket, batch);
+        self.actions.push_back(Action::Propose { ticket, proposal });
+    }
+
+    pub(super) fn read_history(&mut self, tag: u64, query: HistoryQuery) {
+        if self.pending_history.len() >= HISTORY_REQUESTS_MAX {
+            let detail =
+                format!("at most {HISTORY_REQUESTS_MAX} history requests may be in flight");
+            let problem =
+                Problem::new(ProblemCode::Overloaded, detail).with_retry_after(HISTORY_RETRY_AFTER);
+            return self.emit(SessionOutput::HistoryPage { tag, result: Err(problem) });
+        }
+        let ticket = self.allocate_ticket();
+        self.pending_history.insert(ticket, tag);
+        self.actions.push_back(Action::ReadHistory { ticket, query });
+    }
+
+    /// Handles the result of [`Action::ReadHistory`].
+    pub(crate) fn handle_history(&mut self, ticket: Ticket, result: Result<HistoryPage, Problem>) {
+        let tag =
+            self.pending_history.remove(&ticket).expect("each history request completes once");
+        if !self.is_closed() {
+            self.emit(SessionOutput::HistoryPage { tag, result });
+        }
+    }
+
+    /// Returns the unanswered message with this ticket, or `None` for any other proposal.
+    pub(crate) fn pending_send(&self, ticket: Ticket) -> Option<&PendingSend> {
+        self.sends.get(ticket)
+    }
+
+    /// Handles the result of [`Action::Propose`]. For a message, returns when its request arrived
+    /// and its conversation.
+    pub(crate) fn handle_outcome(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Outcome, ProposalError>,
+    ) -> Option<(Instant, ConversationId)> {
+        if self.is_closed() {
+            return None;
+        }
+        if self.sends.contains(ticket) {
+            return self.complete_send(ticket, result);
+        }
+        if let Some(pending) = self.pending_changes.remove(&ticket) {
+            self.complete_change(pending, result);
+            return None;
+        }
+        let batch = self.confirmations.complete(ticket).expect("each proposal completes once");
+        self.complete_confirm_batch(&batch, commit_or_problem(result));
+        None
+    }
+
+    fn complete_send(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Outcome, ProposalError>,
+    ) -> Option<(Instant, ConversationId)> {
+        let error = result.as_ref().err();
+        let definite = error.is_none_or(|error| error.certainty() == Certainty::Definite);
+        let duplicate = matches!(result, Ok(Outcome::Duplicate(_)));
+        let pending = self.sends.complete(ticket, definite)?;
+        let conversation = pending.conversation;
+        let result = commit_or_problem(result).map(|commit| {
+            self.deliveries.record_ack(conversation, commit.seq);
+            if planted::bug(planted::Bug::PrematureReceipt) {
+                let read = self.deliveries.watermarks(conversation).read;
+                let mut affected = SeqRanges::default();
+                affected.insert(Seq(commit.seq.0 - 1), commit.seq);
+                self.emit_status(
+                    conversation,
+                    Watermarks { delivered: commit.seq, read },
+                    UnreadableRanges::default(),
+                    affected,
+                );
+            }
+            let mut watermarks = self.deliveries.watermarks(conversation);
+            // With no other members, a message counts as delivered and read at once.
+            watermarks.raise(Watermarks { delivered: commit.delivered, read: commit.read });
+            SendAck {
+                seq: commit.seq,
+                at: commit.at,
+                order: commit.order,
+                duplicate,
+                contiguous: self.deliveries.is_at(conversation, commit.seq),
+                delivered: commit.seq <= watermarks.delivered,
+                read: commit.seq <= watermarks.read
+                    && !self.deliveries.unreadable_ranges(conversation).contains(commit.seq),
+            }
+        });
+        let message_id = pending.message_id.as_str().to_owned();
+        self.emit(SessionOutput::SendResult {
+            tag: pending.tag,
+            conversation: Some(conversation),
+            message_id,
+            result,
+        });
+        Some((pending.received_at, conversation))
+    }
+
+    fn complete_confirm_batch(
+        &mut self,
+        batch: &ConfirmBatch,
+        result: Result<CommitInfo, Problem>,
+    ) {
+        let id = batch.conversation;
+        let result =
+            result.map(|commit| Watermarks { delivered: commit.delivered, read: commit.read });
+        for tag in &batch.tags {
+            self.emit_confirmed(*tag, id, result.clone());
+        }
+        let cursor = self.deliveries.cursor(id);
+        let (covered, batches) =
+            self.confirmations.take_queued(id, cursor, self.deliveries.last_seq(id));
+        for tag in covered {
+            self.emit_confirmed(tag, id, Ok(cursor));
+        }
+        let Some(identity) = self.identity().cloned() else { return };
+        for batch in batches {
+            self.propose_confirm_batch(&identity, batch);
+        }
+    }
+}

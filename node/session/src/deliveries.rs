@@ -1,0 +1,614 @@
+//! Tracks, per conversation, what a connection has been sent and what it must be sent next. Does no
+//! IO.
+//!
+//! Each conversation has one pointer, `next`. A hint with seq `next` is delivered, and one with a
+//! lower seq was delivered before. A higher seq reveals a gap, which is filled by reading the
+//! shard. During catch-up, hints only raise the known end, so older messages come first.
+//!
+//! Messages sent on this connection are skipped, because the client has their acknowledgement. For
+//! JSON clients, so are messages that the device sent before the connection opened. A message that
+//! may not be sent yet pauses its conversation.
+//!
+//! Changes work the same way, with the pointer `next_change`. A change is sent after all messages
+//! that preceded it, so a client never gets an edit of a message that it lacks.
+//!
+//! A hint is a best-effort notification of something that a shard has just applied.
+
+mod changes;
+pub(crate) mod channels;
+mod unreadable;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use chat::{
+    ChangeNumber, ConversationId, ConversationKind, Message, MessagePatch, Seq, UnreadableRanges,
+};
+use serde::{Deserialize, Serialize};
+use shard::read::history::DeliveryStatuses;
+
+use self::unreadable::UnreadableSlots;
+use super::protocol::Watermarks;
+
+/// A device's position in a conversation, as read from the shard.
+///
+/// A channel has no cursors. There `next` is the first message since the user joined, `next_change`
+/// is the first change that they may see, and `cursor` is their read marker.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DevicePosition {
+    pub(crate) kind: Arc<ConversationKind>,
+    pub(crate) is_channel: bool,
+    /// The first seq that the user may see.
+    pub(crate) visible_from: Seq,
+    /// The first seq that the device does not have.
+    pub(crate) next: Seq,
+    /// The seq of the last message.
+    pub(crate) last: Seq,
+    /// The device's own messages up to this seq are not sent to it. 0 skips none.
+    pub(crate) skip_own_until: Seq,
+    /// The device's cursor.
+    pub(crate) cursor: Watermarks,
+    /// The first change that the device does not have.
+    pub(crate) next_change: ChangeNumber,
+    /// The last change.
+    pub(crate) last_change: ChangeNumber,
+    /// The last change that the device confirmed, or 0 if it never confirmed one.
+    pub(crate) confirmed_change: ChangeNumber,
+}
+
+/// The delivery state of one conversation on one connection.
+#[derive(Debug)]
+struct ConversationState {
+    kind: Arc<ConversationKind>,
+    is_channel: bool,
+    /// Whether a hint may be delivered without a read; see [`DeliveryTracker::distrust_hints`].
+    trusts_hints: bool,
+    /// The first seq that was not sent on this connection.
+    next: Seq,
+    /// The highest seq known to exist.
+    last_seq: Seq,
+    /// See [`DevicePosition::skip_own_until`].
+    skip_own_until: Seq,
+    /// The conversation is in `read_queue`.
+    queued: bool,
+    /// The next message may not be sent yet.
+    paused: bool,
+    /// The first seq that the user may see.
+    visible_from: Seq,
+    /// The first change that was not sent on this connection.
+    next_change: ChangeNumber,
+    /// The highest change number known to exist.
+    last_change: ChangeNumber,
+    /// Changes before this one were skipped as older than the connection. Reset to 0 by the first
+    /// change hint.
+    skipped_before: ChangeNumber,
+    /// The conversation is in `change_read_queue`.
+    change_queued: bool,
+    /// The first seq and the first change that a new connection of this device would be sent.
+    first_unconfirmed: (Seq, ChangeNumber),
+    cursor: Watermarks,
+    /// The watermarks last sent on this connection: how far all other members have received and read.
+    watermarks: Watermarks,
+    /// The exceptions to the read watermark in `watermarks`: messages that another member could not decrypt.
+    unreadable_ranges: UnreadableRanges,
+    /// The watermarks were read from the fresh replica, not just taken from hints.
+    watermarks_read: bool,
+}
+
+impl ConversationState {
+    /// Advances the first unconfirmed seq and change. Neither moves back.
+    fn advance_unconfirmed(&mut self, seq: Seq, change: ChangeNumber) {
+        self.first_unconfirmed =
+            (self.first_unconfirmed.0.max(seq), self.first_unconfirmed.1.max(change));
+    }
+}
+
+/// What to do with a hint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HintAction {
+    /// Nothing for now.
+    Nothing,
+    /// Send it to the client: it is the next in order.
+    Deliver,
+    /// Load the device's position in the conversation.
+    Refresh,
+}
+
+/// A read that is needed from the shard.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum PendingRead {
+    /// A check of these [`channels`].
+    Channels(BTreeSet<ConversationId>),
+    /// The messages after this seq.
+    Messages(ConversationId, Seq),
+    /// The changes after this number.
+    Changes(ConversationId, ChangeNumber),
+}
+
+/// Messages read from the shard, with their patches (edits, deletions and reactions).
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct StoredPage {
+    pub(crate) messages: Vec<Message>,
+    pub(crate) patches: BTreeMap<Seq, MessagePatch>,
+    /// Read only for a JSON client.
+    pub(crate) statuses: Box<DeliveryStatuses>,
+    /// The first seq that the user may see. Earlier messages may have expired.
+    pub(crate) visible_from: Seq,
+}
+
+impl From<Vec<Message>> for StoredPage {
+    fn from(messages: Vec<Message>) -> Self {
+        Self { messages, visible_from: Seq(1), ..Self::default() }
+    }
+}
+
+/// The messages of a [`StoredPage`] that are to be sent to the client.
+#[derive(Debug)]
+pub(crate) struct DeliveryBatch {
+    pub(crate) kind: Arc<ConversationKind>,
+    pub(crate) messages: Vec<Message>,
+    pub(crate) patches: BTreeMap<Seq, MessagePatch>,
+    pub(crate) statuses: Box<DeliveryStatuses>,
+    pub(crate) catching_up: bool,
+}
+
+/// The delivery state of all conversations of one connection.
+#[derive(Debug, Default)]
+pub(crate) struct DeliveryTracker {
+    /// Boxed, because the map allocates room for eleven values at once.
+    conversations: BTreeMap<ConversationId, Box<ConversationState>>,
+    channels_to_check: BTreeSet<ConversationId>,
+    /// See [`Self::start_channel_after`]. An entry is removed with the conversation's next position.
+    channel_starts: BTreeMap<ConversationId, Seq>,
+    /// Seqs of messages sent on this connection that `next` has not passed yet.
+    own: BTreeMap<ConversationId, BTreeSet<Seq>>,
+    /// Conversations with messages to read, in FIFO order.
+    read_queue: VecDeque<ConversationId>,
+    /// Conversations with changes to read, in FIFO order.
+    change_read_queue: VecDeque<ConversationId>,
+    /// Conversations that are catching up, each with the seq at which it is done.
+    catch_up_targets: BTreeMap<ConversationId, Seq>,
+    /// Conversations for which hints arrived before the positions were loaded.
+    early_hints: BTreeSet<ConversationId>,
+    /// The client did not ask for changes made before this connection opened.
+    skips_old_changes: bool,
+    /// The first change hinted in each conversation before the positions were loaded.
+    early_changes: BTreeMap<ConversationId, ChangeNumber>,
+    /// The value of `next` in conversations that the user has left. Delivery continues from there
+    /// if the user rejoins.
+    left: BTreeMap<ConversationId, Seq>,
+    /// The highest cursor reported to the client in each conversation that is not tracked. It keeps
+    /// the cursor from going back if the conversation is later loaded from a lagging replica.
+    untracked_cursors: BTreeMap<ConversationId, Watermarks>,
+    /// Boxed, because it is rare.
+    unreadable: Option<Box<UnreadableSlots>>,
+    loaded: bool,
+    caught_up: bool,
+}
+
+/// Limit on the entries of `left`, and on those of `untracked_cursors`. A conversation whose entry
+/// was evicted is treated as on a new connection: messages may be sent again after a rejoin, and a
+/// lagging replica may supply an older cursor.
+const UNTRACKED_MAX: usize = chat::limits::CONVERSATIONS_MAX;
+
+/// Returns the value of `id`, inserting the default if there is none. Evicts the entry with the
+/// lowest id if the map would exceed [`UNTRACKED_MAX`].
+fn bounded_entry<V: Default>(map: &mut BTreeMap<ConversationId, V>, id: ConversationId) -> &mut V {
+    if map.len() == UNTRACKED_MAX && !map.contains_key(&id) {
+        map.pop_first();
+    }
+    map.entry(id).or_default()
+}
+
+impl DeliveryTracker {
+    /// Sets the positions of all conversations. Returns the conversations that must be refreshed.
+    pub(crate) fn load_positions(
+        &mut self,
+        positions: Vec<(ConversationId, DevicePosition)>,
+    ) -> Vec<ConversationId> {
+        let is_reload = self.loaded;
+        let listed: BTreeSet<ConversationId> = positions.iter().map(|(id, _)| *id).collect();
+        // The device may have confirmed a change in a shard that could not be read.
+        let is_complete = !is_reload && self.unreadable.is_none();
+        let skip_changes =
+            is_complete && self.skips_old_changes && changes::never_confirmed_changes(&positions);
+        for (id, position) in positions {
+            self.merge_position(id, position);
+            if skip_changes {
+                self.skip_to_new_changes(id);
+            }
+            let state = self.conversations.get(&id).expect("the conversation was just inserted");
+            if !is_reload && state.next <= state.last_seq {
+                self.catch_up_targets.insert(id, state.last_seq);
+            }
+        }
+        self.loaded = true;
+        self.early_changes.clear();
+        // The user's conversation list is updated asynchronously, so absence from it does not prove
+        // that the user left.
+        let unlisted =
+            self.conversations.keys().filter(|id| is_reload && !listed.contains(id)).copied();
+        unlisted.chain(std::mem::take(&mut self.early_hints)).collect()
+    }
+
+    /// Updates the position of one conversation. `None` means that the user is not a member.
+    pub(crate) fn update_position(&mut self, id: ConversationId, position: Option<DevicePosition>) {
+        match position {
+            Some(position) if position.is_channel => self.request_channel_check(id),
+            Some(position) => self.merge_position(id, position),
+            None => self.untrack(id),
+        }
+    }
+
+    fn merge_position(&mut self, id: ConversationId, position: DevicePosition) {
+        if let Some(unreadable) = &mut self.unreadable {
+            unreadable.record_position(id, &position);
+        }
+        self.channel_starts.remove(&id);
+        let left = self.left.remove(&id).unwrap_or_default();
+        let state = self.conversations.entry(id).or_insert_with(|| {
+            Box::new(ConversationState {
+                kind: Arc::clone(&position.kind),
+                is_channel: position.is_channel,
+                trusts_hints: true,
+                next: position.next.max(left),
+                // Messages already sent on this connection exist, even if this replica does not
+                // have them yet.
+                last_seq: position.last.max(Seq(left.0.saturating_sub(1))),
+                skip_own_until: position.skip_own_until,
+                queued: false,
+                paused: false,
+                visible_from: position.visible_from,
+                next_change: position.next_change,
+                last_change: position.last_change,
+                skipped_before: ChangeNumber(0),
+                change_queued: false,
+                first_unconfirmed: (position.next, position.next_change),
+                cursor: position.cursor,
+                watermarks: Watermarks::default(),
+                unreadable_ranges: UnreadableRanges::default(),
+                watermarks_read: false,
+            })
+        });
+        state.next = state.next.max(position.visible_from);
+        state.last_seq = state.last_seq.max(position.last);
+        state.skip_own_until = state.skip_own_until.max(position.skip_own_until);
+        state.visible_from = state.visible_from.max(position.visible_from);
+        state.next_change = state.next_change.max(position.next_change);
+        state.last_change = state.last_change.max(position.last_change);
+        state.advance_unconfirmed(position.next, position.next_change);
+        state.cursor.raise(position.cursor);
+        // Restore the remembered cursor, except in a channel. Leaving a channel resets the stored
+        // cursor, so the remembered one could be higher, and reads up to it would not be written.
+        if let Some(cursor) = self.untracked_cursors.remove(&id).filter(|_| !state.is_channel) {
+            state.cursor.raise(cursor);
+        }
+        self.advance(id);
+        self.queue_read(id);
+    }
+
+    /// Stops delivering a conversation of which the user is no longer a member.
+    pub(crate) fn untrack(&mut self, id: ConversationId) {
+        if let Some(state) = self.conversations.remove(&id) {
+            *bounded_entry(&mut self.left, id) = state.next;
+            if !state.is_channel {
+                *bounded_entry(&mut self.untracked_cursors, id) = state.cursor;
+            }
+        }
+        self.own.remove(&id);
+        self.catch_up_targets.remove(&id);
+        self.early_hints.remove(&id);
+        self.channel_starts.remove(&id);
+    }
+
+    /// Ends the catch-up of a conversation that cannot be read now, so that it does not hold back the
+    /// others. Its next position continues the delivery.
+    pub(crate) fn postpone(&mut self, id: ConversationId) {
+        self.catch_up_targets.remove(&id);
+    }
+
+    /// Returns the conversations that this connection has a position in.
+    pub(crate) fn tracked(&self) -> BTreeSet<ConversationId> {
+        self.conversations.keys().copied().collect()
+    }
+
+    /// Whether the user is known to have left the conversation.
+    pub(crate) fn has_left(&self, id: ConversationId) -> bool {
+        self.left.contains_key(&id)
+    }
+
+    /// Requests a refresh of a conversation. Before the positions are loaded, the refresh is
+    /// deferred.
+    pub(crate) fn request_refresh(&mut self, id: ConversationId) -> HintAction {
+        if self.loaded {
+            return HintAction::Refresh;
+        }
+        self.early_hints.insert(id);
+        HintAction::Nothing
+    }
+
+    /// Handles the hint for a new message. `sent_here` means that this connection sent it and
+    /// awaits the outcome.
+    pub(crate) fn offer_message(
+        &mut self,
+        id: ConversationId,
+        seq: Seq,
+        sent_here: bool,
+    ) -> HintAction {
+        if !self.loaded {
+            return self.request_refresh(id);
+        }
+        let Some(state) = self.conversations.get_mut(&id) else { return HintAction::Refresh };
+        state.last_seq = state.last_seq.max(seq);
+        if seq < state.next {
+            return HintAction::Nothing;
+        }
+        let gap = seq > state.next && !planted::bug(planted::Bug::HintWithoutGapCheck);
+        if gap || !self.caught_up || !state.trusts_hints {
+            self.queue_read(id);
+            return HintAction::Nothing;
+        }
+        let own = sent_here || self.own.get(&id).is_some_and(|own| own.contains(&seq));
+        state.next = seq.next();
+        self.advance(id);
+        if own { HintAction::Nothing } else { HintAction::Deliver }
+    }
+
+    /// Handles the hint for a message that must be read from the replica, with its current status,
+    /// instead of being delivered from the hint.
+    pub(crate) fn offer_for_read(&mut self, id: ConversationId, seq: Seq) -> HintAction {
+        let Some(state) = self.conversations.get_mut(&id) else { return self.request_refresh(id) };
+        state.last_seq = state.last_seq.max(seq);
+        self.queue_read(id);
+        HintAction::Nothing
+    }
+
+    /// Returns the next read that is needed: checks of channels, then messages, then changes.
+    pub(crate) fn poll_read(&mut self) -> Option<PendingRead> {
+        if let Some(channels) = self.take_channels_to_check() {
+            return Some(PendingRead::Channels(channels));
+        }
+        while let Some(id) = self.read_queue.pop_front() {
+            let Some(state) = self.conversations.get_mut(&id) else { continue };
+            state.queued = false;
+            if state.must_skip() {
+                return Some(PendingRead::Channels([id].into()));
+            }
+            if state.next <= state.last_seq {
+                return Some(PendingRead::Messages(id, Seq(state.next.0 - 1)));
+            }
+        }
+        self.poll_change_read()
+    }
+
+    /// Handles a page of messages and returns those to send. `None` means that the user may no
+    /// longer read the conversation.
+    ///
+    /// The first message for which `must_wait` is true pauses the conversation until
+    /// [`DeliveryTracker::unpause`].
+    pub(crate) fn accept_page(
+        &mut self,
+        id: ConversationId,
+        page: Option<StoredPage>,
+        should_skip: impl Fn(&Message) -> bool,
+        must_wait: impl Fn(&Message) -> bool,
+    ) -> Option<DeliveryBatch> {
+        let Some(StoredPage { messages: page, patches, statuses, visible_from }) = page else {
+            self.untrack(id);
+            return None;
+        };
+        let state = self.conversations.get_mut(&id)?;
+        let own = self.own.get(&id);
+        let catching_up = self.catch_up_targets.contains_key(&id);
+        state.visible_from = state.visible_from.max(visible_from);
+        state.next = state.next.max(visible_from);
+        if page.is_empty() {
+            state.last_seq = Seq(state.next.0 - 1);
+        }
+        let mut messages = Vec::with_capacity(page.len());
+        let mut first = true;
+        for message in page {
+            if message.seq < state.next {
+                continue;
+            }
+            // Only the start of a page may skip seqs: the user left and rejoined, or messages
+            // expired.
+            assert!(message.seq == state.next || first, "visible history has no gaps");
+            first = false;
+            let skip = own.is_some_and(|own| own.contains(&message.seq)) || should_skip(&message);
+            if !skip && must_wait(&message) {
+                state.paused = true;
+                break;
+            }
+            state.next = message.seq.next();
+            if !skip {
+                messages.push(message);
+            }
+        }
+        let kind = Arc::clone(&state.kind);
+        self.advance(id);
+        self.queue_read(id);
+        (!messages.is_empty()).then_some(DeliveryBatch {
+            kind,
+            messages,
+            patches,
+            statuses,
+            catching_up,
+        })
+    }
+
+    /// Whether the conversation's next message may not be sent yet.
+    pub(crate) fn is_paused(&self, id: ConversationId) -> bool {
+        self.conversations.get(&id).is_some_and(|state| state.paused)
+    }
+
+    /// Continues delivery of a paused conversation.
+    pub(crate) fn unpause(&mut self, id: ConversationId) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.paused = false;
+        }
+        self.queue_read(id);
+    }
+
+    /// Records that a message sent on this connection was committed at `seq`, so that it is not
+    /// echoed.
+    pub(crate) fn record_ack(&mut self, id: ConversationId, seq: Seq) {
+        match self.conversations.get_mut(&id) {
+            Some(state) if seq < state.next => return,
+            Some(state) if seq == state.next => state.next = seq.next(),
+            _ => {
+                self.own.entry(id).or_default().insert(seq);
+            }
+        }
+        self.advance(id);
+    }
+
+    /// Whether delivery on this connection has reached exactly `seq`.
+    pub(crate) fn is_at(&self, id: ConversationId, seq: Seq) -> bool {
+        self.conversations.get(&id).is_some_and(|state| state.next == seq.next())
+    }
+
+    /// Returns whether the hint for `seq` is still to come and would add nothing. If so, records it
+    /// as seen.
+    pub(crate) fn try_skip_hint(&mut self, id: ConversationId, seq: Seq) -> bool {
+        let Some(state) = self.conversations.get_mut(&id) else { return false };
+        let redundant = state.last_seq < seq && seq < state.next;
+        if redundant {
+            state.last_seq = seq;
+        }
+        redundant
+    }
+
+    /// Returns `true` once, when everything stored before the connection opened has been delivered.
+    pub(crate) fn take_caught_up(&mut self) -> bool {
+        let is_done = self.catch_up_targets.is_empty() && self.channels_to_check.is_empty();
+        let just_caught_up = self.loaded && !self.caught_up && is_done;
+        self.caught_up |= just_caught_up;
+        just_caught_up
+    }
+
+    /// Returns the cursor up to which a confirmation is answered without a write. It is zero in an
+    /// untracked conversation, because only the shard can say whether the user is a member there.
+    pub(crate) fn cursor(&self, id: ConversationId) -> Watermarks {
+        self.conversations.get(&id).map(|state| state.cursor).unwrap_or_default()
+    }
+
+    /// Records that the device's cursor has reached `marks`, and returns the highest cursor that this
+    /// connection has seen. In a tracked conversation this also updates [`Self::cursor`] and
+    /// [`Self::unconfirmed`].
+    pub(crate) fn raise_cursor(&mut self, id: ConversationId, marks: Watermarks) -> Watermarks {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.cursor.raise(marks);
+            state.advance_unconfirmed(state.cursor.delivered.next(), ChangeNumber(0));
+            return state.cursor;
+        }
+        if marks == Watermarks::default() {
+            // Anyone can confirm seq 0 of any conversation, so that must not take up an entry.
+            return self.untracked_cursors.get(&id).copied().unwrap_or_default();
+        }
+        let cursor = bounded_entry(&mut self.untracked_cursors, id);
+        cursor.raise(marks);
+        *cursor
+    }
+
+    /// Records that the device has confirmed all changes up to `change`.
+    pub(crate) fn record_changes_confirmed(&mut self, id: ConversationId, change: ChangeNumber) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.advance_unconfirmed(Seq(0), change.next());
+        }
+    }
+
+    /// Returns the conversations in which a new connection of this device would be sent messages
+    /// or changes.
+    /// `None` until catch-up has finished.
+    pub(crate) fn unconfirmed(&self) -> Option<BTreeSet<ConversationId>> {
+        let is_unconfirmed = |state: &ConversationState| {
+            let (seq, change) = state.first_unconfirmed;
+            !state.is_channel && (seq <= state.last_seq || change <= state.last_change)
+        };
+        let unconfirmed = self.conversations.iter().filter(|(_, state)| is_unconfirmed(state));
+        let complete = self.caught_up && self.early_hints.is_empty();
+        complete.then(|| unconfirmed.map(|(id, _)| *id).collect())
+    }
+
+    /// Returns the highest seq known to exist.
+    pub(crate) fn last_seq(&self, id: ConversationId) -> Seq {
+        self.conversations.get(&id).map(|state| state.last_seq).unwrap_or_default()
+    }
+
+    /// See [`DevicePosition::skip_own_until`].
+    pub(crate) fn skip_own_until(&self, id: ConversationId) -> Seq {
+        self.conversations.get(&id).map(|state| state.skip_own_until).unwrap_or_default()
+    }
+
+    /// Returns the kind of the conversation, or `None` if it is not tracked.
+    pub(crate) fn kind(&self, id: ConversationId) -> Option<&Arc<ConversationKind>> {
+        self.conversations.get(&id).map(|state| &state.kind)
+    }
+
+    /// Returns the watermarks last sent on this connection.
+    pub(crate) fn watermarks(&self, id: ConversationId) -> Watermarks {
+        self.conversations.get(&id).map(|state| state.watermarks).unwrap_or_default()
+    }
+
+    /// Returns the exceptions to the read watermark that was last sent on this connection.
+    pub(crate) fn unreadable_ranges(&self, id: ConversationId) -> UnreadableRanges {
+        self.conversations.get(&id).map(|state| state.unreadable_ranges.clone()).unwrap_or_default()
+    }
+
+    /// Whether the watermarks were read from the replica, so that a stale hint cannot move the status
+    /// back.
+    pub(crate) fn has_watermarks(&self, id: ConversationId) -> bool {
+        self.conversations.get(&id).is_some_and(|state| state.watermarks_read)
+    }
+
+    pub(crate) fn mark_watermarks_read(&mut self, id: ConversationId) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.watermarks_read = true;
+        }
+    }
+
+    /// Raises the watermarks. Returns their previous value if they changed. `unreadable` has the
+    /// exceptions to the new read watermark; those of a watermark that is no higher may be out of date.
+    pub(crate) fn raise_watermarks(
+        &mut self,
+        id: ConversationId,
+        watermarks: Watermarks,
+        unreadable: UnreadableRanges,
+    ) -> Option<Watermarks> {
+        let state = self.conversations.get_mut(&id)?;
+        let before = state.watermarks;
+        if watermarks.read > before.read {
+            state.unreadable_ranges = unreadable;
+        }
+        state.watermarks.raise(watermarks);
+        (state.watermarks != before).then_some(before)
+    }
+
+    /// Moves `next` past own messages, ends the conversation's catch-up if it has reached its
+    /// target, and queues a read of missing changes.
+    fn advance(&mut self, id: ConversationId) {
+        let Some(state) = self.conversations.get_mut(&id) else { return };
+        if let Some(own) = self.own.get_mut(&id) {
+            *own = own.split_off(&state.next);
+            while own.remove(&state.next) {
+                state.next = state.next.next();
+            }
+            if own.is_empty() {
+                self.own.remove(&id);
+            }
+        }
+        if self.catch_up_targets.get(&id).is_some_and(|until| *until < state.next) {
+            self.catch_up_targets.remove(&id);
+        }
+        self.queue_change_read(id);
+    }
+
+    fn queue_read(&mut self, id: ConversationId) {
+        let Some(state) = self.conversations.get_mut(&id) else { return };
+        if state.next <= state.last_seq && !state.queued && !state.paused {
+            state.queued = true;
+            self.read_queue.push_back(id);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Delivery in channels, which have no cursors: a connection is sent a channel's *head* (its last
+//! seq and change number, and the user's read marker), and then what follows it.
+//!
+//! A channel's position comes only from a *check*, in which the driver subscribes to the channel
+//! and then reads the membership and the head. Any other read that finds a channel requests a
+//! check. So does a gap of more than [`GAP_MAX`], so that slow connections cannot each read a long
+//! history.
+//!
+//! A client expects every post from the moment that it is welcomed or its user joins, but the first
+//! check runs later. So that the posts in between are delivered, the head that is sent has the seq
+//! of that earlier moment, unless more than [`GAP_MAX`] posts have followed it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use chat::{ChangeNumber, ConversationId, ConversationKind, Seq};
+
+use super::{ConversationState, DeliveryTracker, DevicePosition};
+use crate::protocol::ChannelStart;
+
+/// Most messages, and most changes, of a channel that a connection reads from history to fill a
+/// gap.
+pub(crate) const GAP_MAX: u64 = 64;
+
+impl ConversationState {
+    /// Whether this is a channel in which too much is missing up to `last` and `last_change`.
+    fn is_far_behind(&self, last: Seq, last_change: ChangeNumber) -> bool {
+        self.is_channel
+            && (last.0 >= self.next.0 + GAP_MAX || last_change.0 >= self.next_change.0 + GAP_MAX)
+    }
+
+    /// Whether this is a channel that must skip to a new head instead of reading its gap.
+    pub(super) fn must_skip(&self) -> bool {
+        self.is_far_behind(self.last_seq, self.last_change)
+    }
+}
+
+impl DeliveryTracker {
+    /// Whether the conversation is tracked and is a channel.
+    pub(crate) fn is_channel(&self, id: ConversationId) -> bool {
+        self.conversations.get(&id).is_some_and(|state| state.is_channel)
+    }
+
+    /// Whether the connection knows of any channel of the user.
+    pub(crate) fn has_channels(&self) -> bool {
+        !self.channels_to_check.is_empty()
+            || self.conversations.values().any(|state| state.is_channel)
+    }
+
+    pub(crate) fn request_channel_check(&mut self, id: ConversationId) {
+        self.channels_to_check.insert(id);
+    }
+
+    /// If `id` is not tracked and turns out to be a channel, makes its delivery start after `seq`,
+    /// or where the user joined if that is later.
+    pub(crate) fn start_channel_after(&mut self, id: ConversationId, seq: Seq) {
+        if !self.conversations.contains_key(&id) {
+            let start = self.channel_starts.entry(id).or_default();
+            *start = seq.max(*start);
+        }
+    }
+
+    /// Returns the seq after which the delivery of a channel starts or restarts.
+    fn channel_start(&self, id: ConversationId, position: &DevicePosition) -> Seq {
+        let requested = self.channel_starts.get(&id).map(|seq| seq.0.max(position.next.0 - 1));
+        let near_the_end = position.last.0.saturating_sub(GAP_MAX)..=position.last.0;
+        requested.filter(|seq| near_the_end.contains(seq)).map_or(position.last, Seq)
+    }
+
+    /// Removes and returns the channels that need a check, if there are any.
+    pub(super) fn take_channels_to_check(&mut self) -> Option<BTreeSet<ConversationId>> {
+        Some(std::mem::take(&mut self.channels_to_check)).filter(|channels| !channels.is_empty())
+    }
+
+    /// Records that a check could not read the membership. The hints that its subscription has
+    /// queued may be from after a removal, so until the next check they only cause reads.
+    pub(crate) fn distrust_hints(&mut self, id: ConversationId) {
+        if let Some(state) = self.conversations.get_mut(&id) {
+            state.trusts_hints = false;
+        }
+    }
+
+    /// Handles a check that found the user to be a member. Returns the head to send, unless
+    /// delivery continues where it was.
+    pub(crate) fn accept_channel(
+        &mut self,
+        id: ConversationId,
+        mut position: DevicePosition,
+    ) -> Option<ChannelStart> {
+        let (last_seq, last_change) = (position.last, position.last_change);
+        position.next_change = position.next_change.min(last_change.next());
+        let start = self.channel_start(id, &position);
+        let mut continues = false;
+        if let Some(state) = self.conversations.get_mut(&id) {
+            // The gap is hidden from the user if they have rejoined, or if it has expired.
+            let is_visible =
+                position.next <= state.next && position.next_change <= state.next_change;
+            continues = is_visible && !state.is_far_behind(last_seq, last_change);
+            if !continues {
+                state.next = state.next.max(last_seq.next());
+            }
+            // The read has seen every hint so far. Taking its values also ends `must_skip`.
+            (state.last_seq, state.last_change, state.trusts_hints) = (last_seq, last_change, true);
+        }
+        if !continues {
+            (position.next, position.next_change) = (start.next(), last_change.next());
+        }
+        let (kind, read) = (Arc::clone(&position.kind), position.cursor.read.min(start));
+        self.merge_position(id, position);
+        match &*kind {
+            ConversationKind::Group { group, .. } if !continues => {
+                let group = group.clone();
+                Some(ChannelStart { conversation: id, group, last_seq: start, last_change, read })
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,659 @@
+//! The IO task of a connection: reads frames, executes the session's actions and writes its output.
+//!
+//! Each loop iteration takes whatever is ready (frames, hints, outcomes), executes the resulting
+//! actions, and writes all output at once. No task is spawned per message. Proposals are submitted
+//! in frame order, because submitting fixes their position in the queue.
+//!
+//! The user pays for all of this task's work, and it is [paced](cost::pace) before each action.
+//!
+//! A hint is a best-effort notification of something that a shard has just applied.
+
+mod inbound;
+mod outbound;
+mod pending;
+mod proposals;
+mod reading;
+mod signals;
+mod statuses;
+
+use pending::PendingProposal;
+use reading::UnavailableShards;
+use statuses::MissedStatus;
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::tokens::Identity;
+use bytes::Bytes;
+use chat::{ConversationId, Outcome, Timestamp, UserId};
+use delivery::fanout::{Hint, Mailbox};
+use delivery::presence::{PresenceUpdate, WatchHandle};
+use delivery::resume::{AppliedIndexes, ResumeToken};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use proto::Problem;
+use runtime::cost;
+use shard::read::history::{HistoryPage, SeqRanges};
+use shard::routing::router::{CommandOrder, RouteError};
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+use transport::client_listener::{ConnectionMeter, address_bucket};
+use transport::{
+    ClientMemory, CloseReason, ConnectionPermit, Encoding, FrameReader, FrameWriter,
+    FramedConnection, MemoryReservation, TransportError,
+};
+
+use super::admission::SendAdmission;
+use super::approval_queue::{ApprovalQueues, QueuedProposal};
+use super::codec::{Codec, FrameBuffer};
+use super::core::{Credentials, Session, TokenExpiry};
+use super::drain_timer::{DrainStep, DrainTimer, DrainWindow};
+use super::protocol::{Action, ClientRequest, Ticket};
+use super::setup::{self, LoadedPositions, SessionSetup};
+use super::status_resend::NewestConfirmed;
+use super::{NodeAddresses, RedirectAddresses};
+use crate::SessionContext;
+use crate::send::ProposalError;
+
+/// Maximum number of hints taken from the mailbox at once.
+const HINTS_PER_ITERATION: usize = 256;
+/// The number of hints, and of frames, for which an idle connection keeps room.
+const IDLE_CAPACITY: usize = 8;
+/// Buffered output is written once it reaches this size, so that a long catch-up does not
+/// accumulate in memory.
+const FLUSH_THRESHOLD_BYTES: usize = 512 << 10;
+
+/// The stop and drain signals of this node, and the addresses that its clients can move to.
+pub(crate) struct NodeSignals {
+    pub(crate) redirects: RedirectAddresses,
+    pub(crate) drain: DrainWindow,
+    pub(crate) stop: CancellationToken,
+}
+
+/// The result of one of the driver's background futures.
+enum Completion {
+    Authenticated(Result<SessionSetup, Problem>),
+    /// A token that was presented on the open connection has been verified.
+    Reauthenticated(Result<TokenExpiry, Problem>),
+    /// With the slots to which a reload was limited, if it was.
+    PositionsLoaded(Result<(LoadedPositions, NewestConfirmed), Problem>, Option<Vec<Range<u16>>>),
+    /// A read barrier on this slot has succeeded.
+    Fresh(u16),
+    /// The unavailable shard that ends before this slot can be read again.
+    Readable(u16),
+    /// The approval of this proposal has succeeded or failed.
+    Approved(Box<QueuedProposal>, Result<(), Problem>),
+    /// With the memory that was reserved for the page.
+    History(Ticket, Result<HistoryPage, Problem>, MemoryReservation),
+    /// The user is within `limits.log_bytes` again.
+    LogAvailable,
+    /// The node is stopping.
+    Stop,
+    /// A drain of this node was started or cancelled.
+    DrainChanged(DrainWindow),
+    /// The other nodes' addresses changed.
+    NodesChanged(NodeAddresses),
+    /// The device's session was ended, or the user suspended.
+    SessionEnded(proto::ProblemCode),
+    Nothing,
+}
+
+/// What wakes the driver's loop.
+enum DriverEvent {
+    Frame(Result<Option<Bytes>, TransportError>),
+    Hints,
+    Outcome(Ticket, Result<Outcome, RouteError>, Duration),
+    Completed(Completion),
+    Presence(Vec<(UserId, PresenceUpdate)>),
+    Timer,
+    MoreOutput,
+}
+
+/// How a connection ends.
+enum Disconnect {
+    /// The server closes it and sends the reason.
+    Close(CloseReason),
+    /// The transport failed.
+    Failed(TransportError),
+    /// The client closed it.
+    ByClient,
+}
+
+struct Driver {
+    context: Arc<SessionContext>,
+    session: Session,
+    codec: Codec,
+    binary: bool,
+    /// The positions have been loaded at least once.
+    positions_loaded: bool,
+    /// The number of position loads in flight.
+    loads_in_flight: usize,
+    /// Set while any shard that the session has tried to read is unavailable.
+    unavailable: Option<Box<UnavailableShards>>,
+    /// Set while the status updates that a JSON client has missed are still to be read.
+    missed_status: Option<Box<MissedStatus>>,
+    /// A read has waited for another node, so output and input come before the next action.
+    should_yield: bool,
+    /// The client's resume token, held until the first position load starts.
+    resume_from: Option<Box<ResumeToken>>,
+    /// The last seq of each conversation when the connection opened, held until the positions are
+    /// loaded.
+    initial_heads: Option<setup::InitialHeads>,
+    /// When the client was welcomed.
+    opened_at: Timestamp,
+    /// The client asked for resume tokens.
+    wants_resume_tokens: bool,
+    /// When the next resume token is due.
+    next_resume_token_at: Option<Instant>,
+    /// The newest messages, whose current status is sent once the client has caught up.
+    status_to_resend: Vec<(ConversationId, SeqRanges)>,
+    /// The applied indexes up to which a JSON client has been sent every status update, on this or
+    /// an earlier connection.
+    status_sent_through: AppliedIndexes,
+    /// The applied indexes up to which all hints were taken. Becomes `status_sent_through` once
+    /// their output has been encoded.
+    hints_taken_through: Option<AppliedIndexes>,
+    identity: Option<Identity>,
+    /// The admission permit; held here until the client has authenticated.
+    permit: Option<ConnectionPermit>,
+    /// The meter of the HTTP/2 connection that carries this one, until the client has authenticated.
+    http_meter: Option<Arc<dyn ConnectionMeter>>,
+    /// Makes the user pay for that connection from then on.
+    http_lease: Option<cost::ConnectionLease>,
+    /// The address that pays if the client never authenticates.
+    address: Option<IpAddr>,
+    memory: ClientMemory,
+    /// No frame is read, because the user is above `limits.log_bytes`.
+    waits_for_log: bool,
+    mailbox: Option<Mailbox>,
+    /// Set once the client watches any user's presence.
+    presence_watch: Option<WatchHandle>,
+    drain_timer: DrainTimer,
+    /// Held here until the client has authenticated, because it has no state to move to another
+    /// node before that.
+    drain: Option<DrainWindow>,
+    /// Likewise, and only for binary clients, which can ask for the addresses.
+    node_addresses: Option<NodeAddresses>,
+    outcomes: FuturesUnordered<PendingProposal>,
+    /// Infrequent operations and signals that the connection waits for.
+    background: FuturesUnordered<BoxFuture<'static, Completion>>,
+    /// Proposals that wait for the approval of an earlier one.
+    approval_queues: ApprovalQueues,
+    /// The size of those proposals and of the ones that they wait for.
+    unapproved_bytes: usize,
+    /// Keeps this connection's proposals in order across leader changes.
+    proposal_order: CommandOrder,
+    /// Set once the client sends a message. Boxed, because most connections are idle.
+    admission: Option<Box<SendAdmission>>,
+    out: FrameBuffer,
+    requests: Vec<ClientRequest>,
+    hints: Vec<Hint>,
+}
+
+/// Serves one connection until it closes.
+///
+/// Every idle connection holds this future, which is as large as its largest await point. Rare
+/// paths are therefore boxed, and this is not an `async fn`, which would store its arguments twice.
+pub(crate) fn run(
+    conn: FramedConnection,
+    context: Arc<SessionContext>,
+    signals: NodeSignals,
+) -> impl Future<Output = ()> {
+    let FramedConnection {
+        mut reader,
+        mut writer,
+        encoding,
+        bearer,
+        resume_token: resume,
+        permit,
+        peer,
+        memory,
+        http_meter,
+        ..
+    } = conn;
+    // The driver waits for the stop signal itself, among its background futures.
+    reader.ignore_stop();
+    let credentials = bearer.map(|token| (token, resume));
+    let mut driver = Driver::new(context, encoding, credentials, &signals);
+    (driver.permit, driver.memory, driver.http_meter) = (permit, memory, http_meter);
+    driver.address = peer.map(|peer| address_bucket(peer.ip()));
+    async move {
+        let end = driver.serve(&mut reader, &mut writer, &signals).await;
+        Box::pin(close(driver, (reader, writer), end, signals)).await;
+    }
+}
+
+/// Closes the connection and records when the device was last seen.
+async fn close(
+    mut driver: Driver,
+    (reader, mut writer): (FrameReader, FrameWriter),
+    end: Disconnect,
+    signals: NodeSignals,
+) {
+    if cost::current_budget().is_none() {
+        cost::set_budget(driver.anonymous_budget());
+    }
+    // Drop the driver first, so that a client that does not answer the close does not keep the user
+    // online.
+    let (identity, context) = (driver.identity.take(), Arc::clone(&driver.context));
+    // The last-seen time of a silent client was recorded when it fell silent.
+    let identity = identity.filter(|_| !driver.mailbox.as_ref().is_some_and(Mailbox::is_silent));
+    drop(driver);
+    // The reader and writer move into this future, so that the presence write does not keep the
+    // connection open.
+    let close_connection = async move {
+        let _reader = reader;
+        match end {
+            Disconnect::Close(reason) => writer.close(reason).await,
+            Disconnect::Failed(error) => {
+                tracing::debug!(%error, "client connection failed");
+                writer.close(error.close_reason()).await;
+            }
+            Disconnect::ByClient => writer.close(CloseReason::Normal).await,
+        }
+    };
+    let record_last_seen = async {
+        if let Some(identity) =
+            identity.filter(|identity| !context.session_registry.is_device_connected(identity))
+        {
+            // A stopping node skips this write. The node that the client moves to updates its
+            // presence.
+            signals.stop.run_until_cancelled(context.presence.record_disconnected(&identity)).await;
+        }
+    };
+    futures::future::join(close_connection, record_last_seen).await;
+}
+
+impl Driver {
+    fn new(
+        context: Arc<SessionContext>,
+        encoding: Encoding,
+        credentials: Option<Credentials>,
+        signals: &NodeSignals,
+    ) -> Self {
+        let clock = Arc::clone(&context.clock);
+        let background = FuturesUnordered::new();
+        background.push(signals::stop(signals.stop.clone()));
+        let mut drain = signals.drain.clone();
+        // A connection that opens during a drain is asked to move too.
+        drain.mark_changed();
+        let binary = encoding == Encoding::Binary;
+        let mut node_addresses = signals.redirects.nodes.clone();
+        // The current addresses are sent in the welcome.
+        node_addresses.mark_unchanged();
+        Self {
+            session: Session::new(Instant::now(), credentials),
+            codec: Codec::new(encoding, context.node, clock, signals.redirects.clone()),
+            binary,
+            positions_loaded: false,
+            loads_in_flight: 0,
+            unavailable: None,
+            missed_status: None,
+            should_yield: false,
+            resume_from: None,
+            initial_heads: None,
+            opened_at: Timestamp(0),
+            wants_resume_tokens: false,
+            next_resume_token_at: None,
+            status_to_resend: Vec::new(),
+            status_sent_through: AppliedIndexes::new(),
+            hints_taken_through: None,
+            context,
+            identity: None,
+            permit: None,
+            http_meter: None,
+            http_lease: None,
+            address: None,
+            memory: ClientMemory::default(),
+            waits_for_log: false,
+            mailbox: None,
+            presence_watch: None,
+            drain_timer: DrainTimer::default(),
+            drain: Some(drain),
+            node_addresses: binary.then_some(node_addresses),
+            outcomes: FuturesUnordered::new(),
+            background,
+            approval_queues: ApprovalQueues::default(),
+            unapproved_bytes: 0,
+            proposal_order: CommandOrder::default(),
+            admission: None,
+            out: FrameBuffer::default(),
+            requests: Vec::new(),
+            hints: Vec::new(),
+        }
+    }
+
+    async fn serve(
+        &mut self,
+        reader: &mut FrameReader,
+        writer: &mut FrameWriter,
+        signals: &NodeSignals,
+    ) -> Disconnect {
+        loop {
+            let close = self.execute_actions().await;
+            let mut more = self.out.bytes >= FLUSH_THRESHOLD_BYTES;
+            self.codec.flush(&mut self.out);
+            if self.codec.has_pending() {
+                Box::pin(self.encode_statuses(close.is_none())).await;
+            }
+            more |= std::mem::take(&mut self.should_yield);
+            if close.is_none() {
+                more |= self.codec.has_pending();
+                self.advance_status_sent();
+            }
+            if !self.out.frames.is_empty() {
+                let sent = tokio::select! {
+                    biased;
+                    sent = writer.send(&mut self.out.frames) => sent,
+                    never = reader.read_ahead() => match never {},
+                };
+                if let Err(error) = sent {
+                    return Disconnect::Failed(error);
+                }
+                self.out.bytes = 0;
+            }
+            if let Some(reason) = close {
+                return Disconnect::Close(reason);
+            }
+            if !more && self.outcomes.is_empty() {
+                self.shrink_buffers();
+            }
+            let event = self.next_event(reader, more).await;
+            let end = match event {
+                DriverEvent::Frame(Ok(None)) => Some(Disconnect::ByClient),
+                DriverEvent::Frame(Ok(Some(frame))) => self.handle_frames(frame, reader).await,
+                DriverEvent::Frame(Err(error)) => self.handle_read_error(error),
+                DriverEvent::Completed(Completion::Stop) => {
+                    let resume = self.resume_token();
+                    self.session.handle_stop(signals.redirects.rotated(), resume);
+                    None
+                }
+                DriverEvent::Completed(completion @ Completion::Authenticated(_)) => {
+                    self.handle_completion(completion);
+                    self.track_silence(reader, signals.stop.clone());
+                    None
+                }
+                event => {
+                    if matches!(event, DriverEvent::Timer) {
+                        self.poll_drain(signals);
+                    }
+                    self.handle_event(event);
+                    None
+                }
+            };
+            if let Some(end) = end {
+                return end;
+            }
+            self.handle_ready(more);
+        }
+    }
+
+    /// Frees what the connection's last burst has allocated, because it may now be idle for hours.
+    fn shrink_buffers(&mut self) {
+        self.session.shrink_buffers();
+        self.requests.shrink_to_fit();
+        self.hints.shrink_to(IDLE_CAPACITY);
+        self.out.frames.shrink_to(IDLE_CAPACITY);
+    }
+
+    /// Makes presence treat the client as disconnected for as long as it is silent.
+    fn track_silence(&self, reader: &mut FrameReader, stop: CancellationToken) {
+        let (Some(mailbox), Some(identity)) = (&self.mailbox, self.identity.clone()) else {
+            return;
+        };
+        let (set_silent, context) = (mailbox.silence_setter(), Arc::clone(&self.context));
+        reader.on_silence(move |is_silent| {
+            set_silent(is_silent);
+            let (presence, identity) = (context.presence.clone(), identity.clone());
+            // A separate task, because the driver may be blocked in a write.
+            tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+                match is_silent {
+                    true => presence.record_disconnected(&identity).await,
+                    false => presence.record_connected(&identity).await,
+                }
+            }));
+        });
+    }
+
+    async fn next_event(&mut self, reader: &mut FrameReader, more: bool) -> DriverEvent {
+        let can_read = self.can_read();
+        let timeouts = [
+            self.session.poll_timeout(),
+            self.codec.poll_timeout(),
+            self.next_resume_token_at,
+            self.drain_timer.deadline(),
+        ];
+        let timeout = timeouts.into_iter().flatten().min();
+        // Most connections have no timeout pending and create no timer.
+        let timer = async {
+            match timeout {
+                Some(at) => sleep_until(at).await,
+                None => std::future::pending().await,
+            }
+        };
+        let presence = next_presence_updates(self.presence_watch.as_ref());
+        let mailbox = self.mailbox.as_ref();
+        let has_mailbox = mailbox.is_some();
+        let hints = async {
+            match mailbox {
+                Some(mailbox) => mailbox.receive(&mut self.hints, HINTS_PER_ITERATION).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            Some((ticket, result, latency)) = self.outcomes.next() => {
+                DriverEvent::Outcome(ticket, result, latency)
+            }
+            _ = hints, if has_mailbox => DriverEvent::Hints,
+            frame = reader.next(), if can_read => DriverEvent::Frame(frame),
+            Some(completion) = self.background.next() => DriverEvent::Completed(completion),
+            updates = presence => DriverEvent::Presence(updates),
+            () = timer => DriverEvent::Timer,
+            // Yield, so that other tasks on this thread can run.
+            () = tokio::task::yield_now(), if more => DriverEvent::MoreOutput,
+        }
+    }
+
+    fn handle_event(&mut self, event: DriverEvent) {
+        match event {
+            DriverEvent::Hints => self.handle_hints(),
+            DriverEvent::Outcome(ticket, result, latency) => {
+                self.handle_outcome(ticket, result.map_err(ProposalError::Route), Some(latency));
+            }
+            DriverEvent::Completed(completion) => self.handle_completion(completion),
+            DriverEvent::Presence(updates) => self.session.handle_presence(updates),
+            DriverEvent::Timer => {
+                self.session.handle_timeout(Instant::now());
+                self.send_resume_token_if_due();
+            }
+            DriverEvent::MoreOutput | DriverEvent::Frame(_) => {}
+        }
+    }
+
+    /// Handles the outcomes and hints that are already ready, so that their output goes into the
+    /// same write. While there is `more` to write, hints stay in the bounded mailbox.
+    fn handle_ready(&mut self, more: bool) {
+        while let Some(Some((ticket, result, latency))) = self.outcomes.next().now_or_never() {
+            self.handle_outcome(ticket, result.map_err(ProposalError::Route), Some(latency));
+        }
+        if let Some(mailbox) = self.mailbox.as_ref().filter(|_| !more)
+            && mailbox.receive(&mut self.hints, HINTS_PER_ITERATION).now_or_never().is_some()
+        {
+            self.handle_hints();
+        }
+    }
+
+    fn handle_completion(&mut self, completion: Completion) {
+        match completion {
+            Completion::Authenticated(Ok(setup)) => {
+                let SessionSetup {
+                    client,
+                    mailbox,
+                    resume_from,
+                    initial_heads,
+                    unreadable_slots,
+                    wants_resume_tokens,
+                    expiry,
+                } = setup;
+                if let Some(expiry) = expiry {
+                    self.session.handle_token(Ok(expiry));
+                }
+                self.background.extend(self.drain.take().map(signals::drain_changed));
+                self.background.extend(self.node_addresses.take().map(signals::nodes_changed));
+                if self.binary {
+                    mailbox.skip_receipt_counts();
+                }
+                self.mailbox = Some(mailbox);
+                (self.resume_from, self.initial_heads, self.wants_resume_tokens) =
+                    (resume_from.map(Box::new), initial_heads, wants_resume_tokens);
+                self.opened_at = self.context.clock.now();
+                self.session.record_unreadable(&unreadable_slots, self.opened_at);
+                self.init_status_tracking();
+                if !(self.binary || self.wants_resume_tokens) {
+                    self.session.skip_old_changes();
+                }
+                self.http_lease =
+                    self.http_meter.take().and_then(|it| cost::pay_for_connection(&*it));
+                self.memory.charge_to_account(client.identity.user.as_str());
+                self.identity = Some(client.identity.clone());
+                self.session.handle_authenticated(Ok(client));
+            }
+            Completion::Authenticated(Err(problem)) => {
+                self.session.handle_authenticated(Err(problem))
+            }
+            Completion::Reauthenticated(verified) => self.session.handle_token(verified),
+            Completion::PositionsLoaded(Ok((loaded, confirmed)), slots) => {
+                self.handle_positions_loaded(loaded, confirmed, slots.as_deref())
+            }
+            Completion::PositionsLoaded(Err(problem), _) => {
+                self.session.fail(problem, CloseReason::Internal)
+            }
+            Completion::Readable(end) => self.handle_readable(end),
+            Completion::Approved(queued, result) => self.handle_approved(*queued, result),
+            Completion::Fresh(slot) => self.session.handle_fresh(&[slot].into()),
+            Completion::LogAvailable => self.waits_for_log = false,
+            Completion::History(ticket, result, _memory) => {
+                self.session.handle_history(ticket, result)
+            }
+            Completion::DrainChanged(mut drain) => {
+                let window = *drain.borrow_and_update();
+                self.schedule_drain(window);
+                self.background.push(signals::drain_changed(drain));
+            }
+            Completion::NodesChanged(node_addresses) => {
+                self.session.handle_nodes_changed();
+                self.background.push(signals::nodes_changed(node_addresses));
+            }
+            Completion::SessionEnded(reason) => self.session.handle_session_ended(reason),
+            Completion::Stop | Completion::Nothing => {}
+        }
+    }
+
+    /// Executes actions until none are left, the output buffer is full or a read has waited. Returns
+    /// the close reason if the session closed.
+    async fn execute_actions(&mut self) -> Option<CloseReason> {
+        while self.out.bytes < FLUSH_THRESHOLD_BYTES && !self.should_yield {
+            cost::pace().await;
+            if self.missed_status.is_some() {
+                Box::pin(self.recover_missed_status()).await;
+            }
+            match self.session.poll_action()? {
+                Action::Emit(output) => self.emit(output),
+                // Boxed, so that an idle connection does not carry the memory of these futures.
+                Action::Propose { ticket, proposal } => {
+                    Box::pin(self.propose(ticket, proposal)).await
+                }
+                Action::Close(reason) => return Some(reason),
+                Action::ReadMessages { conversation, after } => {
+                    Box::pin(self.read_messages(conversation, after)).await
+                }
+                Action::ReadChanges { conversation, after } => {
+                    Box::pin(self.read_changes(conversation, after)).await;
+                }
+                Action::BroadcastTyping(typing) => Box::pin(self.broadcast_typing(typing)).await,
+                Action::SetBackground(is_background) => {
+                    if let Some(mailbox) = &self.mailbox {
+                        mailbox.set_background(is_background);
+                    }
+                }
+                Action::Watch(users) => self.watch_presence(users),
+                Action::RefreshPosition(conversation) => {
+                    Box::pin(self.refresh_position(conversation)).await
+                }
+                Action::CheckChannels(channels) => Box::pin(self.check_channels(channels)).await,
+                Action::ReadWatermarks(conversation) => {
+                    Box::pin(self.read_watermarks(conversation)).await
+                }
+                Action::ReadBarrier(slot) => {
+                    let fresh = setup::wait_until_fresh(Arc::clone(&self.context), slot);
+                    self.background.push(fresh.map(move |()| Completion::Fresh(slot)).boxed());
+                }
+                Action::Authenticate { token, resume } => {
+                    // Binary clients count messages by seq, so they are sent their own messages
+                    // again.
+                    let (skip_own, is_background) = (!self.binary, self.session.is_background());
+                    let (context, permit) = (Arc::clone(&self.context), self.permit.take());
+                    let setup = setup::authenticate(
+                        context,
+                        token,
+                        resume,
+                        skip_own,
+                        is_background,
+                        permit,
+                    );
+                    self.background.push(setup.map(Completion::Authenticated).boxed());
+                }
+                Action::Reauthenticate { identity, token } => {
+                    let verified =
+                        setup::reauthenticate(Arc::clone(&self.context), identity, token);
+                    self.background.push(verified.map(Completion::Reauthenticated).boxed());
+                }
+                Action::LoadPositions => {
+                    self.start_loading_positions(None);
+                    self.record_connected();
+                }
+                Action::ReadHistory { ticket, query } => self.read_history(ticket, query),
+            }
+        }
+        None
+    }
+
+    /// Schedules `GoAway` at a random time within `window`. `None` cancels it.
+    fn schedule_drain(&mut self, window: Option<Duration>) {
+        self.drain_timer.schedule(window, Instant::now(), self.context.entropy.next_u64());
+    }
+
+    /// Sends `GoAway` when it is due, and closes the connection if the client is still there after
+    /// the grace period.
+    fn poll_drain(&mut self, signals: &NodeSignals) {
+        let Some(step) = self.drain_timer.take_due(Instant::now()) else { return };
+        let (addresses, resume) = (signals.redirects.rotated(), self.resume_token());
+        match step {
+            // There is no other node to move to, so keep serving.
+            _ if addresses.is_empty() => {}
+            DrainStep::SendGoAway => self.session.handle_drain(addresses, resume),
+            DrainStep::Close => self.session.handle_stop(addresses, resume),
+        }
+    }
+
+    /// Replaces the set of watched users.
+    fn watch_presence(&mut self, users: BTreeSet<UserId>) {
+        let Some(identity) = &self.identity else { return };
+        let watch = self
+            .presence_watch
+            .get_or_insert_with(|| self.context.watches.register(&identity.user));
+        watch.set(users);
+    }
+}
+
+/// Waits for presence updates of watched users. Never completes if there is no subscription.
+async fn next_presence_updates(watch: Option<&WatchHandle>) -> Vec<(UserId, PresenceUpdate)> {
+    match watch {
+        Some(watch) => watch.next_updates().await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,328 @@
+//! Supplies what a connection delivers: fan-out hints, positions, and resume
+//! tokens, which let the device's next connection continue where this one is.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::problems::memory_exhausted;
+use chat::ConversationId;
+use delivery::fanout::{Hint, Mailbox, MailboxLag};
+use delivery::resume::{AppliedIndexes, ResumeToken};
+use runtime::cost::paced_timeout;
+use runtime::stats;
+use shard::read::history::HistoryQuery;
+use shard::trace::Stage;
+use tokio::time::Instant;
+
+use super::{Completion, Driver};
+use crate::protocol::{SessionOutput, Ticket};
+use crate::reads::batch::READ_TIMEOUT;
+use crate::setup::{self, LoadMode, LoadedPositions, ReloadScope};
+use crate::status_resend::{self, NewestConfirmed, ReadNewestConfirmed};
+
+/// How often a client that asked for resume tokens gets a new one. A minute-old token is nearly as
+/// good as a new one, and each costs a sleeping device one frame.
+const RESUME_TOKEN_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum age, in microseconds, of a stored message whose delivery is traced. A later read is not
+/// part of the message's delivery path and would evict newer trace entries.
+const TRACE_AGE_MAX_US: u64 = 10_000_000;
+
+impl Driver {
+    pub(super) fn emit(&mut self, output: SessionOutput) {
+        match &output {
+            SessionOutput::Live(delivery) => {
+                stats::MESSAGES_DELIVERED.increment(1);
+                let (id, now_us) = (delivery.message().canonical_id(), self.context.clock.now_us());
+                self.context.trace.record(id, Stage::Delivered, now_us);
+            }
+            SessionOutput::CaughtUp => {
+                self.start_resume_tokens();
+                self.resend_newest_status();
+            }
+            SessionOutput::Messages { messages, .. } => {
+                stats::MESSAGES_DELIVERED.increment(messages.len() as u64);
+                let now_us = self.context.clock.now_us();
+                let since = now_us.saturating_sub(TRACE_AGE_MAX_US);
+                let recent = messages.iter().filter(|message| message.at.0 * 1000 >= since);
+                for message in recent {
+                    self.context.trace.record(message.canonical_id(), Stage::Delivered, now_us);
+                }
+            }
+            _ => {}
+        }
+        self.codec.encode(output, &mut self.out);
+    }
+
+    /// Starts loading the positions in all conversations, or in those of `scope`.
+    pub(super) fn start_loading_positions(&mut self, scope: Option<ReloadScope>) {
+        let identity =
+            self.identity.clone().expect("only an authenticated session loads positions");
+        let is_reload = self.positions_loaded || self.loads_in_flight > 0;
+        self.loads_in_flight += 1;
+        // Clone `initial_heads`: a second load may overtake the first.
+        let initial_heads = self.initial_heads.clone();
+        let resume_from = self.resume_from.take().map(|token| *token);
+        let context = Arc::clone(&self.context);
+        let status_sent_through = (!self.binary).then(|| self.status_sent_through.clone());
+        self.background.push(Box::pin(async move {
+            // A reload follows missed events, and the end of the session may have been among them.
+            // If they were those of other shards, the user's shard must not hold it up for long.
+            let check = setup::end_reason(&context, &identity);
+            let ended = match &scope {
+                _ if !is_reload => None,
+                Some(ReloadScope { tracked: None, .. }) => {
+                    paced_timeout(READ_TIMEOUT, check).await.ok().flatten()
+                }
+                _ => check.await,
+            };
+            if let Some(reason) = ended {
+                return Completion::SessionEnded(reason);
+            }
+            let load = async {
+                let (shared, device) = (Arc::clone(&context), identity.clone());
+                let mut loaded = match &scope {
+                    Some(scope) => {
+                        setup::reload_positions(shared, device, scope, initial_heads).await?
+                    }
+                    None => {
+                        setup::load_positions(shared, device, resume_from, initial_heads).await?
+                    }
+                };
+                let Some(mut since) = status_sent_through else {
+                    return Ok((loaded, NewestConfirmed::new()));
+                };
+                // Nothing is known of the status updates that a new JSON client has missed.
+                if !is_reload && matches!(loaded.mode, LoadMode::Full | LoadMode::Reset) {
+                    since.clear();
+                }
+                let read =
+                    ReadNewestConfirmed { identity: identity.clone(), since: Arc::new(since) };
+                let (confirmed, unavailable) =
+                    status_resend::find_newest_confirmed(&context, &read, &loaded.recent).await?;
+                loaded.unavailable.extend(unavailable);
+                Ok((loaded, confirmed))
+            };
+            let loaded = load.await;
+            Completion::PositionsLoaded(loaded, scope.map(|scope| scope.slots))
+        }));
+    }
+
+    /// Reloads the conversations in the slots whose events were missed. While a load is in flight,
+    /// those slots accumulate in the mailbox.
+    pub(super) fn reload_lagging_slots(&mut self) {
+        let (Some(mailbox), Some(identity)) = (&self.mailbox, &self.identity) else { return };
+        if !self.positions_loaded || self.loads_in_flight > 0 {
+            return;
+        }
+        let slots = mailbox.take_lagging_slots();
+        if !slots.is_empty() {
+            let has_user = slots.iter().any(|slots| slots.contains(&identity.user.slot()));
+            let tracked = has_user.then(|| self.session.tracked_conversations());
+            self.start_loading_positions(Some(ReloadScope { slots, tracked }));
+        }
+    }
+
+    pub(super) fn record_connected(&mut self) {
+        let Some(identity) = self.identity.clone() else { return };
+        let presence = self.context.presence.clone();
+        self.background.push(Box::pin(async move {
+            presence.record_connected(&identity).await;
+            Completion::Nothing
+        }));
+    }
+
+    /// Handles the result of the initial position load, or of a reload of all or some `slots`.
+    pub(super) fn handle_positions_loaded(
+        &mut self,
+        loaded: LoadedPositions,
+        mut confirmed: NewestConfirmed,
+        slots: Option<&[Range<u16>]>,
+    ) {
+        let LoadedPositions { fresh, unavailable, positions, channels, recent, mode } = loaded;
+        self.loads_in_flight -= 1;
+        for id in channels {
+            self.session.request_channel_check(id);
+            if let Some(head) = self.initial_heads.as_ref().and_then(|heads| heads.get(&id)) {
+                self.session.start_channel_after(id, *head);
+            }
+        }
+        unavailable.iter().for_each(|slot| self.mark_unavailable(*slot));
+        if self.unavailable.is_none() {
+            self.initial_heads = None;
+        }
+        match mode {
+            LoadMode::Resumed => self.session.handle_resumed(),
+            LoadMode::PartlyResumed => {
+                self.session.handle_resumed();
+                // Only JSON promises each missed status update, and some are no longer known.
+                if !self.binary {
+                    self.session.handle_reset();
+                }
+            }
+            LoadMode::Reset => self.session.handle_reset(),
+            LoadMode::Full => {}
+        }
+        // A reload means that updates were missed, and a resumed connection may have missed some.
+        let is_reload = std::mem::replace(&mut self.positions_loaded, true);
+        if !is_reload && !self.binary {
+            self.session.record_unreadable(&unavailable, self.opened_at);
+        }
+        let mut missed: Vec<ConversationId> = Vec::new();
+        match is_reload || matches!(mode, LoadMode::Resumed | LoadMode::PartlyResumed) {
+            _ if self.binary => {}
+            true => missed.extend(positions.iter().map(|(id, _)| *id)),
+            false => {
+                let last = positions.iter().map(|(id, position)| (*id, position.last));
+                self.status_to_resend =
+                    status_resend::messages_to_report(last, std::mem::take(&mut confirmed));
+                // The reload of those shards must then report their newest messages too.
+                if !unavailable.is_empty() {
+                    self.status_sent_through.clear();
+                }
+            }
+        }
+        match slots {
+            Some(slots) => self.session.handle_slot_positions(positions, &fresh, slots),
+            None => self.session.handle_positions(positions, &fresh),
+        }
+        self.note_missed_status(missed, confirmed);
+        // JSON reports status only when it changes. It has no frame for a conversation's watermarks.
+        if self.binary || is_reload {
+            recent.into_iter().for_each(|id| self.session.request_watermarks(id));
+        }
+        self.reload_lagging_slots();
+    }
+
+    /// Sends the current status of the newest messages, if required. Called when the client has
+    /// caught up.
+    fn resend_newest_status(&mut self) {
+        if self.status_to_resend.is_empty() {
+            return;
+        }
+        // Take pending hints first, so that recent progress is included and sent only once.
+        self.drain_mailbox();
+        self.handle_hints();
+        for (id, newest) in std::mem::take(&mut self.status_to_resend) {
+            self.session.resend_status(id, newest);
+        }
+    }
+
+    /// Passes the received hints to the session, and recovers from any that were dropped or
+    /// missed.
+    pub(super) fn handle_hints(&mut self) {
+        self.forward_hints();
+        if let Some(lag) = self.mailbox.as_ref().and_then(Mailbox::take_lag) {
+            if let (MailboxLag::Conversations(lagging), false) = (&lag, self.binary) {
+                self.note_missed_status(lagging.iter().copied().collect(), NewestConfirmed::new());
+            }
+            self.session.handle_lag(lag);
+        }
+        self.reload_lagging_slots();
+        if let Some(reason) = self.mailbox.as_ref().and_then(Mailbox::end_reason) {
+            self.session.handle_session_ended(reason);
+        }
+    }
+
+    fn forward_hints(&mut self) {
+        for hint in self.hints.drain(..) {
+            match hint {
+                Hint::Typing(typing) => self.session.handle_typing(Instant::now(), &typing),
+                hint => self.session.handle_hint(hint),
+            }
+        }
+    }
+
+    /// Passes all hints in the mailbox to the session. Returns the applied indexes up to which
+    /// every hint has now been taken.
+    pub(super) fn drain_mailbox(&mut self) -> AppliedIndexes {
+        let applied = self.context.checkpoints();
+        // Every hint up to `applied` was posted before this point.
+        if let Some(mailbox) = &self.mailbox {
+            mailbox.take_all(&mut self.hints);
+        }
+        self.forward_hints();
+        applied
+    }
+
+    /// Sets the point from which a JSON client must be sent status updates: that of its resume
+    /// token, or else now.
+    pub(super) fn init_status_tracking(&mut self) {
+        if !self.binary {
+            self.session.enable_inline_status();
+            let resume_from =
+                self.resume_from.as_ref().map(|resume_from| resume_from.indexes.clone());
+            self.status_sent_through = resume_from.unwrap_or_else(|| self.context.checkpoints());
+        }
+    }
+
+    /// Advances `status_sent_through` once no status update is waiting to be sent.
+    pub(super) fn advance_status_sent(&mut self) {
+        let is_reading =
+            self.missed_status.is_some() || self.unavailable.is_some() || self.loads_in_flight > 0;
+        let all_sent =
+            || !is_reading && !self.session.has_unsent_status() && !self.codec.has_pending();
+        if let Some(applied) = self.hints_taken_through.take_if(|_| all_sent()) {
+            self.status_sent_through = applied;
+        }
+    }
+
+    /// Reads a page of history on the background runtime, so that a client that pages through
+    /// history does not delay messages.
+    pub(super) fn read_history(&mut self, ticket: Ticket, query: HistoryQuery) {
+        let mut memory = self.memory.reservation();
+        if !memory.try_resize(query.bytes_max) {
+            return self.session.handle_history(ticket, Err(memory_exhausted()));
+        }
+        let (context, identity) = (Arc::clone(&self.context), self.identity.clone());
+        let background = context.background.clone();
+        let page = async move {
+            let identity = identity.expect("only an authenticated session reads history");
+            // A partitioned node gets no event when the user signs out, so check explicitly.
+            context.authenticator.check_request_session(&identity).await?;
+            context.history.page(&identity.user, &query).await
+        };
+        self.background.push(Box::pin(async move {
+            Completion::History(ticket, background.run(page).await, memory)
+        }));
+    }
+
+    /// Returns a resume token for the current state, or `None` if that state cannot be determined
+    /// yet or the token would be too long. An earlier token remains valid in that case.
+    pub(super) fn resume_token(&mut self) -> Option<String> {
+        let identity = self.identity.clone()?;
+        let mut applied = self.drain_mailbox();
+        self.handle_hints();
+        // A token must not pass events whose conversations have not been read since.
+        let has_read_all = self.loads_in_flight == 0
+            && (self.unavailable.is_none() || planted::bug(planted::Bug::TokenPassesUnreadEvents));
+        let unconfirmed = self.session.unconfirmed().filter(|_| has_read_all)?;
+        if !self.binary {
+            // The next connection reports status changes since the token, so the token must not be
+            // ahead of any unsent update.
+            self.hints_taken_through = Some(applied);
+            self.advance_status_sent();
+            applied = self.status_sent_through.clone();
+        }
+        let has_channels = self.session.has_channels();
+        ResumeToken { indexes: applied, unacked: Some(unconfirmed), has_channels }
+            .encode(&identity, &self.context.tokens)
+    }
+
+    /// Schedules the first resume token. Called when the connection has caught up.
+    fn start_resume_tokens(&mut self) {
+        if self.wants_resume_tokens {
+            self.next_resume_token_at = Some(Instant::now());
+        }
+    }
+
+    pub(super) fn send_resume_token_if_due(&mut self) {
+        let now = Instant::now();
+        if self.next_resume_token_at.is_some_and(|at| at <= now) {
+            self.next_resume_token_at = Some(now + RESUME_TOKEN_INTERVAL);
+            if let Some(token) = self.resume_token() {
+                self.session.handle_resume_token(token);
+            }
+        }
+    }
+}

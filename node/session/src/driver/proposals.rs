@@ -1,0 +1,129 @@
+//! Submits a connection's proposals to the router, which forwards them to the shard's leader, and
+//! returns each outcome to the session core under its [`Ticket`], the core's id for the proposal.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{CanonicalId, Command, Outcome};
+use proto::Problem;
+use runtime::cost::Payer;
+use shard::routing::router::RouteError;
+use tokio::time::Instant;
+
+use super::{Completion, Driver, PendingProposal};
+use crate::admission::SendAdmission;
+use crate::approval_queue::QueuedProposal;
+use crate::protocol::Ticket;
+use crate::send::{Proposal, ProposalError, record_stored, refuse_overloaded, send_counter};
+
+impl Driver {
+    pub(super) async fn propose(&mut self, ticket: Ticket, mut proposal: Proposal) {
+        if !self.admit(ticket, &proposal) {
+            let result = Err(refuse_overloaded());
+            send_counter(&result).increment(1);
+            self.session.handle_outcome(ticket, result);
+            return;
+        }
+        if let Err(problem) = self.context.pipeline.check(&mut proposal).await {
+            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)), None);
+        }
+        let queued = QueuedProposal::new(ticket, proposal);
+        self.unapproved_bytes += queued.bytes;
+        if let Some(ready) = self.approval_queues.admit(queued) {
+            self.approve_or_submit(ready);
+        }
+    }
+
+    /// Returns whether the node has capacity for `proposal`. Only messages are ever refused.
+    fn admit(&mut self, ticket: Ticket, proposal: &Proposal) -> bool {
+        let Command::Send(message) = &proposal.command else { return true };
+        let admission = self.admission.get_or_insert_with(|| {
+            let permits = self.context.limits.send_permits(Payer::User(message.sender.clone()));
+            Box::new(SendAdmission::new(permits))
+        });
+        admission.admit(Instant::now(), ticket, proposal.conversation, &message.message_id)
+    }
+
+    /// Submits a proposal that no earlier one holds back, or starts its approval. Returns whether
+    /// it was submitted.
+    fn approve_or_submit(&mut self, mut queued: QueuedProposal) -> bool {
+        if !self.context.pipeline.needs_approval(&queued.proposal) {
+            self.submit(queued);
+            return true;
+        }
+        self.approval_queues.block(queued.proposal.conversation);
+        let pipeline = Arc::clone(&self.context.pipeline);
+        self.background.push(Box::pin(async move {
+            let result = pipeline.approve(&mut queued.proposal).await;
+            Completion::Approved(Box::new(queued), result)
+        }));
+        false
+    }
+
+    /// Submits or fails the proposal whose approval has ended, then continues with those that it
+    /// held back.
+    pub(super) fn handle_approved(&mut self, queued: QueuedProposal, result: Result<(), Problem>) {
+        let id = queued.proposal.conversation;
+        match result {
+            Ok(()) => self.submit(queued),
+            Err(problem) => {
+                self.unapproved_bytes -= queued.bytes;
+                self.handle_outcome(queued.ticket, Err(ProposalError::NotProposed(problem)), None);
+            }
+        }
+        while let Some(next) = self.approval_queues.next_or_unblock(id) {
+            if !self.approve_or_submit(next) {
+                break;
+            }
+        }
+    }
+
+    fn submit(&mut self, QueuedProposal { ticket, proposal, bytes }: QueuedProposal) {
+        self.unapproved_bytes -= bytes;
+        let (slot, submitted_at) = (proposal.conversation.slot(), Instant::now());
+        let routed = self.context.pipeline.submit(&self.proposal_order, proposal);
+        // Binary clients get the status separately from the acknowledgement.
+        let router = (!self.binary).then(|| self.context.router.clone());
+        self.outcomes.push(PendingProposal { ticket, slot, submitted_at, routed, router });
+    }
+
+    /// Handles the result of an admitted proposal. `latency` is the time since it was submitted, if
+    /// it was. It excludes the approval, because a slow hook does not mean that the node is overloaded.
+    pub(super) fn handle_outcome(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Outcome, ProposalError>,
+        latency: Option<Duration>,
+    ) {
+        if matches!(result, Err(ProposalError::Route(RouteError::Overloaded { .. })))
+            && let Some(send) = self.session.pending_send(ticket)
+            && let Some(admission) = &mut self.admission
+        {
+            admission.await_resend(Instant::now(), ticket, send.conversation, &send.message_id);
+        }
+        let stored = match &result {
+            Ok(Outcome::Accepted(commit)) => Some(commit.seq),
+            _ => None,
+        };
+        let (sends, is_applied) = (send_counter(&result), result.is_ok());
+        let Some((since, conversation)) = self.session.handle_outcome(ticket, result) else {
+            return;
+        };
+        sends.increment(1);
+        let now = Instant::now();
+        if let Some(admission) = &mut self.admission {
+            admission.release(now, latency.filter(|_| is_applied));
+        }
+        if let Some(seq) = stored {
+            let (id, now_us) = (CanonicalId { conversation, seq }, self.context.clock.now_us());
+            record_stored(&self.context.trace, id, now - since, now_us);
+            // If another node is the leader, the outcome arrives before this node has applied the
+            // message.
+            if self.session.try_skip_hint(conversation, seq)
+                && let Some(mailbox) = &self.mailbox
+            {
+                mailbox.skip_up_to(conversation, seq);
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The queries with which an open session reads one conversation. Those for many conversations at
+//! once are in [`batch`] and [`positions`].
+//!
+//! Membership is checked by each read: a removed user gets nothing, and a rejoined one gets nothing
+//! from the time in between.
+
+pub(crate) mod batch;
+pub(crate) mod positions;
+
+use std::collections::BTreeSet;
+
+use chat::{
+    Change, ChangeNumber, ConversationId, ConversationView, DeviceId, Message, ReceiptWatermarks,
+    Seq, UserId,
+};
+use delivery::resume::RecentChanges;
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use shard::read::history::scan::{MessageScan, PAGE_BYTES_MAX, read_change_page};
+use shard::read::history::{self, DeliveryStatuses, Direction, MessageRange, SendCounters};
+use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Shards};
+
+use super::deliveries::StoredPage;
+use super::status_resend::{ReadMissedStatus, ReadNewestConfirmed};
+
+/// Most messages or changes per read while filling a gap.
+const PAGE_SIZE: usize = 64;
+
+/// Answers the reads of other nodes' sessions. `recent` is this node's record of changes.
+pub fn register_queries(server: &QueryServer, recent: &RecentChanges) {
+    server.register::<ReadMessages>();
+    server.register::<ReadChanges>();
+    server.register::<ReadWatermarks>();
+    server.register::<ReadOwnMessages>();
+    server.register::<ReadDeviceIds>();
+    server.register::<ReadSenderView>();
+    positions::register_queries(server, recent);
+    batch::register::<ReadMissedStatus>(server, recent);
+    batch::register::<ReadNewestConfirmed>(server, recent);
+}
+
+/// Returns whether a read failed because of a storage error, so that a retry would not help.
+pub(crate) fn is_permanent(problem: &Problem) -> bool {
+    problem.code == ProblemCode::Internal
+}
+
+/// Reads the next messages that `user` may see. Returns `None` if they are not a member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadMessages {
+    pub(crate) id: ConversationId,
+    pub(crate) user: UserId,
+    pub(crate) after: Seq,
+    /// Whether to read their delivery statuses too.
+    pub(crate) with_status: bool,
+}
+
+impl Query for ReadMessages {
+    const NAME: &'static str = "session_messages";
+    type Output = Option<StoredPage>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Option<StoredPage>, QueryError> {
+        let Some(head) = shard.head(self.id)? else { return Ok(None) };
+        let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
+        let visible_from = history::visible_from(&head, &member);
+        let (after, before) = (self.after.max(Seq(visible_from.0 - 1)), Some(head.last_seq.next()));
+        let range =
+            MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
+        let MessageScan { messages, patches, .. } =
+            MessageScan::read_page(shard, self.id, range, head.last_change, PAGE_BYTES_MAX)?;
+        let statuses = match self.with_status {
+            true => Box::new(DeliveryStatuses::read(shard, &messages)?),
+            false => Box::default(),
+        };
+        Ok(Some(StoredPage { messages, patches, statuses, visible_from }))
+    }
+}
+
+/// Reads the next changes that `user` may see. Returns `None` if they are not a member.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadChanges {
+    pub(crate) id: ConversationId,
+    pub(crate) user: UserId,
+    pub(crate) after: ChangeNumber,
+}
+
+impl Query for ReadChanges {
+    const NAME: &'static str = "session_changes";
+    type Output = Option<Vec<Change>>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Option<Vec<Change>>, QueryError> {
+        let Some(head) = shard.head(self.id)? else { return Ok(None) };
+        let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
+        let last_hidden = history::changes_visible_from(&head.kind, &member).0.saturating_sub(1);
+        let after = self.after.max(ChangeNumber(last_hidden));
+        let mut changes = read_change_page(shard, self.id, after, PAGE_SIZE)?;
+        changes.retain(|change| change.number <= head.last_change);
+        Ok(Some(changes))
+    }
+}
+
+/// Reads how far all members have received and read a conversation, if it exists and is not a
+/// channel.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadWatermarks(pub(crate) ConversationId);
+
+impl Query for ReadWatermarks {
+    const NAME: &'static str = "session_floors";
+    type Output = Option<ReceiptWatermarks>;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Option<ReceiptWatermarks>, QueryError> {
+        let view = shard.view(self.0, &[])?.filter(|view| !view.head.is_channel());
+        Ok(view.map(|view| view.watermarks()))
+    }
+}
+
+/// Reads at most `limit` of the newest messages after `after` and up to `up_to`, to report the
+/// status of those that `user` sent.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadOwnMessages {
+    pub(crate) id: ConversationId,
+    pub(crate) user: UserId,
+    pub(crate) after: Seq,
+    pub(crate) up_to: Seq,
+    pub(crate) limit: usize,
+}
+
+/// The result of [`ReadOwnMessages`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct OwnMessages {
+    /// The user's messages in ascending order, without their bodies.
+    pub(crate) messages: Vec<Message>,
+    /// The number of messages read, from any sender.
+    pub(crate) read_count: usize,
+    /// The oldest seq that was read, unless the range has no earlier message.
+    pub(crate) stopped_at: Option<Seq>,
+    /// The conversation's view for the user, if there are `messages`.
+    pub(crate) view: Option<ConversationView>,
+}
+
+impl Query for ReadOwnMessages {
+    const NAME: &'static str = "session_own_messages";
+    type Output = OwnMessages;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<OwnMessages, QueryError> {
+        let (before, direction) = (Some(self.up_to.next()), Direction::NewestFirst);
+        let range = MessageRange { after: self.after, before, limit: self.limit, direction };
+        let MessageScan { mut messages, is_partial, .. } =
+            MessageScan::read(shard, self.id, range, PAGE_BYTES_MAX)?;
+        let read_count = messages.len();
+        let stopped_at = messages.last().filter(|_| is_partial).map(|it| it.seq);
+        messages.retain(|message| message.sender == self.user);
+        messages.reverse();
+        messages.iter_mut().for_each(|message| message.body = chat::Body::default());
+        let view = if messages.is_empty() { None } else { shard.view(self.id, &[&self.user])? };
+        Ok(OwnMessages { messages, read_count, stopped_at, view })
+    }
+}
+
+/// Returns the conversation's view for `user` if they have ever sent a message in it.
+///
+/// # Errors
+/// If the user's or the conversation's shard cannot be read.
+pub(crate) async fn read_sender_view(
+    shards: &Shards,
+    id: ConversationId,
+    user: &UserId,
+) -> Result<Option<ConversationView>, Problem> {
+    let devices = shards.query(ReadDeviceIds(user.clone())).await?;
+    shards.query(ReadSenderView { id, user: user.clone(), devices }).await
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadDeviceIds(UserId);
+
+impl Query for ReadDeviceIds {
+    const NAME: &'static str = "session_device_ids";
+    type Output = BTreeSet<DeviceId>;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<BTreeSet<DeviceId>, QueryError> {
+        Ok(history::device_ids(shard, &self.0)?)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadSenderView {
+    id: ConversationId,
+    user: UserId,
+    devices: BTreeSet<DeviceId>,
+}
+
+impl Query for ReadSenderView {
+    const NAME: &'static str = "session_sender_view";
+    type Output = Option<ConversationView>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Option<ConversationView>, QueryError> {
+        let found = SendCounters::read_with_view(shard, self.id, &self.user, Some(&self.devices))?;
+        Ok(found.filter(|(_, counters)| counters.total() > 0).map(|(view, _)| view))
+    }
+}

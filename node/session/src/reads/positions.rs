@@ -1,0 +1,405 @@
+//! Reads a user's conversation list, and a device's position in conversations.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+
+use auth::tokens::Identity;
+use chat::{
+    ChangeNumber, ConversationHead, ConversationId, Cursor, DeviceId, Member, Seq, Timestamp,
+};
+use delivery::resume::{AppliedIndexes, RecentChanges};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use shard::read::history::{self, DeviceStart, MessageRange};
+use shard::read::query::{
+    LocalShard, Query, QueryError, QueryServer, Recency, ShardRequest, Shards,
+};
+use shard::state::ShardReader;
+use store::StoreError;
+
+use super::batch::{self, ConversationRead};
+use crate::SessionContext;
+use crate::deliveries::DevicePosition;
+use crate::protocol::Watermarks;
+
+pub(super) fn register_queries(server: &QueryServer, recent: &RecentChanges) {
+    let (for_list, for_coverage) = (recent.clone(), recent.clone());
+    server.register_with(move |read: ReadList, shard| ready(read.answer(&shard, &for_list)));
+    server
+        .register_with(move |read: IsTracked, shard| ready(Ok(read.answer(&shard, &for_coverage))));
+    server.register::<ReadStart>();
+    server.register::<ReadPosition>();
+    batch::register::<ReadLastSeqs>(server, recent);
+    batch::register::<ReadPositions>(server, recent);
+    batch::register::<ReadChannelPositions>(server, recent);
+}
+
+/// What the user's shard says about the conversations of one device.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConversationList {
+    /// Each conversation, and whether it may have joined the list after the resume token.
+    pub(crate) conversations: Vec<(ConversationId, bool)>,
+    /// Where the device starts in each conversation that existed when it signed in.
+    pub(crate) starts: BTreeMap<ConversationId, DeviceStart>,
+    /// Whether there is a resume token and the shard knows everything that has changed since.
+    pub(crate) is_tracked: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadList {
+    identity: Identity,
+    since: Option<Arc<AppliedIndexes>>,
+}
+
+impl ShardRequest for ReadList {
+    const NAME: &'static str = "session_conversation_list";
+    type Output = ConversationList;
+
+    fn target_slot(&self) -> u16 {
+        self.identity.user.slot()
+    }
+}
+
+impl ReadList {
+    fn answer(
+        &self,
+        shard: &LocalShard,
+        recent: &RecentChanges,
+    ) -> Result<ConversationList, QueryError> {
+        let (Identity { user, device }, since) = (&self.identity, self.since.as_deref());
+        let may_be_new =
+            |id| since.and_then(|it| recent.has_changed(shard.group(), it, id)) != Some(false);
+        let links = shard.links(user)?.into_iter();
+        let mut starts = BTreeMap::new();
+        if let Some(device) = shard.device(user, *device)? {
+            starts.extend(device.start_seqs.keys().map(|id| (*id, DeviceStart::new(&device, *id))));
+        }
+        Ok(ConversationList {
+            conversations: links.map(|(id, _)| (id, may_be_new(id))).collect(),
+            starts,
+            is_tracked: since.is_some_and(|since| recent.covers(shard.group(), since)),
+        })
+    }
+}
+
+/// Reads the user's conversation list, and returns whether the read was linearizable. `since` has
+/// the indexes of a resume token.
+///
+/// # Errors
+/// If no replica of the user's shard can be read.
+pub(crate) async fn read_list(
+    context: &SessionContext,
+    identity: &Identity,
+    since: Option<Arc<AppliedIndexes>>,
+) -> Result<(ConversationList, bool), Problem> {
+    let (read, mut recency) =
+        (ReadList { identity: identity.clone(), since }, Recency::Linearizable);
+    let answer = |shard: LocalShard| ready(read.answer(&shard, &context.recent_activity));
+    let list = batch::call(context, &mut recency, &read, answer).await?;
+    Ok((list, recency == Recency::Linearizable))
+}
+
+#[derive(Serialize, Deserialize)]
+struct IsTracked {
+    slot: u16,
+    since: AppliedIndexes,
+}
+
+impl ShardRequest for IsTracked {
+    const NAME: &'static str = "session_is_tracked";
+    type Output = bool;
+
+    fn target_slot(&self) -> u16 {
+        self.slot
+    }
+}
+
+impl IsTracked {
+    fn answer(&self, shard: &LocalShard, recent: &RecentChanges) -> bool {
+        recent.covers(shard.group(), &self.since)
+    }
+}
+
+/// Returns whether the shard of `slot` knows everything that has changed after `since`. Reads no
+/// rows.
+///
+/// # Errors
+/// If no replica of the shard answers.
+pub(crate) async fn is_tracked(
+    context: &SessionContext,
+    slot: u16,
+    since: AppliedIndexes,
+) -> Result<bool, Problem> {
+    let read = IsTracked { slot, since };
+    let answer = |shard: LocalShard| ready(Ok(read.answer(&shard, &context.recent_activity)));
+    context.shards.call(Recency::Monotonic, &read, answer).await
+}
+
+/// Reads the last seq of a conversation, if it exists.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadLastSeqs;
+
+impl ConversationRead for ReadLastSeqs {
+    const NAME: &'static str = "session_last_seqs";
+    type Input = ();
+    type Output = Option<Seq>;
+
+    fn read(
+        &self,
+        shard: &LocalShard,
+        _recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<Option<Seq>, StoreError> {
+        Ok(shard.head(id)?.map(|head| head.last_seq))
+    }
+}
+
+/// Reads a device's position in a conversation, unless that has not changed after `since`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadPositions {
+    pub(crate) identity: Identity,
+    pub(crate) since: Option<Arc<AppliedIndexes>>,
+    /// Whether the position in a channel is needed even if that has not changed.
+    pub(crate) with_channels: bool,
+}
+
+/// The input of [`ReadPositions`].
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct PositionRequest {
+    /// Whether the position is needed even if the conversation has not changed.
+    pub(crate) is_required: bool,
+    /// See [`ConversationList::starts`].
+    pub(crate) start: DeviceStart,
+    /// See [`DevicePosition::skip_own_until`].
+    pub(crate) skip_own_until: Seq,
+}
+
+/// The output of [`ReadPositions`].
+#[derive(Serialize, Deserialize)]
+pub(crate) struct PositionResponse {
+    /// With the time of the last activity. `None` if unchanged, or if the user is not a member.
+    pub(crate) position: Option<(DevicePosition, Timestamp)>,
+    /// Whether the shard knows if the conversation has changed.
+    pub(crate) is_tracked: bool,
+}
+
+impl ConversationRead for ReadPositions {
+    const NAME: &'static str = "session_positions";
+    type Input = PositionRequest;
+    type Output = PositionResponse;
+
+    fn read(
+        &self,
+        shard: &LocalShard,
+        recent: &RecentChanges,
+        id: ConversationId,
+        request: &PositionRequest,
+    ) -> Result<PositionResponse, StoreError> {
+        let since = self.since.as_deref();
+        let has_changed = since.and_then(|since| recent.has_changed(shard.group(), since, id));
+        let is_needed = has_changed != Some(false)
+            || request.is_required
+            || (self.with_channels && shard.head(id)?.is_some_and(|head| head.is_channel()));
+        let mut found = match is_needed {
+            true => position(shard, &self.identity, id, request.start)?,
+            false => None,
+        };
+        if let Some((position, _)) = found.as_mut().filter(|(it, _)| !it.is_channel) {
+            position.skip_own_until = request.skip_own_until;
+            position.next = skip_own_messages(shard, self.identity.device, id, position)?;
+        }
+        Ok(PositionResponse { position: found, is_tracked: has_changed.is_some() })
+    }
+}
+
+/// Reads a device's position in a channel. Returns `None` if the user is not a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadChannelPositions(pub(crate) Identity);
+
+impl ConversationRead for ReadChannelPositions {
+    const NAME: &'static str = "session_channel_positions";
+    type Input = ();
+    type Output = Option<DevicePosition>;
+
+    fn read(
+        &self,
+        shard: &LocalShard,
+        _recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<Option<DevicePosition>, StoreError> {
+        let Some((mut position, _)) = position(shard, &self.0, id, DeviceStart::default())? else {
+            return Ok(None);
+        };
+        let view = shard.view(id, &[&self.0.user])?;
+        let Some((member, progress)) = view.and_then(|mut view| view.members.remove(&self.0.user))
+        else {
+            return Ok(None);
+        };
+        position.next = position.next.max(member.joined_at.next());
+        position.cursor = Watermarks { delivered: progress.read, read: progress.read };
+        Ok(Some(position))
+    }
+}
+
+/// Reads the device's position in one conversation. Returns `None` if the user is not a member.
+///
+/// A connection that `has_position` already knows where the device starts, which saves the read of
+/// the user's shard.
+///
+/// # Errors
+/// If a shard cannot be read.
+pub(crate) async fn read_position(
+    shards: &Shards,
+    identity: Identity,
+    id: ConversationId,
+    has_position: bool,
+) -> Result<Option<DevicePosition>, Problem> {
+    let start = match has_position {
+        true => DeviceStart::default(),
+        false => shards.query(ReadStart { identity: identity.clone(), id }).await?,
+    };
+    shards.query(ReadPosition { identity, id, start }).await
+}
+
+/// Reads one of [`ConversationList::starts`].
+#[derive(Serialize, Deserialize)]
+struct ReadStart {
+    identity: Identity,
+    id: ConversationId,
+}
+
+impl Query for ReadStart {
+    const NAME: &'static str = "session_start_seq";
+    type Output = DeviceStart;
+
+    fn slot(&self) -> u16 {
+        self.identity.user.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<DeviceStart, QueryError> {
+        let device = shard.device(&self.identity.user, self.identity.device)?;
+        Ok(device.map(|device| DeviceStart::new(&device, self.id)).unwrap_or_default())
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadPosition {
+    identity: Identity,
+    id: ConversationId,
+    start: DeviceStart,
+}
+
+impl Query for ReadPosition {
+    const NAME: &'static str = "session_position";
+    type Output = Option<DevicePosition>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Option<DevicePosition>, QueryError> {
+        Ok(position(shard, &self.identity, self.id, self.start)?.map(|(position, _)| position))
+    }
+}
+
+/// Reads the device's position and the time of the last activity. Returns `None` if the user is not
+/// a member.
+fn position(
+    replica: &ShardReader,
+    identity: &Identity,
+    id: ConversationId,
+    start: DeviceStart,
+) -> Result<Option<(DevicePosition, Timestamp)>, StoreError> {
+    let Some(member) = replica.member(id, &identity.user)? else { return Ok(None) };
+    let Some(head) = replica.head(id)? else { return Ok(None) };
+    let visible_from = history::visible_from(&head, &member);
+    let start = start.resolve(replica, id, &identity.user, head.last_seq)?;
+    let cursor = replica.cursor(id, identity.device)?;
+    let cursor = cursor.unwrap_or_else(|| Cursor::new(identity.user.clone()));
+    let is_channel = head.is_channel();
+    let next_change = match planted::bug(planted::Bug::OfflineChangesSkipped) {
+        _ if is_channel => history::changes_visible_from(&head.kind, &member),
+        true => head.last_change.next(),
+        false => first_missing_change(replica, id, (&head, &member), (&cursor, start))?,
+    };
+    // A device starts after its confirmed cursor, and after the messages that existed when it
+    // signed in.
+    let received = cursor.delivered.max(start);
+    let received =
+        if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
+    let position = DevicePosition {
+        kind: Arc::new(head.kind),
+        is_channel,
+        visible_from,
+        next: received.next().max(visible_from),
+        last: head.last_seq,
+        skip_own_until: Seq(0),
+        cursor: Watermarks { delivered: cursor.delivered, read: cursor.read },
+        next_change,
+        last_change: head.last_change,
+        confirmed_change: cursor.changes,
+    };
+    Ok(Some((position, head.last_at)))
+}
+
+/// Returns the first change that the device does not have.
+///
+/// That is the one after the last it confirmed, but not before the change that added the member. A
+/// device that has confirmed none also skips the changes made before `start`, the last message at
+/// its sign-in. Nothing is read if the conversation has no such changes.
+fn first_missing_change(
+    replica: &ShardReader,
+    id: ConversationId,
+    (head, member): (&ConversationHead, &Member),
+    (cursor, start): (&Cursor, Seq),
+) -> Result<ChangeNumber, StoreError> {
+    let mut next = cursor.changes.next().max(member.joined_change);
+    if cursor.changes > ChangeNumber(0) || start == Seq(0) || next > head.last_change {
+        return Ok(next);
+    }
+    // Changes are ordered by the seq that they follow, so a binary search finds the first.
+    let mut end = head.last_change.next();
+    while next < end {
+        let middle = ChangeNumber(next.0 + (end.0 - next.0) / 2);
+        let change = replica.changes(id, ChangeNumber(middle.0 - 1), 1)?.pop();
+        match change.is_some_and(|change| change.after < start) {
+            true => next = middle.next(),
+            false => end = middle,
+        }
+    }
+    Ok(next)
+}
+
+/// Returns the first seq, from `position.next` on, that is not in an unbroken run of the device's
+/// own messages.
+///
+/// Within such a run `seq - order`, the number of earlier messages from others, is constant. A
+/// binary search therefore finds its end without reading it all, however long it is.
+fn skip_own_messages(
+    replica: &ShardReader,
+    device: DeviceId,
+    id: ConversationId,
+    position: &DevicePosition,
+) -> Result<Seq, StoreError> {
+    let others_before = |seq: Seq| -> Result<Option<u64>, StoreError> {
+        let message = replica.messages(id, MessageRange::single(seq))?.pop();
+        let own = message.filter(|message| message.device == device);
+        Ok(own.map(|own| own.seq.0 - own.order.0))
+    };
+    let (mut next, mut end) = (position.next, position.skip_own_until.next());
+    if next >= end {
+        return Ok(next);
+    }
+    let Some(others) = others_before(next)? else { return Ok(next) };
+    while next < end {
+        let middle = Seq(next.0 + (end.0 - next.0) / 2);
+        match others_before(middle)? == Some(others) {
+            true => next = middle.next(),
+            false => end = middle,
+        }
+    }
+    Ok(next)
+}

@@ -1,0 +1,333 @@
+//! The path from a client's request to a conversation's shard, shared by sessions and the REST API.
+//!
+//! A [`Proposal`] passes three stages of the [`SendPipeline`]:
+//!
+//! 1. `check` runs the checks that are quick. A session awaits it in frame order.
+//! 2. `approve` runs those that wait for another server: the application's before-send hook, and
+//!    granting the conversation access to the attachments. A session keeps working meanwhile, and
+//!    holds back only that conversation's later proposals. Most proposals skip this stage.
+//! 3. `submit` hands it to the router.
+//!
+//! Changes to groups and profiles come only by REST, and pass the same checks in one step:
+//! `check_management` or `check_profile`.
+//!
+//! The rules that depend on the conversation's state are applied by `chat` when the command commits.
+//!
+//! For a connection, `check` reads nothing from other nodes in a known conversation: the sender's
+//! settings and usage are in [`Profiles`], and [`ConversationLists`] remembers direct conversations.
+
+mod hook;
+mod mls_validation;
+mod outcome;
+mod policy;
+mod proposal;
+mod queries;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use assets::{AssetService, referenced_assets};
+use auth::tokens::Identity;
+use chat::{
+    AssetId, Command, ConversationHead, ConversationId, ListTarget, Outcome, SendMessage, Seq,
+    UserCommand, UserId,
+};
+use proto::{Destination, Problem, ProblemCode};
+use runtime::clock::Entropy;
+use shard::read::conversation_lists::ConversationLists;
+use shard::read::profiles::Profiles;
+use shard::read::query::{Recency, Shards};
+use shard::routing::router::{CommandOrder, OutcomeFuture, RouteError};
+
+pub use self::hook::HookClient;
+pub use self::outcome::{
+    ProposalError, acknowledged_status, catch_up_for_duplicate, commit_or_problem, record_stored,
+    refuse_overloaded, send_counter,
+};
+pub use self::policy::Policies;
+pub use self::proposal::{Proposal, SubmittedMessage};
+use self::queries::{Authorize, IsStored};
+pub use self::queries::{Permission, register_queries};
+
+/// Checks and submits the commands that users send to conversations.
+pub struct SendPipeline {
+    /// Reads and writes any shard.
+    pub shards: Shards,
+    /// Reads users' profiles and sessions, with a cache.
+    pub profiles: Profiles,
+    /// Checks and reads users' conversation lists.
+    pub lists: Arc<ConversationLists>,
+    /// Stores files and controls access to them.
+    pub assets: AssetService,
+    /// Calls the before-send hook.
+    pub hook: HookClient,
+    /// Enforces the cluster's policies and the storage quota.
+    pub policies: Policies,
+    /// The source of randomness.
+    pub entropy: Arc<dyn Entropy>,
+}
+
+impl SendPipeline {
+    /// Runs both stages that precede submission, for a single proposal that did not come over a
+    /// connection.
+    ///
+    /// # Errors
+    /// As for [`Self::check`] and [`Self::approve`].
+    pub async fn prepare(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        self.run_checks(proposal, false).await?;
+        if self.needs_approval(proposal) {
+            Box::pin(self.approve(proposal)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the quick checks of a connection's proposal, and completes the command with what its
+    /// shard cannot know. Only a refusal, the first message in a direct conversation through this
+    /// node, or a miss in the profile cache may wait for other nodes.
+    ///
+    /// # Errors
+    /// The problem to answer with. Nothing was proposed.
+    pub(crate) async fn check(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        self.run_checks(proposal, true).await
+    }
+
+    async fn run_checks(
+        &self,
+        proposal: &mut Proposal,
+        over_connection: bool,
+    ) -> Result<(), Problem> {
+        let id = proposal.conversation;
+        // The router would refuse it too, but only after hook calls and grants.
+        proposal.command.check_size()?;
+        if let Command::Confirm { user, read: true, hidden, .. } = &mut proposal.command {
+            *hidden = self.profiles.hides_read(user, over_connection).await?;
+        }
+        let mut new_peer = proposal.new_direct_peer.as_ref();
+        if let Command::Send(message) = &proposal.command
+            && new_peer.is_some()
+            && self.lists.direct_exists(id, &message.sender).await?
+        {
+            new_peer = None;
+        }
+        if let Err(problem) = self.policies.check(proposal, new_peer).await {
+            Box::pin(self.refuse_unless_duplicate(proposal, problem)).await?;
+        }
+        let Command::Send(message) = &proposal.command else { return Ok(()) };
+        if let Some(encrypted) = &message.body.encrypted {
+            mls_validation::validate_handshake(id, encrypted)?;
+        }
+        if let Some(receiver) = new_peer {
+            Box::pin(self.lists.check_direct_conversation(id, &message.sender, receiver)).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks a command with which `caller` creates, joins or manages conversation `id`: its size,
+    /// their permission, their quota and the hook, in that order.
+    ///
+    /// # Errors
+    /// The problem to answer with. The command must not be proposed.
+    pub async fn check_management(
+        &self,
+        caller: &Identity,
+        id: ConversationId,
+        command: &Command,
+    ) -> Result<(), Problem> {
+        command.check_size()?;
+        let user = &caller.user;
+        let head = match command {
+            Command::CreateGroup { .. } | Command::AcceptInvitation { .. } => None,
+            Command::SetRetention { .. } => {
+                Some(self.authorize(id, user, Permission::Member).await?)
+            }
+            _ => Some(self.authorize(id, user, Permission::Manage).await?),
+        };
+        if let Err(problem) = self.policies.check_quota(caller).await
+            && !self.policies.is_quota_exempt(id, command).await?
+        {
+            return Err(problem);
+        }
+        match hook::describe_group(caller, id, head.as_ref(), command) {
+            Some(call) => self.hook.call(user, &call).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Checks a command that sets the display name or avatar of `caller`. Clearing one always passes.
+    ///
+    /// # Errors
+    /// The problem to answer with. The command must not be proposed.
+    pub async fn check_profile(
+        &self,
+        caller: &Identity,
+        command: &UserCommand,
+    ) -> Result<(), Problem> {
+        command.check_size()?;
+        let Some(call) = hook::describe_profile(caller, command) else { return Ok(()) };
+        self.policies.check_quota(caller).await?;
+        self.hook.call(&caller.user, &call).await
+    }
+
+    /// Returns whether [`Self::approve`] must run before the proposal is submitted.
+    pub(crate) fn needs_approval(&self, proposal: &Proposal) -> bool {
+        required_assets(proposal).is_none_or(|assets| !assets.is_empty())
+            || (hook::author(proposal).is_some() && self.hook.is_set())
+    }
+
+    /// Authorises the author, asks the before-send hook, then grants the conversation access to the
+    /// attachments.
+    ///
+    /// # Errors
+    /// The problem to answer with. The proposal must not be submitted.
+    pub(crate) async fn approve(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        let problem = match self.authorize_and_ask_hook(proposal).await {
+            Err(problem) => problem,
+            Ok(()) => match self.grant_assets(proposal).await {
+                // The assets may be gone only because the stored message has since been deleted.
+                Err(problem) if problem.code == ProblemCode::AssetNotAccessible => problem,
+                granted => return granted,
+            },
+        };
+        let problem = match problem.code {
+            ProblemCode::AssetNotAccessible => problem.with_field("attachmentURI"),
+            _ => problem,
+        };
+        self.refuse_unless_duplicate(proposal, problem).await
+    }
+
+    async fn authorize_and_ask_hook(&self, proposal: &Proposal) -> Result<(), Problem> {
+        let Some((author, permission)) = hook::author(proposal) else { return Ok(()) };
+        let head;
+        let to = match &proposal.command {
+            // A sender is a member of the direct conversation that its receiver implies.
+            Command::Send(SendMessage { receiver: Some(receiver), .. }) => {
+                Destination::Receiver(receiver.as_str())
+            }
+            _ => {
+                head = self.authorize(proposal.conversation, author, permission).await?;
+                Destination::for_sender(&head.kind, author)
+            }
+        };
+        if !self.hook.is_set() || self.is_stored(proposal, Recency::Monotonic).await? {
+            return Ok(());
+        }
+        let assets = required_assets(proposal).unwrap_or_default();
+        let files = self.assets.describe_attachments(author, &assets).await?;
+        self.hook.call(author, &hook::describe(proposal, author, to, &files)).await
+    }
+
+    /// The grant may commit in another Raft group, so it yields a fencing token that the message
+    /// carries. The conversation refuses the message if the grant may have been revoked since.
+    async fn grant_assets(&self, proposal: &mut Proposal) -> Result<(), Problem> {
+        let assets = required_assets(proposal)
+            .ok_or_else(|| Problem::from_code(ProblemCode::AssetNotAccessible))?;
+        let id = proposal.conversation;
+        if let Command::Send(message) = &mut proposal.command
+            && !assets.is_empty()
+        {
+            self.assets
+                .grant_to_conversation(&message.sender, &assets, id)
+                .await?
+                .apply_to(message);
+        }
+        Ok(())
+    }
+
+    /// Fails with `problem`, unless the device has already used this message or change id. Then the
+    /// shard stores nothing new and answers with a duplicate or a conflict, whereas a refusal would
+    /// wrongly promise that nothing was written.
+    async fn refuse_unless_duplicate(
+        &self,
+        proposal: &Proposal,
+        problem: Problem,
+    ) -> Result<(), Problem> {
+        match self.is_stored(proposal, Recency::Linearizable).await? {
+            true => Ok(()),
+            false => Err(problem),
+        }
+    }
+
+    /// Returns whether the conversation has a message or change with the proposal's device and id.
+    async fn is_stored(&self, proposal: &Proposal, recency: Recency) -> Result<bool, Problem> {
+        let (id, device, is_change) = match &proposal.command {
+            Command::Send(message) => (message.message_id.clone(), message.device, false),
+            Command::Change(change) => (change.change_id.clone(), change.device, true),
+            _ => return Ok(false),
+        };
+        let query = IsStored { conversation: proposal.conversation, id, device, is_change };
+        self.shards.query_with(recency, query).await
+    }
+
+    /// Checks that `user` has `permission`, and returns the conversation's head. Call it before any
+    /// check whose result depends on the conversation. Only a refusal is linearizable.
+    ///
+    /// # Errors
+    /// `not_a_member`, `not_allowed`, `posting_not_allowed` or `no_such_conversation`, as the shard
+    /// would answer.
+    pub async fn authorize(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+        permission: Permission,
+    ) -> Result<ConversationHead, Problem> {
+        let query = || Authorize { id, user: user.clone(), permission };
+        match self.shards.query(query()).await {
+            Err(Problem {
+                code:
+                    ProblemCode::NotAMember
+                    | ProblemCode::NotAllowed
+                    | ProblemCode::PostingNotAllowed
+                    | ProblemCode::NoSuchConversation,
+                ..
+            }) => {}
+            result => return result,
+        }
+        self.shards.query_with(Recency::Linearizable, query()).await
+    }
+
+    /// Submits a prepared proposal. It is enqueued, after the earlier ones of `order`, before this
+    /// returns.
+    pub fn submit(&self, order: &CommandOrder, mut proposal: Proposal) -> OutcomeFuture {
+        if let Command::Send(message) = &mut proposal.command {
+            self.entropy.fill(&mut message.body.salt.0);
+        }
+        let id = proposal.conversation;
+        let _span = tracing::debug_span!("route", slot = id.slot()).entered();
+        let routed = self.shards.router().submit_ordered(order, id, &proposal.command);
+        match (proposal.new_direct_peer, proposal.command) {
+            (Some(receiver), Command::Send(message)) => {
+                let (lists, members) = (Arc::clone(&self.lists), [message.sender, receiver]);
+                Box::pin(await_and_add_to_lists(lists, id, members, routed))
+            }
+            _ => routed,
+        }
+    }
+}
+
+/// Returns the assets to grant, or `None` if a reference is invalid.
+fn required_assets(proposal: &Proposal) -> Option<BTreeSet<AssetId>> {
+    match &proposal.command {
+        Command::Send(message) => referenced_assets(&message.body),
+        _ => Some(BTreeSet::new()),
+    }
+}
+
+/// Awaits the outcome of a message that may start a direct conversation. If it does, adds the
+/// conversation to both users' lists before returning.
+async fn await_and_add_to_lists(
+    lists: Arc<ConversationLists>,
+    id: ConversationId,
+    [sender, receiver]: [UserId; 2],
+    routed: OutcomeFuture,
+) -> Result<Outcome, RouteError> {
+    let result = routed.await;
+    if let Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) = &result
+        && commit.seq == Seq(1)
+    {
+        lists.remember_direct(id);
+        let peer_link = |user: &UserId| ListTarget::Peer(user.clone());
+        let (sender_link, receiver_link) = (peer_link(&receiver), peer_link(&sender));
+        lists.add_to_lists(id, &[(sender, sender_link), (receiver, receiver_link)]).await;
+    }
+    result
+}

@@ -1,0 +1,278 @@
+//! Calls the application's before-send hook, which allows or rejects what a user shows to others.
+//!
+//! The node that received the request makes the call, before proposing, so the state machines know
+//! nothing of it. See `docs/reference/before-send-hook.md`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api_types::hooks::{HookCall, HookFile, HookMessage, HookVerdict};
+use api_types::scalars::{Base64, Name};
+use auth::tokens::Identity;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chat::{
+    Attachment, CanonicalId, ChangeMessage, Command, ConversationHead, ConversationId,
+    ConversationKind, DeviceId, MessageOp, SendMessage, UserCommand, UserId,
+};
+use cluster_config::BeforeSendHook;
+use proto::{Destination, Problem, ProblemCode};
+use ring::digest::{SHA256, digest};
+use runtime::blocking::join_or_unwind;
+use runtime::clock::Clock;
+use runtime::outgoing::{OutgoingHttp, signed_request};
+use runtime::pool::FairPool;
+use shard::meta::config_watch::ClusterConfigWatch;
+use tokio::time::timeout;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Permission, Proposal};
+
+/// Most concurrent calls of one node. Each may need a connection of its own.
+const CALLS_MAX: usize = 256;
+/// Longest reason that is passed on to the sender, in characters.
+const REASON_CHARS_MAX: usize = 256;
+/// Retry delay suggested when the hook could not be asked.
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Calls the hook of the current cluster config.
+pub struct HookClient {
+    config: ClusterConfigWatch,
+    http: Arc<dyn OutgoingHttp>,
+    clock: Arc<dyn Clock>,
+    calls: FairPool,
+}
+
+impl HookClient {
+    /// Creates a client for the hook that the cluster config names, if any.
+    pub fn new(
+        config: ClusterConfigWatch,
+        http: Arc<dyn OutgoingHttp>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        Self {
+            config,
+            http,
+            clock,
+            calls: FairPool::new("calls of the before-send hook", CALLS_MAX),
+        }
+    }
+
+    /// Returns whether a hook is set, as known on this node.
+    pub fn is_set(&self) -> bool {
+        self.config.borrow().as_ref().is_some_and(|config| config.before_send_hook.is_some())
+    }
+
+    fn current(&self) -> Option<BeforeSendHook> {
+        self.config.borrow().as_ref()?.before_send_hook.clone()
+    }
+
+    /// Asks the hook, if one is set, about a request of `user`. Every call passes through here.
+    ///
+    /// # Errors
+    /// `message_rejected` with the hook's reason, `unavailable` if it fails closed, or as for
+    /// [`FairPool::acquire`].
+    pub(super) async fn call(&self, user: &UserId, call: &HookCall) -> Result<(), Problem> {
+        let Some(hook) = self.current() else { return Ok(()) };
+        let limit = Duration::from_millis(hook.timeout_ms);
+        // This never fails open: a flood would then be a way around the hook.
+        let _permit = self.calls.acquire(user, limit).await.inspect_err(|_| count("overloaded"))?;
+        match self.request(&hook, call).await {
+            Ok(HookVerdict { allow: true, .. }) => {
+                count("allowed");
+                Ok(())
+            }
+            Ok(HookVerdict { reason, .. }) => {
+                count("rejected");
+                let code = ProblemCode::MessageRejected;
+                let reason = reason.as_deref().unwrap_or(code.title());
+                Err(Problem::new(code, reason.chars().take(REASON_CHARS_MAX).collect::<String>()))
+            }
+            Err(error) => {
+                count("failed");
+                tracing::warn!(%user, %error, fail_open = hook.fail_open, "the before-send hook failed");
+                let detail = "the application's before-send hook gave no answer; send again later";
+                let problem = Problem::new(ProblemCode::Unavailable, detail);
+                if hook.fail_open { Ok(()) } else { Err(problem.with_retry_after(RETRY_AFTER)) }
+            }
+        }
+    }
+
+    async fn request(&self, hook: &BeforeSendHook, call: &HookCall) -> Result<HookVerdict, String> {
+        let body = serde_json::to_string(call).map_err(|error| error.to_string())?;
+        // The id is a hash of the body, so the hook sees the same id when a client retries.
+        let id = format!("msg_{}", hex::encode(digest(&SHA256, body.as_bytes())));
+        let request = signed_request((&hook.url, &hook.secret), id, self.clock.now(), body);
+        // A task of its own: a sender can keep its session from being polled, and must not be able to
+        // cause a timeout that way, which may fail open.
+        let sending =
+            timeout(Duration::from_millis(hook.timeout_ms), self.http.send_pooled(request));
+        let response = join_or_unwind(AbortOnDropHandle::new(tokio::spawn(sending))).await;
+        let response = response.map_err(|_| "no answer within the timeout".to_owned())?;
+        let response = response.map_err(|error| error.to_string())?;
+        // The sender chooses the size, so failing open would be a way around the hook.
+        if response.status == 413 {
+            let reason = "this is too large for the application to check; shorten it".to_owned();
+            return Ok(HookVerdict { allow: false, reason: Some(reason) });
+        }
+        if !(200..300).contains(&response.status) {
+            return Err(format!("HTTP status {}", response.status));
+        }
+        proto::json::from_slice(&response.body).map_err(|error| format!("invalid answer: {error}"))
+    }
+}
+
+fn count(outcome: &'static str) {
+    metrics::counter!("synod_hook_calls_total", "outcome" => outcome).increment(1);
+}
+
+/// Returns who wrote the content that the hook must see, and the permission that they need. Returns
+/// `None` if the proposal has no content.
+pub(super) fn author(proposal: &Proposal) -> Option<(&UserId, Permission)> {
+    match &proposal.command {
+        Command::Send(SendMessage { sender, body, .. }) => {
+            // A device must be able to join or rekey in order to read, even if its user may not write.
+            let only_changes_keys = body.handshake().is_some()
+                && !body.starts_encryption()
+                && body.attachment_uris.is_empty();
+            (!only_changes_keys).then_some((sender, Permission::Post))
+        }
+        Command::Change(ChangeMessage { by, op, .. }) => match op {
+            MessageOp::Edit(_) => Some((by, Permission::Post)),
+            MessageOp::React(reaction) if !reaction.is_empty() => Some((by, Permission::Member)),
+            MessageOp::React(_) | MessageOp::Delete => None,
+        },
+        _ => None,
+    }
+}
+
+/// Describes a proposal that has an [`author`]. `files` are the assets that it refers to.
+pub(super) fn describe(
+    proposal: &Proposal,
+    author: &UserId,
+    to: Destination<'_>,
+    files: &[Attachment],
+) -> HookCall {
+    let conversation = proposal.conversation;
+    let canonical_id = |seq| CanonicalId { conversation, seq }.into();
+    let name = |name: &str| Some(Name(name.to_owned()));
+    let (receiver_id, group_id) = match to {
+        Destination::Receiver(receiver) => (name(receiver), None),
+        Destination::Group(group) => (None, name(group)),
+    };
+    let common = |device, text: &str| HookMessage {
+        receiver_id,
+        group_id,
+        conversation_id: Some(conversation.into()),
+        ..text_by(author, device, text)
+    };
+    match &proposal.command {
+        Command::Send(SendMessage { device, message_id, body, .. }) => {
+            let call = if body.starts_encryption() { HookCall::Encrypt } else { HookCall::Send };
+            let file = |file: &Attachment| HookFile {
+                name: file.name.clone(),
+                media_type: file.media_type.clone(),
+                size: file.size,
+            };
+            call(HookMessage {
+                message_id: Some(message_id.as_str().to_owned()),
+                attachment_uri: body.attachment_uris.clone(),
+                attachments: files.iter().map(file).collect(),
+                timestamp: body.client_timestamp.clone(),
+                reply_to: body.reply_to.map(canonical_id),
+                thread_id: body.thread.map(canonical_id),
+                mentions: body.mentions.iter().map(Into::into).collect(),
+                custom: body.custom.as_ref().map(Into::into),
+                system: body.system,
+                encrypted: body.encrypted.is_some(),
+                ..common(*device, &body.text)
+            })
+        }
+        Command::Change(ChangeMessage {
+            device,
+            seq,
+            op: op @ (MessageOp::Edit(text) | MessageOp::React(text)),
+            ..
+        }) => {
+            let call =
+                if matches!(op, MessageOp::Edit(_)) { HookCall::Edit } else { HookCall::React };
+            call(HookMessage { canonical_id: Some(canonical_id(*seq)), ..common(*device, text) })
+        }
+        _ => unreachable!("only sends, edits and reactions have an author"),
+    }
+}
+
+/// Describes a command for group `id`, whose head is `head` if it exists. Returns `None` if the
+/// command shows no text to anyone.
+pub(super) fn describe_group(
+    caller: &Identity,
+    id: ConversationId,
+    head: Option<&ConversationHead>,
+    command: &Command,
+) -> Option<HookCall> {
+    let ((Command::CreateGroup { group, name, .. }, _)
+    | (_, Some(ConversationKind::Group { group, name, .. }))) =
+        (command, head.map(|head| &head.kind))
+    else {
+        return None;
+    };
+    let common = HookMessage {
+        group_id: Some(group.into()),
+        conversation_id: Some(id.into()),
+        ..text_by(&caller.user, caller.device, name)
+    };
+    Some(match command {
+        Command::CreateGroup { members, custom, .. } => HookCall::CreateGroup(HookMessage {
+            members: members.iter().map(Into::into).collect(),
+            custom: custom.as_ref().map(Into::into),
+            ..common
+        }),
+        Command::UpdateGroup { name, custom, .. } => HookCall::UpdateGroup(HookMessage {
+            message_text: name.clone().unwrap_or_default(),
+            custom: custom.as_ref().map(Into::into),
+            ..common
+        }),
+        Command::AddMembers { members, .. } => HookCall::AddMembers(HookMessage {
+            members: members.iter().map(Into::into).collect(),
+            ..common
+        }),
+        _ => return None,
+    })
+}
+
+/// Describes a new display name or avatar. Returns `None` if `command` sets neither.
+pub(super) fn describe_profile(caller: &Identity, command: &UserCommand) -> Option<HookCall> {
+    let (text, avatar) = match command {
+        UserCommand::SetProfile { display_name: name } if !name.is_empty() => (name.as_str(), None),
+        UserCommand::SetAvatar { image } if !image.is_empty() => {
+            ("", Some(Base64(STANDARD.encode(image))))
+        }
+        _ => return None,
+    };
+    Some(HookCall::UpdateUser(HookMessage { avatar, ..text_by(&caller.user, caller.device, text) }))
+}
+
+/// The fields that every call has.
+fn text_by(author: &UserId, device: DeviceId, text: &str) -> HookMessage {
+    HookMessage {
+        sender_id: author.into(),
+        receiver_id: None,
+        group_id: None,
+        conversation_id: None,
+        backend: device == DeviceId::backend(author),
+        message_text: text.to_owned(),
+        message_id: None,
+        canonical_id: None,
+        attachment_uri: Vec::new(),
+        attachments: Vec::new(),
+        timestamp: String::new(),
+        members: Vec::new(),
+        avatar: None,
+        reply_to: None,
+        thread_id: None,
+        mentions: Vec::new(),
+        custom: None,
+        system: false,
+        encrypted: false,
+    }
+}

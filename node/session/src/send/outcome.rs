@@ -1,0 +1,138 @@
+//! Turns the outcome of a proposal into the client's answer and into metrics.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use auth::rate_limits::OVERLOAD_RETRY_AFTER;
+use chat::{CanonicalId, CommitInfo, Outcome, Refusal};
+use metrics::{Counter, counter};
+use proto::spec_json::DeliveryStatus;
+use proto::{Problem, ProblemCode};
+use runtime::stats;
+use shard::problems;
+use shard::read::query::Shards;
+use shard::routing::router::{Certainty, RouteError, Router};
+use shard::trace::MessageTracer;
+use tokio::time::timeout;
+
+use super::queries::ReadStatus;
+
+/// How long the response to a duplicate waits for a read barrier.
+const DUPLICATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Retry delay suggested after a stale grant. By then this node has seen the conversation's new
+/// grant epoch.
+const STALE_GRANT_RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// Why a command has no outcome.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ProposalError {
+    /// The router failed to get it committed.
+    Route(RouteError),
+    /// It was rejected before being proposed.
+    NotProposed(Problem),
+}
+
+impl ProposalError {
+    /// Returns whether the command may have taken effect.
+    pub(crate) fn certainty(&self) -> Certainty {
+        match self {
+            Self::Route(error) => error.certainty(),
+            Self::NotProposed(_) => Certainty::Definite,
+        }
+    }
+}
+
+/// Counts a message that admission control refused, and returns its error.
+pub fn refuse_overloaded() -> ProposalError {
+    stats::SENDS_THROTTLED.increment(1);
+    ProposalError::Route(RouteError::Overloaded { retry_after: OVERLOAD_RETRY_AFTER })
+}
+
+/// Converts a proposal's result into its commit information, or into the problem to send to the
+/// client.
+pub fn commit_or_problem(result: Result<Outcome, ProposalError>) -> Result<CommitInfo, Problem> {
+    match result {
+        Ok(Outcome::Accepted(commit) | Outcome::Duplicate(commit)) => Ok(commit),
+        Ok(Outcome::Refused(Refusal::StaleGrant)) => Err(stale_grant_problem()),
+        Ok(Outcome::Refused(refusal)) => Err(Problem::from(&refusal)),
+        Ok(Outcome::Conflict(conflict)) => Err(Problem::from(&conflict)),
+        Err(ProposalError::Route(error)) => Err(problems::from_route(&error)),
+        Err(ProposalError::NotProposed(problem)) => Err(problem),
+    }
+}
+
+/// A retryable problem: the message is valid, but its conversation's grant epoch was raised while it was
+/// in flight, because a grant was being revoked.
+fn stale_grant_problem() -> Problem {
+    let detail = "the attachments must be granted again: resend the message";
+    Problem::new(ProblemCode::Unavailable, detail).with_retry_after(STALE_GRANT_RETRY_AFTER)
+}
+
+/// Catches up with `slot` before a duplicate is answered with its status: a client that saw the
+/// message as read on another node must not see it as unread here.
+///
+/// # Errors
+/// `Unknown` if that takes too long. The message is stored, and the client retries.
+pub async fn catch_up_for_duplicate(router: &Router, slot: u16) -> Result<(), RouteError> {
+    match timeout(DUPLICATE_CATCH_UP_TIMEOUT, router.read_barrier(slot)).await {
+        Ok(Ok(())) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(RouteError::Unknown),
+    }
+}
+
+/// Returns the status to put in a message's acknowledgement: `known`, advanced by a monotonic read.
+/// That reads several rows, so a new message that no member has received uses `known` as it is.
+///
+/// # Errors
+/// `unknown_outcome` if the read fails. The message is stored, and the client retries.
+pub async fn acknowledged_status(
+    shards: &Shards,
+    id: CanonicalId,
+    known: DeliveryStatus,
+) -> Result<DeliveryStatus, Problem> {
+    let current = shards.query(ReadStatus::from(id)).await;
+    let current = current.map_err(|_| problems::from_route(&RouteError::Unknown))?;
+    Ok(current.map_or(known, |current| DeliveryStatus {
+        delivered: current.delivered || known.delivered,
+        read: current.read || known.read,
+        counts: current.counts,
+    }))
+}
+
+/// Records that a new message is acknowledged at `now_us`, `latency` after its request arrived.
+pub fn record_stored(trace: &MessageTracer, id: CanonicalId, latency: Duration, now_us: u64) {
+    stats::MESSAGES_SENT.increment(1);
+    stats::ACK_SECONDS.record(latency.as_secs_f64());
+    trace.record_response(id, latency, now_us);
+}
+
+static SENDS: LazyLock<[Counter; 9]> = LazyLock::new(|| {
+    let labels = [
+        "accepted",
+        "duplicate",
+        "refused",
+        "conflict",
+        "overloaded",
+        "unavailable",
+        "unknown",
+        "stopped",
+        "not_proposed",
+    ];
+    labels.map(|outcome| counter!("synod_sends_total", "outcome" => outcome))
+});
+
+/// Returns the counter for a send with this result.
+pub fn send_counter(result: &Result<Outcome, ProposalError>) -> &'static Counter {
+    let index = match result {
+        Ok(Outcome::Accepted(_)) => 0,
+        Ok(Outcome::Duplicate(_)) => 1,
+        Ok(Outcome::Refused(_)) => 2,
+        Ok(Outcome::Conflict(_)) => 3,
+        Err(ProposalError::Route(RouteError::Overloaded { .. } | RouteError::DiskFull { .. })) => 4,
+        Err(ProposalError::Route(RouteError::Unavailable { .. })) => 5,
+        Err(ProposalError::Route(RouteError::Unknown)) => 6,
+        Err(ProposalError::Route(RouteError::Stopped)) => 7,
+        Err(ProposalError::NotProposed(_)) => 8,
+    };
+    &SENDS[index]
+}

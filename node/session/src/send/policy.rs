@@ -1,0 +1,311 @@
+//! Enforces the cluster's policies and the storage quota, before anything is proposed.
+//!
+//! Both come from the replicated settings, which state machines never read. The application's
+//! backend is exempt from both.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use auth::tokens::Identity;
+use chat::limits::ROW_OVERHEAD_BYTES;
+use chat::{
+    Command, ConversationId, ConversationKind, Departure, DeviceId, ListTarget, MessageOp, Refusal,
+    Role, UserId,
+};
+use cluster_config::Policy;
+use futures::future::{try_join, try_join3};
+use parking_lot::Mutex;
+use proto::{Problem, ProblemCode};
+use shard::meta::cluster_view::ClusterView;
+use shard::problems::from_route;
+use shard::read::history::batch::read_each;
+use shard::read::profiles::Profiles;
+use shard::read::query::{Recency, Shards};
+use tokio::time::Instant;
+
+use super::Proposal;
+use super::queries::{AreBothMembers, HasReacted, ReadOwners};
+
+/// How long a user's usage is estimated from one read. This also bounds the cache, to the users who
+/// wrote through this node in that time.
+const USAGE_CACHE_TTL: Duration = Duration::from_secs(1);
+/// Most owners whose usage is read to let one without quota step down.
+const SUCCESSORS_MAX: usize = 8;
+
+/// The usage of recent writers as last read, plus what this node has admitted since.
+#[derive(Default)]
+struct UsageCache {
+    cleared_at: Option<Instant>,
+    estimates: BTreeMap<UserId, u64>,
+}
+
+/// Decides what the cluster settings allow a user to do.
+pub struct Policies {
+    cluster: ClusterView,
+    shards: Shards,
+    profiles: Profiles,
+    usage: Mutex<UsageCache>,
+}
+
+impl Policies {
+    /// Creates the checks, which follow the cluster's settings.
+    pub fn new(cluster: ClusterView, shards: Shards, profiles: Profiles) -> Self {
+        Self { cluster, shards, profiles, usage: Mutex::default() }
+    }
+
+    /// Returns the storage quota that applies to `caller`, in bytes.
+    pub fn quota_bytes(&self, caller: &Identity) -> u64 {
+        if caller.is_backend() { u64::MAX } else { self.cluster.settings().storage_quota_bytes }
+    }
+
+    /// Checks that `caller` may create a group, with an id of their own if `chooses_id`.
+    ///
+    /// # Errors
+    /// `policy_denied`.
+    pub fn check_new_group(&self, caller: &Identity, chooses_id: bool) -> Result<(), Problem> {
+        if caller.is_backend() {
+            return Ok(());
+        }
+        let settings = self.cluster.settings();
+        if settings.create_group != Policy::Anyone {
+            return Err(denied("only the application's backend may create a group; ask it to"));
+        }
+        // Users and groups share one namespace, so a user could take the id of a future user.
+        if chooses_id && !settings.open_registration {
+            let detail = "while registration is closed, only an API key may choose a groupId; \
+                          omit it, and the server generates one";
+            return Err(denied(detail).with_field("groupId"));
+        }
+        Ok(())
+    }
+
+    /// Checks that `caller` has quota left.
+    ///
+    /// # Errors
+    /// `quota_exceeded`, or an error that prevented the check.
+    pub(super) async fn check_quota(&self, caller: &Identity) -> Result<(), Problem> {
+        if caller.is_backend() {
+            return Ok(());
+        }
+        self.require_space(&caller.user, self.quota_bytes(caller)).await.map(drop)
+    }
+
+    /// Returns whether a user without quota may still manage conversation `id` with `command`: it
+    /// hands over, removes someone, or is in effect already, as a retry is. Repeating such commands
+    /// cannot grow storage without bound. The answer reveals the conversation's state, so
+    /// authorise the user first.
+    pub(super) async fn is_quota_exempt(
+        &self,
+        id: ConversationId,
+        command: &Command,
+    ) -> Result<bool, Problem> {
+        self.read_barrier(id.slot()).await?;
+        let Some(head) = self.shards.head(id).await? else { return Ok(false) };
+        Ok(match command {
+            Command::AddMembers { members, .. } => {
+                for user in members {
+                    if self.shards.member(id, user).await?.is_none() {
+                        return Ok(false);
+                    }
+                }
+                true
+            }
+            Command::AcceptInvitation { user, .. } => self.shards.member(id, user).await?.is_some(),
+            Command::UpdateGroup { name: Some(new), custom: None, .. } => {
+                matches!(&head.kind, ConversationKind::Group { name, .. } if name == new)
+            }
+            Command::SetRetention { retention, .. } => head.retention == *retention,
+            Command::SetBan { user, banned, .. } => {
+                !banned
+                    || self.shards.member(id, user).await?.is_some()
+                    || self.shards.departure(id, user).await? != Departure::default()
+            }
+            Command::SetRole { by, member, role } => {
+                let current =
+                    self.shards.member(id, member).await?.map_or(Role::Member, |it| it.role);
+                *role >= current || (by == member && self.other_owners_have_space(id, by).await?)
+            }
+            _ => false,
+        })
+    }
+
+    /// Returns whether everyone who could promote `user` again has quota left to pay for that.
+    /// Otherwise two full accounts could hand a group back and forth for ever.
+    async fn other_owners_have_space(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<bool, Problem> {
+        let mut owners = self.shards.query(ReadOwners(id)).await?;
+        owners.retain(|owner| owner != user);
+        if owners.len() > SUCCESSORS_MAX {
+            return Ok(false);
+        }
+        let limit = self.cluster.settings().storage_quota_bytes;
+        for owner in &owners {
+            if self.shards.storage(owner).await?.total() >= limit {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Checks that `caller` may set retention periods at all.
+    ///
+    /// # Errors
+    /// `policy_denied`.
+    pub fn check_set_retention(&self, caller: &Identity) -> Result<(), Problem> {
+        match self.cluster.settings().set_retention == Policy::Anyone || caller.is_backend() {
+            true => Ok(()),
+            false => Err(denied("only the application's backend may set retention; ask it to")),
+        }
+    }
+
+    /// Checks a message or change. `new_peer` is the receiver, if it may start a direct conversation.
+    /// Usually reads no row and does not wait.
+    ///
+    /// # Errors
+    /// `policy_denied` or `quota_exceeded`, even for a retry of a stored message.
+    pub(super) async fn check(
+        &self,
+        proposal: &Proposal,
+        new_peer: Option<&UserId>,
+    ) -> Result<(), Problem> {
+        let (user, device, content) = match &proposal.command {
+            Command::Send(message) => (&message.sender, message.device, message.body.byte_len()),
+            Command::Change(change) => match &change.op {
+                MessageOp::Edit(text) | MessageOp::React(text) => {
+                    (&change.by, change.device, text.len())
+                }
+                MessageOp::Delete => return Ok(()),
+            },
+            _ => return Ok(()),
+        };
+        let settings = self.cluster.settings();
+        if settings.start_encryption != Policy::Anyone
+            && matches!(&proposal.command, Command::Send(message) if message.body.starts_encryption())
+        {
+            return Err(denied("this cluster does not allow turning on end-to-end encryption"));
+        }
+        let is_backend = || device == DeviceId::backend(user);
+        if let Some(receiver) = new_peer
+            && settings.start_direct != Policy::Anyone
+            && !is_backend()
+        {
+            Box::pin(self.check_direct(settings.start_direct, user, receiver)).await?;
+        }
+        let (cost, limit) = (ROW_OVERHEAD_BYTES + content as u64, settings.storage_quota_bytes);
+        // Try the cached estimates before reading a row. `profiles` has one only for a user whose
+        // shard is on other nodes.
+        if self.try_charge_estimate(user, cost, limit)
+            || is_backend()
+            || self.profiles.charge(user, cost, limit)
+            || Box::pin(self.removes_reaction(proposal)).await?
+        {
+            return Ok(());
+        }
+        let used = Box::pin(self.require_space(user, limit)).await?;
+        self.usage.lock().estimates.insert(user.clone(), used.saturating_add(cost));
+        Ok(())
+    }
+
+    /// Adds `cost` to the user's estimate, if there is one and it is below `limit`.
+    fn try_charge_estimate(&self, user: &UserId, cost: u64, limit: u64) -> bool {
+        let (now, mut cache) = (Instant::now(), self.usage.lock());
+        if cache.cleared_at.is_none_or(|at| now >= at + USAGE_CACHE_TTL) {
+            *cache = UsageCache { cleared_at: Some(now), estimates: BTreeMap::new() };
+        }
+        let estimate = cache.estimates.get_mut(user).filter(|estimate| **estimate < limit);
+        estimate.map(|estimate| *estimate = estimate.saturating_add(cost)).is_some()
+    }
+
+    /// Returns the user's usage if it is below `limit`. The first read may be stale, so a
+    /// linearizable read confirms the usage before a refusal.
+    async fn require_space(&self, user: &UserId, limit: u64) -> Result<u64, Problem> {
+        let mut used = self.shards.storage(user).await?.total();
+        if used >= limit {
+            self.read_barrier(user.slot()).await?;
+            used = self.shards.storage(user).await?.total();
+        }
+        if used < limit { Ok(used) } else { Err(Refusal::QuotaExceeded { limit }.into()) }
+    }
+
+    /// Returns whether the proposal removes an existing reaction, which like a deletion is allowed
+    /// over the quota. Removing one that does not exist would only store another change.
+    async fn removes_reaction(&self, proposal: &Proposal) -> Result<bool, Problem> {
+        let Command::Change(change) = &proposal.command else { return Ok(false) };
+        if !matches!(&change.op, MessageOp::React(reaction) if reaction.is_empty()) {
+            return Ok(false);
+        }
+        let query =
+            HasReacted { id: proposal.conversation, seq: change.seq, user: change.by.clone() };
+        self.shards.query(query).await
+    }
+
+    /// Checks that the two users already have a conversation, or that `policy` lets `sender` start
+    /// one. The refusal does not reveal whether `receiver` exists.
+    async fn check_direct(
+        &self,
+        policy: Policy,
+        sender: &UserId,
+        receiver: &UserId,
+    ) -> Result<(), Problem> {
+        let id = ConversationId::direct(sender, receiver);
+        let [one, two, three] =
+            [id.slot(), sender.slot(), receiver.slot()].map(|slot| self.read_barrier(slot));
+        try_join3(one, two, three).await?;
+        let exists = self.shards.head(id).await?.is_some();
+        match policy {
+            _ if exists => Ok(()),
+            Policy::Anyone => Ok(()),
+            Policy::Contacts
+                if sender == receiver || self.share_group(sender, receiver).await? =>
+            {
+                Ok(())
+            }
+            Policy::Contacts => Err(denied(
+                "a direct conversation can only be started with a member of one of your groups \
+                 (channels do not count); join a group with this user first",
+            )),
+            Policy::Backend | Policy::Nobody => Err(denied(
+                "only the application's backend may start a direct conversation; ask it to send \
+                 the first message",
+            )),
+        }
+    }
+
+    async fn share_group(&self, one: &UserId, other: &UserId) -> Result<bool, Problem> {
+        let (ones, others) = try_join(self.groups_of(one), self.groups_of(other)).await?;
+        let shared: Vec<ConversationId> = ones.intersection(&others).copied().collect();
+        // A conversation list may still name a group that its user has left.
+        let read = AreBothMembers(one.clone(), other.clone());
+        // The first group usually decides, so the other groups' shards are not needed.
+        let (first, rest) = shared.split_at(shared.len().min(1));
+        // A shard that does not answer is an error only if no other has a shared group.
+        let mut result = Ok(false);
+        for groups in [first, rest] {
+            for answer in read_each(&self.shards, Recency::Linearizable, &read, groups).await {
+                match answer {
+                    Ok(true) => return Ok(true),
+                    Ok(false) => {}
+                    Err(problem) => result = Err(problem),
+                }
+            }
+        }
+        result
+    }
+
+    async fn groups_of(&self, user: &UserId) -> Result<BTreeSet<ConversationId>, Problem> {
+        let links = self.shards.links(user).await?.into_iter();
+        let groups = links.filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
+        Ok(groups.map(|(id, _)| id).collect())
+    }
+
+    async fn read_barrier(&self, slot: u16) -> Result<(), Problem> {
+        self.shards.router().read_barrier(slot).await.map_err(|error| from_route(&error))
+    }
+}
+
+fn denied(detail: &str) -> Problem {
+    Problem::new(ProblemCode::PolicyDenied, detail)
+}

@@ -1,0 +1,184 @@
+//! The reads of a conversation's shard that precede or follow a send.
+
+use chat::{
+    CanonicalId, ConversationHead, ConversationId, ConversationKind, DeviceId, MessageId, Role,
+    Seq, UserId,
+};
+use proto::spec_json::DeliveryStatus;
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use shard::read::history::batch::{Batch, KeyRead};
+use shard::read::history::{DeliveryStatuses, MessageRange, is_contact_group};
+use shard::read::query::{LocalShard, Query, QueryError, QueryServer};
+use shard::state::ShardReader;
+use store::StoreError;
+
+/// Answers these queries for other nodes.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<IsStored>();
+    server.register::<Authorize>();
+    server.register::<HasReacted>();
+    server.register::<ReadOwners>();
+    server.register::<ReadStatus>();
+    server.register::<Batch<AreBothMembers>>();
+}
+
+/// Reads whether `device` has stored a message or a change under a client's id.
+#[derive(Serialize, Deserialize)]
+pub(super) struct IsStored {
+    pub(super) conversation: ConversationId,
+    pub(super) id: MessageId,
+    pub(super) device: DeviceId,
+    pub(super) is_change: bool,
+}
+
+impl Query for IsStored {
+    const NAME: &'static str = "send_is_stored";
+    type Output = bool;
+
+    fn slot(&self) -> u16 {
+        self.conversation.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<bool, QueryError> {
+        if self.is_change {
+            return Ok(shard.has_change(self.conversation, &self.id, self.device)?);
+        }
+        let sends = shard.dedup_records(self.conversation, &self.id)?;
+        Ok(sends.iter().any(|(device, _)| *device == self.device))
+    }
+}
+
+/// What a request needs of its user in a conversation.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Permission {
+    /// Being a member.
+    Member,
+    /// Being a member, and in a channel an owner or admin.
+    Post,
+    /// Being an owner or admin.
+    Manage,
+}
+
+/// Reads a conversation's head, and refuses a user without the permission as its shard would.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Authorize {
+    pub(super) id: ConversationId,
+    pub(super) user: UserId,
+    pub(super) permission: Permission,
+}
+
+impl Query for Authorize {
+    const NAME: &'static str = "send_authorize";
+    type Output = ConversationHead;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<ConversationHead, QueryError> {
+        let role = shard.member(self.id, &self.user)?.map(|member| member.role);
+        let lacks = |permission| self.permission == permission && role == Some(Role::Member);
+        let code = match shard.head(self.id)? {
+            Some(head) if head.deleted => ProblemCode::NoSuchConversation,
+            Some(_) if lacks(Permission::Manage) => ProblemCode::NotAllowed,
+            Some(head) if head.is_channel() && lacks(Permission::Post) => {
+                ProblemCode::PostingNotAllowed
+            }
+            Some(head) if role.is_some() => return Ok(head),
+            Some(ConversationHead { kind: ConversationKind::Group { .. }, .. }) => {
+                ProblemCode::NotAMember
+            }
+            _ => ProblemCode::NoSuchConversation,
+        };
+        Err(Problem::from_code(code).into())
+    }
+}
+
+/// Reads whether `user` has a reaction on a message.
+#[derive(Serialize, Deserialize)]
+pub(super) struct HasReacted {
+    pub(super) id: ConversationId,
+    pub(super) seq: Seq,
+    pub(super) user: UserId,
+}
+
+impl Query for HasReacted {
+    const NAME: &'static str = "send_has_reacted";
+    type Output = bool;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<bool, QueryError> {
+        let patches = shard.patches(self.id, self.seq, self.seq)?;
+        Ok(patches.values().any(|patch| patch.reactions.contains_key(&self.user)))
+    }
+}
+
+/// Reads the owners of a group.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadOwners(pub(super) ConversationId);
+
+impl Query for ReadOwners {
+    const NAME: &'static str = "send_owners";
+    type Output = Vec<UserId>;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Vec<UserId>, QueryError> {
+        let members = shard.members(self.0)?.into_iter();
+        Ok(members.filter(|(_, member)| member.role == Role::Owner).map(|(user, _)| user).collect())
+    }
+}
+
+/// Reads the delivery status of a message, if the replica has it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ReadStatus {
+    id: ConversationId,
+    seq: Seq,
+}
+
+impl From<CanonicalId> for ReadStatus {
+    fn from(message: CanonicalId) -> Self {
+        Self { id: message.conversation, seq: message.seq }
+    }
+}
+
+impl Query for ReadStatus {
+    const NAME: &'static str = "send_status";
+    type Output = Option<DeliveryStatus>;
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Option<DeliveryStatus>, QueryError> {
+        let messages = shard.messages(self.id, MessageRange::single(self.seq))?;
+        let statuses = DeliveryStatuses::read(shard, &messages)?;
+        Ok(messages.first().map(|message| statuses.status_of(message)))
+    }
+}
+
+/// Reads whether both users are members of a group that is not a channel.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct AreBothMembers(pub(super) UserId, pub(super) UserId);
+
+impl KeyRead for AreBothMembers {
+    const NAME: &'static str = "send_are_both_members";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = ConversationId;
+    type Value = bool;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<bool, StoreError> {
+        Ok(is_contact_group(replica, *id, &self.0)? && replica.member(*id, &self.1)?.is_some())
+    }
+}

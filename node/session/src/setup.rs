@@ -1,0 +1,354 @@
+//! Session setup: authenticates the access token, and loads the device's position in each of the
+//! user's conversations. Loading takes two rounds: the user's shard, then the shards of the
+//! conversations concurrently.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use auth::tokens::Identity;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chat::{ConversationId, Seq};
+use delivery::fanout::Mailbox;
+use delivery::resume::{AppliedIndexes, ResumeToken};
+use proto::{Problem, ProblemCode};
+use runtime::cost::{self, Payer};
+use shard::read::query::Recency;
+use tokio::time::{Instant, sleep};
+use transport::ConnectionPermit;
+
+use super::core::{AuthenticatedClient, TokenExpiry};
+use super::deliveries::DevicePosition;
+use super::reads::batch::read_conversations;
+use super::reads::is_permanent;
+use super::reads::positions::{
+    self, ConversationList, PositionRequest, ReadLastSeqs, ReadPositions,
+};
+use crate::SessionContext;
+
+/// Random bytes in a connection id, matching the length of the example in
+/// `docs/design/specification.md`.
+const CONNECTION_ID_BYTES: usize = 20;
+/// Pause between attempts to reach a shard. Long enough to make their cost
+/// negligible.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of most recent conversations whose status is sent when a connection opens.
+pub(crate) const RECENT_CONVERSATIONS_MAX: usize = 64;
+
+/// Authenticates `token` and evaluates the resume token. The mailbox is registered and subscribed
+/// before the reads that the session relies on, so that no event in between is missed, such as
+/// the end of the session.
+///
+/// With `skip_own`, also reads the [`InitialHeads`].
+///
+/// # Errors
+/// The problem to send to the client before closing the connection.
+#[tracing::instrument(name = "authenticate", level = "debug", skip_all)]
+pub(crate) async fn authenticate(
+    context: Arc<SessionContext>,
+    token: String,
+    resume: Option<String>,
+    skip_own: bool,
+    is_background: bool,
+    permit: Option<ConnectionPermit>,
+) -> Result<SessionSetup, Problem> {
+    let claimed = context.authenticator.verify_token(&token).await?;
+    let lifetime = claimed.lifetime(context.clock.now());
+    let expiry = lifetime.map(|lifetime| TokenExpiry { token, at: Instant::now() + lifetime });
+    let identity = claimed.identity().clone();
+    // The user pays for the reads below, so a revoked token must not get that far.
+    context.authenticator.ensure_request_session(&claimed).await?;
+    cost::set_budget(context.limits.budgets.of(&Payer::User(identity.user.clone())));
+    permit.iter().try_for_each(|permit| permit.authenticate(identity.user.as_str()))?;
+    let mailbox = context.session_registry.register(&identity);
+    mailbox.set_background(is_background);
+    context.remote_events.subscribe().await;
+    // These may wait for other nodes, so they come first: the session check must be the last step
+    // before the connection opens.
+    let heads = if skip_own { Some(read_initial_heads(&context, &identity).await?) } else { None };
+    let (initial_heads, unreadable_slots) = heads.unzip();
+    let presented = resume.as_deref().filter(|presented| !presented.is_empty());
+    let resume_from = usable_resume_token(&context, &identity, presented).await?;
+    context.authenticator.ensure_session(&claimed).await?;
+    let mut id = [0; CONNECTION_ID_BYTES];
+    context.entropy.fill(&mut id);
+    let rate_limiter = context.limits.send_bucket(&identity.user);
+    let reset = presented.is_some() && resume_from.is_none();
+    let next_token = match (&resume_from, presented) {
+        // The presented token stays valid until a newer one is issued.
+        (Some(_), Some(presented)) => presented.to_owned(),
+        _ => {
+            let empty =
+                ResumeToken { indexes: AppliedIndexes::new(), unacked: None, has_channels: false };
+            empty.encode(&identity, &context.tokens).unwrap_or_default()
+        }
+    };
+    let connection_id = STANDARD.encode(id);
+    let client =
+        AuthenticatedClient { identity, connection_id, rate_limiter, resume: next_token, reset };
+    Ok(SessionSetup {
+        client,
+        mailbox,
+        resume_from,
+        initial_heads,
+        unreadable_slots: unreadable_slots.unwrap_or_default(),
+        wants_resume_tokens: resume.is_some(),
+        expiry,
+    })
+}
+
+/// Returns the `presented` token if it is valid and the user's shard knows what has changed since.
+async fn usable_resume_token(
+    context: &SessionContext,
+    identity: &Identity,
+    presented: Option<&str>,
+) -> Result<Option<ResumeToken>, Problem> {
+    let token = presented.and_then(|token| ResumeToken::decode(token, identity, &context.tokens));
+    let Some(token) = token.filter(|token| token.unacked.is_some()) else { return Ok(None) };
+    let is_tracked = positions::is_tracked(context, identity.user.slot(), token.indexes.clone());
+    Ok(is_tracked.await?.then_some(token))
+}
+
+/// Verifies a fresh token of an issuer that was presented on an open connection of `identity`.
+///
+/// # Errors
+/// If the token is invalid, or names another user or device.
+pub(crate) async fn reauthenticate(
+    context: Arc<SessionContext>,
+    identity: Identity,
+    token: String,
+) -> Result<TokenExpiry, Problem> {
+    let claimed = context.authenticator.verify_token(&token).await?;
+    context.authenticator.check_not_revoked(&claimed).await?;
+    match claimed.lifetime(context.clock.now()).filter(|_| *claimed.identity() == identity) {
+        Some(lifetime) => {
+            let at = Instant::now() + lifetime;
+            context.authenticator.apply_name_claim(&claimed).await;
+            Ok(TokenExpiry { token, at })
+        }
+        None => {
+            let detail = "a fresh token must name this connection's issuer, user and device";
+            Err(Problem::new(ProblemCode::Unauthenticated, detail))
+        }
+    }
+}
+
+/// The last seq of each conversation just before the client was welcomed.
+///
+/// The device's own messages up to there were sent on earlier connections and are skipped. Later
+/// ones may come from a concurrent connection and are delivered. The delivery of a channel starts
+/// there.
+pub(crate) type InitialHeads = BTreeMap<ConversationId, Seq>;
+
+/// Also returns the slots of the conversations that could not be read.
+async fn read_initial_heads(
+    context: &SessionContext,
+    identity: &Identity,
+) -> Result<(InitialHeads, BTreeSet<u16>), Problem> {
+    let (list, _) = positions::read_list(context, identity, None).await?;
+    let all = list.conversations.into_iter().map(|(id, _)| (id, ())).collect();
+    // Linearizable: a just acknowledged message that the read lacks would later be delivered as new.
+    let read = read_conversations(context, Recency::Linearizable, &ReadLastSeqs, all).await?;
+    let heads = read.outputs.into_iter().filter_map(|(id, last)| Some((id, last?))).collect();
+    Ok((heads, read.unavailable))
+}
+
+/// The state with which an authenticated session starts.
+pub(crate) struct SessionSetup {
+    pub(crate) client: AuthenticatedClient,
+    pub(crate) mailbox: Mailbox,
+    /// The client's resume token, if it is usable.
+    pub(crate) resume_from: Option<ResumeToken>,
+    /// Set if the device's earlier messages are not sent back to it.
+    pub(crate) initial_heads: Option<InitialHeads>,
+    /// The slots whose initial heads could not be read.
+    pub(crate) unreadable_slots: BTreeSet<u16>,
+    /// The client asked for resume tokens.
+    pub(crate) wants_resume_tokens: bool,
+    /// When the token stops keeping the connection open, if it is an issuer's.
+    pub(crate) expiry: Option<TokenExpiry>,
+}
+
+/// Which conversations were loaded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LoadMode {
+    /// All conversations.
+    Full,
+    /// Only those that are unconfirmed in the resume token or have changed since.
+    Resumed,
+    /// Those, and all conversations in the shards that no longer know what changed.
+    PartlyResumed,
+    /// All conversations, because the user's shard no longer knows what changed since the token.
+    Reset,
+}
+
+/// The result of [`load_positions`].
+pub(crate) struct LoadedPositions {
+    /// The slots that were read linearizably.
+    pub(crate) fresh: BTreeSet<u16>,
+    /// The slots of the conversations that could not be read.
+    pub(crate) unavailable: BTreeSet<u16>,
+    /// The positions in all but the channels.
+    pub(crate) positions: Vec<(ConversationId, DevicePosition)>,
+    /// The channels that were found. The session must subscribe to them and read them again.
+    pub(crate) channels: Vec<ConversationId>,
+    /// The conversations with the newest messages, newest first.
+    pub(crate) recent: Vec<ConversationId>,
+    pub(crate) mode: LoadMode,
+}
+
+/// Loads the device's positions: in the conversations that changed since `resume_from` or that it
+/// lists as unconfirmed if possible, otherwise in all of the user's. The device's own messages up to
+/// `initial_heads` are skipped.
+///
+/// The reads are linearizable where possible, so that everything acknowledged before this connection
+/// opened is included. A conversation that joins the list later is announced by a hint.
+///
+/// # Errors
+/// On a storage error.
+pub(crate) async fn load_positions(
+    context: Arc<SessionContext>,
+    identity: Identity,
+    resume_from: Option<ResumeToken>,
+    initial_heads: Option<InitialHeads>,
+) -> Result<LoadedPositions, Problem> {
+    let with_channels = resume_from.as_ref().is_some_and(|token| token.has_channels);
+    let (since, unacked) = resume_from.map(|it| (Arc::new(it.indexes), it.unacked)).unzip();
+    let (mut list, is_fresh) = wait_for_list(&context, &identity, since.clone()).await?;
+    let is_reset = since.is_some() && !list.is_tracked;
+    let since = since.filter(|_| list.is_tracked);
+    if since.is_some() {
+        list.conversations.extend(unacked.flatten().into_iter().flatten().map(|id| (id, true)));
+    }
+    let user_slot = identity.user.slot();
+    let read = ReadPositions { identity, since, with_channels };
+    let mut loaded = read_positions(&context, &read, list, initial_heads.as_ref()).await?;
+    loaded.fresh.extend(is_fresh.then_some(user_slot));
+    if is_reset {
+        loaded.mode = LoadMode::Reset;
+    }
+    Ok(loaded)
+}
+
+/// What to load again after the events of some slots were missed.
+pub(crate) struct ReloadScope {
+    pub(crate) slots: Vec<Range<u16>>,
+    /// Set if the user's slot is among them, to the conversations that the connection has a position
+    /// in. Any other one may have joined the user's list unnoticed.
+    pub(crate) tracked: Option<BTreeSet<ConversationId>>,
+}
+
+impl ReloadScope {
+    fn includes(&self, id: ConversationId) -> bool {
+        let is_new = self.tracked.as_ref().is_some_and(|tracked| !tracked.contains(&id));
+        is_new || self.slots.iter().any(|slots| slots.contains(&id.slot()))
+    }
+}
+
+/// Like [`load_positions`] without a resume token, for the conversations in `scope`.
+pub(crate) async fn reload_positions(
+    context: Arc<SessionContext>,
+    identity: Identity,
+    scope: &ReloadScope,
+    initial_heads: Option<InitialHeads>,
+) -> Result<LoadedPositions, Problem> {
+    let (mut list, _) = wait_for_list(&context, &identity, None).await?;
+    list.conversations.retain(|(id, _)| scope.includes(*id));
+    let read = ReadPositions { identity, since: None, with_channels: true };
+    read_positions(&context, &read, list, initial_heads.as_ref()).await
+}
+
+/// Reads the user's conversation list, retrying while their shard is unavailable.
+async fn wait_for_list(
+    context: &SessionContext,
+    identity: &Identity,
+    since: Option<Arc<AppliedIndexes>>,
+) -> Result<(ConversationList, bool), Problem> {
+    loop {
+        match positions::read_list(context, identity, since.clone()).await {
+            Err(problem) if !is_permanent(&problem) => sleep(RETRY_INTERVAL).await,
+            result => return result,
+        }
+    }
+}
+
+/// Runs `read` for the conversations in `list`. Of two entries for one, the later counts.
+async fn read_positions(
+    context: &SessionContext,
+    read: &ReadPositions,
+    list: ConversationList,
+    initial_heads: Option<&InitialHeads>,
+) -> Result<LoadedPositions, Problem> {
+    let mut requests = BTreeMap::new();
+    for (id, is_required) in list.conversations {
+        let start = list.starts.get(&id).copied().unwrap_or_default();
+        let head = initial_heads.and_then(|heads| heads.get(&id));
+        let skip_own_until = head.copied().unwrap_or_default();
+        requests.insert(id, PositionRequest { is_required, start, skip_own_until });
+    }
+    let requests = Vec::from_iter(requests);
+    let result = read_conversations(context, Recency::Linearizable, read, requests).await?;
+    let mode = match read.since {
+        None => LoadMode::Full,
+        Some(_) if result.outputs.iter().all(|(_, it)| it.is_tracked) => LoadMode::Resumed,
+        Some(_) => LoadMode::PartlyResumed,
+    };
+    let found = result.outputs.into_iter().filter_map(|(id, it)| Some((id, it.position?)));
+    let (channels, mut found): (Vec<_>, Vec<_>) = found.partition(|(_, (it, _))| it.is_channel);
+    let channels = channels.into_iter().map(|(id, _)| id).collect();
+    found.sort_unstable_by_key(|(id, (_, last_at))| Reverse((*last_at, *id)));
+    let positions = Vec::from_iter(found.into_iter().map(|(id, (position, _))| (id, position)));
+    let loaded_ids = || positions.iter().map(|(id, _)| *id);
+    let fresh =
+        loaded_ids().map(|id| id.slot()).filter(|slot| result.fresh.contains(slot)).collect();
+    let recent = loaded_ids().take(RECENT_CONVERSATIONS_MAX).collect();
+    Ok(LoadedPositions {
+        fresh,
+        unavailable: result.unavailable,
+        positions,
+        channels,
+        recent,
+        mode,
+    })
+}
+
+/// Waits until a read barrier on `slot` succeeds, retrying until the future is dropped.
+pub(crate) async fn wait_until_fresh(context: Arc<SessionContext>, slot: u16) {
+    while context.router.read_barrier(slot).await.is_err() {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Waits until a replica of each of `slots` answers, retrying until the future is dropped.
+pub(crate) async fn wait_until_readable(context: Arc<SessionContext>, slots: [u16; 2]) {
+    for slot in slots {
+        loop {
+            sleep(RETRY_INTERVAL).await;
+            if positions::is_tracked(&context, slot, AppliedIndexes::new()).await.is_ok() {
+                break;
+            }
+        }
+    }
+}
+
+/// Returns why the connection must end, if it must, retrying until that can be determined.
+pub(crate) async fn end_reason(
+    context: &SessionContext,
+    identity: &Identity,
+) -> Option<ProblemCode> {
+    loop {
+        match context.authenticator.check_session_active(identity).await {
+            Ok(()) => return None,
+            Err(Problem {
+                code: code @ (ProblemCode::SessionEnded | ProblemCode::Suspended),
+                ..
+            }) => {
+                return Some(code);
+            }
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Selects the messages whose status is sent again to a JSON client when it is unknown which
+//! updates the client has missed.
+//!
+//! These are the newest messages of its recent conversations. If the other members lag further
+//! behind, none of those has a status yet, so the user's newest delivered and newest read message
+//! are added. Status is cumulative: they tell the client about all earlier messages too.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use auth::tokens::Identity;
+use chat::{ConversationId, Seq, UserId};
+use delivery::resume::{AppliedIndexes, RecentChanges};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use shard::read::history::scan::find_message;
+use shard::read::history::{Direction, MessageRange, SeqRanges};
+use shard::read::query::{LocalShard, Recency};
+use shard::state::ShardReader;
+use store::StoreError;
+
+use super::SessionContext;
+use super::reads::batch::{ConversationRead, read_conversations};
+use super::setup::RECENT_CONVERSATIONS_MAX;
+
+/// Limits on the newest messages: per conversation, and in total.
+const NEWEST_PER_CONVERSATION_MAX: u64 = 64;
+const NEWEST_TOTAL_MAX: u64 = 256;
+/// How far to look for a message of the user, back from where all other members have confirmed.
+const LOOKBACK_MAX: u64 = 1024;
+
+/// The user's newest delivered and newest read message, by conversation.
+pub(crate) type NewestConfirmed = BTreeMap<ConversationId, SeqRanges>;
+
+/// Reads which messages other members received or read between two sets of indexes, and whether the
+/// shard's record of that is complete.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadMissedStatus {
+    pub(crate) user: UserId,
+    pub(crate) since: Arc<AppliedIndexes>,
+    pub(crate) until: Arc<AppliedIndexes>,
+}
+
+impl ConversationRead for ReadMissedStatus {
+    const NAME: &'static str = "session_missed_status";
+    type Input = ();
+    type Output = (SeqRanges, bool);
+
+    fn read(
+        &self,
+        shard: &LocalShard,
+        recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<(SeqRanges, bool), StoreError> {
+        let ranges =
+            recent.cursor_changes(shard.group(), id, &self.user, (&*self.since, &*self.until));
+        Ok((ranges, recent.covers(shard.group(), &self.since)))
+    }
+}
+
+/// Finds the user's newest message that all other members have received, and the newest that they
+/// have read, if the device has sent one. Finds nothing if the shard knows every status change after
+/// `since`.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadNewestConfirmed {
+    pub(crate) identity: Identity,
+    pub(crate) since: Arc<AppliedIndexes>,
+}
+
+impl ConversationRead for ReadNewestConfirmed {
+    const NAME: &'static str = "session_newest_confirmed";
+    type Input = ();
+    type Output = Vec<Seq>;
+
+    fn read(
+        &self,
+        shard: &LocalShard,
+        recent: &RecentChanges,
+        id: ConversationId,
+        _input: &(),
+    ) -> Result<Vec<Seq>, StoreError> {
+        let Identity { user, device } = &self.identity;
+        if recent.covers(shard.group(), &self.since) || shard.sender_state(id, *device)?.is_none() {
+            return Ok(Vec::new());
+        }
+        let Some(watermarks) = shard.view(id, &[])?.map(|view| view.watermarks()) else {
+            return Ok(Vec::new());
+        };
+        let Some(delivered) = newest_own(shard, user, id, watermarks.delivered(user))? else {
+            return Ok(Vec::new());
+        };
+        let read = match watermarks.read(user) {
+            watermark if watermark >= delivered => None,
+            watermark => newest_own(shard, user, id, watermark)?,
+        };
+        Ok(read.into_iter().chain([delivered]).collect())
+    }
+}
+
+/// Runs `read` for `conversations`. Also returns the slots of those that could not be read.
+pub(crate) async fn find_newest_confirmed(
+    context: &SessionContext,
+    read: &ReadNewestConfirmed,
+    conversations: &[ConversationId],
+) -> Result<(NewestConfirmed, BTreeSet<u16>), Problem> {
+    let all = conversations.iter().map(|id| (*id, ())).collect();
+    let result = read_conversations(context, Recency::Monotonic, read, all).await?;
+    let mut found = NewestConfirmed::new();
+    for (id, seqs) in result.outputs {
+        for seq in seqs {
+            found.entry(id).or_default().insert(Seq(seq.0.saturating_sub(1)), seq);
+        }
+    }
+    Ok((found, result.unavailable))
+}
+
+/// Returns the seq of the newest message of `user` among the [`LOOKBACK_MAX`] that end at `up_to`.
+fn newest_own(
+    replica: &ShardReader,
+    user: &UserId,
+    id: ConversationId,
+    up_to: Seq,
+) -> Result<Option<Seq>, StoreError> {
+    let (before, direction) = (Some(up_to.next()), Direction::NewestFirst);
+    let range = MessageRange { after: Seq(0), before, limit: LOOKBACK_MAX as usize, direction };
+    Ok(find_message(replica, id, range, |message| message.sender == *user)?.map(|own| own.seq))
+}
+
+/// Returns the messages to report, given the last seq of each conversation, most recent conversation
+/// first.
+pub(crate) fn messages_to_report(
+    conversations: impl Iterator<Item = (ConversationId, Seq)>,
+    mut confirmed: NewestConfirmed,
+) -> Vec<(ConversationId, SeqRanges)> {
+    let mut remaining = NEWEST_TOTAL_MAX;
+    let mut report = Vec::new();
+    for (id, last) in conversations.take(RECENT_CONVERSATIONS_MAX) {
+        let count = last.0.min(NEWEST_PER_CONVERSATION_MAX).min(remaining);
+        remaining -= count;
+        let mut ranges = confirmed.remove(&id).unwrap_or_default();
+        ranges.insert(Seq(last.0 - count), last);
+        if !ranges.is_empty() {
+            report.push((id, ranges));
+        }
+    }
+    report
+}

@@ -1,0 +1,121 @@
+//! [`ClusterView`]: what this node knows about the cluster's settings, placement and leaders.
+
+#[cfg(any(test, feature = "testing"))]
+mod testing;
+
+use std::sync::Arc;
+
+use cluster_config::{ClusterConfig, NodeState, Settings, Slot};
+use raft::{GroupId, NodeId, Raft};
+
+use super::config_watch::ClusterConfigWatch;
+use crate::read::query::Shards;
+use crate::work_queue::LeaderSlots;
+
+/// The cluster as this node sees it now. Every answer comes from memory and may be stale. Cheap to
+/// clone.
+#[derive(Clone)]
+pub struct ClusterView {
+    node: NodeId,
+    status: Arc<dyn NodeStatus>,
+}
+
+impl ClusterView {
+    /// Creates the view of a node that has joined its cluster.
+    pub fn new(node: NodeId, config: ClusterConfigWatch, raft: Raft, shards: Shards) -> Self {
+        Self { node, status: Arc::new(LiveStatus { config, raft, shards }) }
+    }
+
+    /// Returns the replicated cluster settings.
+    pub fn settings(&self) -> Settings {
+        self.status.settings()
+    }
+
+    /// Returns whether this node leads the shard of `slot`.
+    pub fn is_leader(&self, slot: u16) -> bool {
+        self.status.is_leader(slot)
+    }
+
+    /// Returns the slots of the shards that this node leads.
+    pub fn leader_slots(&self) -> LeaderSlots {
+        self.status.leader_slots()
+    }
+
+    /// Returns whether this node can read `slot` from its own replica.
+    pub fn is_local(&self, slot: u16) -> bool {
+        self.status.is_local(slot)
+    }
+
+    /// Returns the nodes that should store a slot's assets: the voters of its shard.
+    pub fn placement(&self, slot: u16) -> Vec<u64> {
+        let config = self.status.config();
+        let group = config.shard_of(Slot(slot));
+        // Include the target voters, so that they already receive new assets.
+        let current = config.replicas(group);
+        let incoming = config.target_voters(group).iter().filter(|node| !current.contains(node));
+        current.iter().chain(incoming).map(|node| node.0).collect()
+    }
+
+    /// Returns the other nodes that serve the shard of `slot`.
+    pub fn other_replicas(&self, slot: u16) -> Vec<NodeId> {
+        let config = self.status.config();
+        let mut replicas = config.serving_replicas(config.shard_of(Slot(slot)));
+        replicas.retain(|replica| *replica != self.node);
+        replicas
+    }
+
+    /// Returns all nodes but this one.
+    pub fn other_nodes(&self) -> Vec<NodeId> {
+        self.status.config().nodes.keys().copied().filter(|node| *node != self.node).collect()
+    }
+
+    /// Returns whether any node is being decommissioned.
+    pub fn is_any_node_leaving(&self) -> bool {
+        self.status.config().nodes.values().any(|node| node.state == NodeState::Leaving)
+    }
+}
+
+/// What a [`ClusterView`] reads. Tests without Raft groups have their own implementation.
+trait NodeStatus: Send + Sync {
+    fn config(&self) -> Arc<ClusterConfig>;
+    fn settings(&self) -> Settings;
+    fn is_leader(&self, slot: u16) -> bool;
+    fn leader_slots(&self) -> LeaderSlots;
+    fn is_local(&self, slot: u16) -> bool;
+}
+
+struct LiveStatus {
+    config: ClusterConfigWatch,
+    raft: Raft,
+    shards: Shards,
+}
+
+impl LiveStatus {
+    fn leads(&self, group: GroupId) -> bool {
+        self.raft.group(group).is_some_and(|group| group.status().is_leader)
+    }
+}
+
+impl NodeStatus for LiveStatus {
+    fn config(&self) -> Arc<ClusterConfig> {
+        self.config.borrow().clone().expect("a cluster view is only created after bootstrap")
+    }
+
+    fn settings(&self) -> Settings {
+        self.config().settings.clone()
+    }
+
+    fn is_leader(&self, slot: u16) -> bool {
+        self.leads(self.config().shard_of(Slot(slot)))
+    }
+
+    fn leader_slots(&self) -> LeaderSlots {
+        let config = self.config();
+        let led = config.shards.iter().filter(|(group, _)| self.leads(**group));
+        LeaderSlots(led.map(|(_, shard)| shard.slots.clone()).collect())
+    }
+
+    fn is_local(&self, slot: u16) -> bool {
+        self.shards.local_shard(slot).is_some()
+    }
+}

@@ -1,0 +1,367 @@
+//! Determines a user's contacts: those whose presence the user may see. A contact shares a
+//! conversation with the user, is not [passive](chat::Member::passive) in it, does not hide their
+//! presence, and has not blocked the user. Channels do not count, whatever the two users' roles.
+//!
+//! The relation is not stored. It is derived from memberships, so it ends with the last shared one.
+//!
+//! Memberships are in the shards of the shared conversations, blocks in the shard of the direct
+//! conversation, and the setting in the contact's shard. Each is read for all candidates at once.
+//! A shard that cannot be read leaves open only the results that depend on it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use chat::{ConversationId, ListTarget, Member, UserId};
+use futures::future::join;
+use proto::Problem;
+use runtime::pool::AccountLocks;
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+use tokio::time::timeout;
+
+use super::batch::{Batch, KeyRead, read_each};
+use super::is_contact_group;
+use crate::problems;
+use crate::read::query::{QueryServer, Recency, Shards};
+use crate::state::ShardReader;
+
+/// Up to this many candidates are looked up one by one in a group; with more, its members are read.
+const LOOKUPS_MAX: usize = 8;
+/// Timeout for catching up on a user's settings. After it, a monotonic read decides.
+const SETTINGS_TIMEOUT: Duration = Duration::from_millis(800);
+/// Maximum number of shared groups to catch up on before a passive member is refused.
+const CATCH_UP_GROUPS_MAX: usize = 16;
+/// Groups that are read concurrently while candidates are looked up one by one.
+const GROUPS_PER_LOOKUP_ROUND: usize = 256;
+/// Groups whose members are read concurrently.
+const GROUPS_PER_SCAN_ROUND: usize = 16;
+
+pub(super) fn register_queries(server: &QueryServer) {
+    server.register::<Batch<ReadDirectRelation>>();
+    server.register::<Batch<ReadSharedMembers>>();
+    server.register::<Batch<ReadHidesPresence>>();
+}
+
+/// Returns whether `other` is `user` or a contact of `user`.
+///
+/// Blocks are always read linearizably. Otherwise, a contact found in monotonic reads counts even if
+/// catching up failed; `false` needs linearizable reads. The user's conversation list, which may be
+/// long, is read once.
+///
+/// # Errors
+/// If a read that the answer needs failed.
+pub async fn is_contact(
+    shards: &Shards,
+    scans: &AccountLocks,
+    user: &UserId,
+    other: &UserId,
+) -> Result<bool, Problem> {
+    if user == other {
+        return Ok(true);
+    }
+    let (router, direct) = (shards.router(), ConversationId::direct(user, other));
+    let settings = timeout(SETTINGS_TIMEOUT, router.read_barrier(other.slot()));
+    let (_, blocks) = join(settings, router.read_barrier(direct.slot())).await;
+    blocks.map_err(|error| problems::from_route(&error))?;
+    let mut search = ContactSearch::new([other.clone()].into());
+    if !search.visit_direct(shards, user).await.is_empty() {
+        return Ok(true);
+    }
+    let linearized = router.read_barrier(user.slot()).await;
+    let _scan = scans.lock(user).await;
+    if !search.advance(shards, user, usize::MAX).await?.is_empty() {
+        return Ok(true);
+    }
+    linearized.map_err(|error| problems::from_route(&error))?;
+    // `other` may just have written in a shared group through another node.
+    let groups = std::mem::take(&mut search.groups_to_recheck);
+    let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await;
+    match search.failure {
+        Some(problem) if found.is_empty() => Err(problem),
+        _ => Ok(!found.is_empty()),
+    }
+}
+
+/// A resumable search for the candidates who are contacts of one user. It visits each of that user's
+/// groups once, however many candidates there are.
+#[derive(Debug)]
+pub struct ContactSearch {
+    /// The candidates who have not been found yet, except those whose result a failed read left open.
+    candidates: BTreeSet<UserId>,
+    /// Those of them who are not known to hide their presence or to have blocked the user.
+    undecided: BTreeSet<UserId>,
+    has_visited_direct: bool,
+    /// The last group that was visited.
+    cursor: Option<ConversationId>,
+    /// Some of the shared groups in which a candidate was passive.
+    groups_to_recheck: Vec<ConversationId>,
+    /// Whether a group could not be read. Any undecided candidate may be a contact through it.
+    has_skipped_group: bool,
+    /// Why the latest failed read failed.
+    failure: Option<Problem>,
+    is_complete: bool,
+}
+
+impl ContactSearch {
+    /// Creates a search that has not read anything yet.
+    pub fn new(candidates: BTreeSet<UserId>) -> Self {
+        Self {
+            undecided: candidates.clone(),
+            candidates,
+            has_visited_direct: false,
+            cursor: None,
+            groups_to_recheck: Vec::new(),
+            has_skipped_group: false,
+            failure: None,
+            is_complete: false,
+        }
+    }
+
+    /// Returns the candidates who are certainly not contacts; `None` until the search is complete.
+    pub fn non_contacts(&self) -> Option<&BTreeSet<UserId>> {
+        self.is_complete.then_some(&self.candidates)
+    }
+
+    /// Reads the conversation list of `user` and about `rows_max` membership rows, and returns the
+    /// contacts that this step found. All reads are monotonic.
+    ///
+    /// # Errors
+    /// If the shard of `user` cannot be read. The search must then be discarded.
+    pub async fn advance(
+        &mut self,
+        shards: &Shards,
+        user: &UserId,
+        rows_max: usize,
+    ) -> Result<Vec<UserId>, Problem> {
+        let mut found = Vec::new();
+        if !self.has_visited_direct {
+            found = self.visit_direct(shards, user).await;
+        }
+        let mut groups = self.remaining_groups(shards, user).await?;
+        let mut rows = 0;
+        while !groups.is_empty() && !self.undecided.is_empty() {
+            if rows >= rows_max {
+                return Ok(found);
+            }
+            let count = match self.undecided.len() <= LOOKUPS_MAX {
+                true => GROUPS_PER_LOOKUP_ROUND,
+                false => GROUPS_PER_SCAN_ROUND,
+            };
+            let round: Vec<ConversationId> = groups.drain(..count.min(groups.len())).collect();
+            let (contacts, read) =
+                self.visit_groups(shards, Recency::Monotonic, user, &round).await;
+            found.extend(contacts);
+            rows += read;
+            self.cursor = round.last().copied();
+            tokio::task::yield_now().await;
+        }
+        if self.has_skipped_group {
+            self.candidates = &self.candidates - &self.undecided;
+        }
+        self.is_complete = true;
+        Ok(found)
+    }
+
+    async fn remaining_groups(
+        &self,
+        shards: &Shards,
+        user: &UserId,
+    ) -> Result<VecDeque<ConversationId>, Problem> {
+        if self.undecided.is_empty() {
+            return Ok(VecDeque::new());
+        }
+        let links = shards.links(user).await?.into_iter();
+        let groups = links.filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
+        let ids: BTreeSet<_> =
+            groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect();
+        Ok(ids.into_iter().collect())
+    }
+
+    /// Rules out the candidates who have blocked `user`, and returns those who are contacts through
+    /// their direct conversation.
+    async fn visit_direct(&mut self, shards: &Shards, user: &UserId) -> Vec<UserId> {
+        self.has_visited_direct = true;
+        self.undecided.remove(user);
+        let mut found = Vec::from_iter(self.candidates.take(user));
+        let others: Vec<UserId> = self.undecided.iter().cloned().collect();
+        let read = ReadDirectRelation { viewer: user.clone() };
+        let relations = read_each(shards, Recency::Monotonic, &read, &others).await;
+        let mut active = Vec::new();
+        for (other, relation) in others.into_iter().zip(relations) {
+            match relation {
+                Ok(relation) if relation.has_blocked => {
+                    self.undecided.remove(&other);
+                }
+                Ok(relation) => active.extend(relation.is_active.then_some(other)),
+                Err(problem) => self.leave_open(&other, problem),
+            }
+        }
+        found.extend(self.decide(shards, active).await);
+        found
+    }
+
+    /// Returns the candidates who are contacts through `groups`, and the number of rows read.
+    async fn visit_groups(
+        &mut self,
+        shards: &Shards,
+        recency: Recency,
+        user: &UserId,
+        groups: &[ConversationId],
+    ) -> (Vec<UserId>, usize) {
+        let read = ReadSharedMembers { viewer: user.clone(), candidates: self.undecided.clone() };
+        let results = read_each(shards, recency, &read, groups).await;
+        let (mut active, mut rows) = (BTreeSet::new(), 0);
+        for (group, shared) in groups.iter().zip(results) {
+            let shared = match shared {
+                Ok(shared) => shared,
+                Err(problem) => {
+                    (self.has_skipped_group, self.failure) = (true, Some(problem));
+                    // Counted, so that failed reads end a step too.
+                    rows += 1;
+                    continue;
+                }
+            };
+            rows += shared.rows_read;
+            active.extend(shared.active);
+            if shared.has_passive && self.groups_to_recheck.len() < CATCH_UP_GROUPS_MAX {
+                self.groups_to_recheck.push(*group);
+            }
+        }
+        let active: Vec<UserId> = active.into_iter().collect();
+        (self.decide(shards, active).await, rows)
+    }
+
+    /// Returns those of the `active` members of shared conversations who show their presence.
+    async fn decide(&mut self, shards: &Shards, active: Vec<UserId>) -> Vec<UserId> {
+        let hidden = read_each(shards, Recency::Monotonic, &ReadHidesPresence, &active).await;
+        let mut contacts = Vec::new();
+        for (user, is_hidden) in active.into_iter().zip(hidden) {
+            match is_hidden {
+                Ok(is_hidden) => {
+                    if self.undecided.remove(&user) && !is_hidden {
+                        self.candidates.remove(&user);
+                        contacts.push(user);
+                    }
+                }
+                Err(problem) => self.leave_open(&user, problem),
+            }
+        }
+        contacts
+    }
+
+    /// Reports `user` neither as a contact nor as a non-contact, because their block or their setting
+    /// could not be read.
+    fn leave_open(&mut self, user: &UserId, problem: Problem) {
+        self.undecided.remove(user);
+        self.candidates.remove(user);
+        self.failure = Some(problem);
+    }
+}
+
+/// Reads what the direct conversation with `viewer` says about another user.
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadDirectRelation {
+    viewer: UserId,
+}
+
+#[derive(Serialize, Deserialize)]
+struct DirectRelation {
+    /// Whether the other user has acted in the conversation.
+    is_active: bool,
+    /// Whether the other user has blocked the viewer.
+    has_blocked: bool,
+}
+
+impl KeyRead for ReadDirectRelation {
+    const NAME: &'static str = "contact_direct_relations";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = UserId;
+    type Value = DirectRelation;
+
+    fn slot(&self, other: &UserId) -> u16 {
+        ConversationId::direct(&self.viewer, other).slot()
+    }
+
+    fn read(&self, replica: &ShardReader, other: &UserId) -> Result<DirectRelation, StoreError> {
+        let member = replica.member(ConversationId::direct(&self.viewer, other), other)?;
+        Ok(DirectRelation {
+            is_active: member.is_some_and(|member| !member.passive),
+            has_blocked: replica.has_blocked(other, &self.viewer)?,
+        })
+    }
+}
+
+/// Reads which of `candidates` share a group with `viewer`.
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadSharedMembers {
+    viewer: UserId,
+    candidates: BTreeSet<UserId>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct SharedMembers {
+    /// The candidates who have acted in the group.
+    active: Vec<UserId>,
+    /// Whether a candidate is a member who has not.
+    has_passive: bool,
+    rows_read: usize,
+}
+
+impl KeyRead for ReadSharedMembers {
+    const NAME: &'static str = "contact_shared_members";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = GROUPS_PER_LOOKUP_ROUND;
+    type Key = ConversationId;
+    type Value = SharedMembers;
+
+    fn slot(&self, group: &ConversationId) -> u16 {
+        group.slot()
+    }
+
+    fn read(
+        &self,
+        replica: &ShardReader,
+        group: &ConversationId,
+    ) -> Result<SharedMembers, StoreError> {
+        let mut members: Vec<(UserId, Member)> = Vec::new();
+        let rows = if self.candidates.len() <= LOOKUPS_MAX {
+            for other in &self.candidates {
+                members
+                    .extend(replica.member(*group, other)?.map(|member| (other.clone(), member)));
+            }
+            self.candidates.len()
+        } else {
+            members.extend(replica.members(*group)?);
+            members.len()
+        };
+        members.retain(|(user, _)| self.candidates.contains(user));
+        // The viewer's list may still name a group that they have left.
+        if !members.is_empty() && !is_contact_group(replica, *group, &self.viewer)? {
+            members.clear();
+        }
+        let has_passive = members.iter().any(|(_, member)| member.passive);
+        members.retain(|(_, member)| !member.passive);
+        let active = members.into_iter().map(|(user, _)| user).collect();
+        Ok(SharedMembers { active, has_passive, rows_read: rows + 1 })
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct ReadHidesPresence;
+
+impl KeyRead for ReadHidesPresence {
+    const NAME: &'static str = "contact_hides_presence";
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = UserId;
+    type Value = bool;
+
+    fn slot(&self, user: &UserId) -> u16 {
+        user.slot()
+    }
+
+    fn read(&self, replica: &ShardReader, user: &UserId) -> Result<bool, StoreError> {
+        Ok(replica.settings(user)?.hide_presence)
+    }
+}

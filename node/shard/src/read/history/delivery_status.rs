@@ -1,0 +1,49 @@
+//! Computes the delivery status of messages: whether they were delivered and read and, in groups,
+//! by how many members. A channel has no receipts, so its messages keep the status of a new one.
+
+use chat::{ConversationKind, ConversationView, Message, ReceiptWatermarks, UserId};
+use proto::spec_json::DeliveryStatus;
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+
+use crate::state::ShardReader;
+
+/// Computes delivery statuses from one read of a conversation's receipts.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct DeliveryStatuses(Option<(ConversationView, ReceiptWatermarks)>);
+
+impl DeliveryStatuses {
+    /// `view` must have been read for the senders of all messages whose status is asked for. With
+    /// `None`, every message counts as undelivered.
+    pub fn new(view: Option<ConversationView>) -> Self {
+        Self(view.map(|view| {
+            let watermarks = view.watermarks();
+            (view, watermarks)
+        }))
+    }
+
+    /// Reads the statuses of `messages`, which belong to one conversation.
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub fn read(replica: &ShardReader, messages: &[Message]) -> Result<Self, StoreError> {
+        let Some(first) = messages.first() else { return Ok(Self::default()) };
+        let senders: Vec<&UserId> = messages.iter().map(|message| &message.sender).collect();
+        replica.view(first.conversation, &senders).map(Self::new)
+    }
+
+    /// Returns the delivery status of `message`, not counting its sender.
+    pub fn status_of(&self, message: &Message) -> DeliveryStatus {
+        let Some((view, watermarks)) = &self.0 else { return DeliveryStatus::default() };
+        if view.head.is_channel() {
+            return DeliveryStatus { delivered: false, read: false, counts: Some((0, 0)) };
+        }
+        let sender = &message.sender;
+        let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
+        DeliveryStatus {
+            delivered: message.seq <= watermarks.delivered(sender),
+            read: watermarks.is_read(message.seq, sender),
+            counts: is_group.then(|| view.receipt_counts(message.seq, sender)),
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Determines after which message a device starts in a conversation.
+//!
+//! A sign-in normally stores that seq. If no replica of the conversation answered, it stores a
+//! marker, and each connection derives the seq from the time of the sign-in.
+
+use chat::{ConversationId, Device, Seq, Timestamp, UserId};
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+
+use super::MessageRange;
+use crate::state::ShardReader;
+
+/// The leaders of two shards timestamp the sign-in and the messages. Their clocks count as agreeing
+/// up to this difference (decision 0057).
+const CLOCK_SKEW_MAX_MS: u64 = 5_000;
+
+/// What the user's shard knows of a device's start in one conversation.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub struct DeviceStart {
+    /// The value in [`Device::start_seqs`], or 0 for a conversation that is newer than the device.
+    stored: Seq,
+    signed_in_at: Timestamp,
+}
+
+impl DeviceStart {
+    /// Returns where `device` starts in conversation `id`.
+    pub fn new(device: &Device, id: ConversationId) -> Self {
+        let stored = device.start_seqs.get(&id).copied().unwrap_or_default();
+        Self { stored, signed_in_at: device.created_at }
+    }
+
+    /// Returns the seq after which the device of `user` starts in conversation `id`, which ends at
+    /// `last_seq`. Reads rows only if the sign-in could not.
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub fn resolve(
+        self,
+        replica: &ShardReader,
+        id: ConversationId,
+        user: &UserId,
+        last_seq: Seq,
+    ) -> Result<Seq, StoreError> {
+        if !Device::is_deferred_start(self.stored) {
+            return Ok(self.stored);
+        }
+        let (mut low, mut high) = (0, last_seq.0);
+        if self.stored == Device::START_AT_UNDELIVERED {
+            let view = replica.view(id, &[user])?;
+            high = high.min(view.map_or(0, |view| view.user_progress(user).delivered.0));
+        }
+        // A conversation's timestamps never decrease, so a binary search finds the last old message.
+        let cutoff = Timestamp(self.signed_in_at.0.saturating_sub(CLOCK_SKEW_MAX_MS));
+        while low < high {
+            let middle = low + (high - low).div_ceil(2);
+            let message = replica.messages(id, MessageRange::single(Seq(middle)))?.pop();
+            match message.is_none_or(|message| message.at < cutoff) {
+                true => low = middle,
+                false => high = middle - 1,
+            }
+        }
+        Ok(Seq(low))
+    }
+}

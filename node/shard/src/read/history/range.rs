@@ -1,0 +1,69 @@
+//! Ranges of messages, and the part of a conversation's history that a member may see.
+
+use chat::{ChangeNumber, ConversationHead, ConversationKind, HistoryVisibility, Member, Seq};
+
+/// The order in which messages are read, which also decides from which end the limit counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// By ascending sequence number.
+    OldestFirst,
+    /// By descending sequence number.
+    NewestFirst,
+}
+
+/// A range of messages to read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MessageRange {
+    /// The exclusive lower bound.
+    pub after: Seq,
+    /// The exclusive upper bound. A read on behalf of a user must stop where the conversation ended
+    /// when their membership was checked. Later messages may postdate their removal, and installing
+    /// a snapshot writes the messages first.
+    pub before: Option<Seq>,
+    /// The most messages to read.
+    pub limit: usize,
+    /// From which end they are read.
+    pub direction: Direction,
+}
+
+impl MessageRange {
+    /// Returns the range of the first `limit` messages after `after`.
+    pub fn after(after: Seq, limit: usize) -> Self {
+        Self { after, before: None, limit, direction: Direction::OldestFirst }
+    }
+
+    /// Returns the range that contains only `seq`.
+    pub fn single(seq: Seq) -> Self {
+        let (after, before) = (Seq(seq.0.saturating_sub(1)), Some(seq.next()));
+        Self { after, before, limit: 1, direction: Direction::OldestFirst }
+    }
+}
+
+/// Returns the first change that `member` may see. In a group that hides history from before
+/// joining, that is the change that added them. Later changes to earlier messages must still be
+/// hidden.
+pub fn changes_visible_from(kind: &ConversationKind, member: &Member) -> ChangeNumber {
+    match kind {
+        ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
+            member.joined_change
+        }
+        ConversationKind::Group { history: HistoryVisibility::All, .. }
+        | ConversationKind::Direct { .. } => ChangeNumber(0),
+    }
+}
+
+/// Returns the first seq that `member` may see and that has not expired.
+pub fn visible_from(head: &ConversationHead, member: &Member) -> Seq {
+    permitted_from(&head.kind, member).max(head.expired.next())
+}
+
+/// Returns the first seq that `member` may see, ignoring expiry.
+pub(crate) fn permitted_from(kind: &ConversationKind, member: &Member) -> Seq {
+    match kind {
+        ConversationKind::Group { history: HistoryVisibility::SinceJoin, .. } => {
+            member.joined_at.next()
+        }
+        ConversationKind::Group { history: HistoryVisibility::All, .. }
+        | ConversationKind::Direct { .. } => Seq(1),
+    }
+}

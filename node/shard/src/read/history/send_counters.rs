@@ -1,0 +1,95 @@
+//! Counts the messages that one user has sent in a conversation, from that user's own rows.
+//!
+//! Send counters ([`SenderState`] rows) are keyed by device, so the user's own shard supplies the
+//! devices to look up: those signed in, those signed out but not yet cleaned up, and
+//! [`DeviceId::backend`]. A device is missed until that read sees its sign-in.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use chat::{
+    ConversationId, ConversationView, DeviceId, MemberHistory, OrderNumber, SenderState, UserId,
+};
+use store::StoreError;
+
+use super::view_of_loaded;
+use crate::state::ShardReader;
+
+/// Returns the devices of `user` that may have send counters. Reads the user's shard.
+///
+/// # Errors
+/// On a storage error.
+pub fn device_ids(replica: &ShardReader, user: &UserId) -> Result<BTreeSet<DeviceId>, StoreError> {
+    let mut devices = BTreeSet::from([DeviceId::backend(user)]);
+    devices.extend(replica.devices(user)?.into_iter().map(|(device, _)| device));
+    if let Some(account) = replica.user(user)? {
+        devices.extend(account.cleanup.ended.into_keys());
+    }
+    Ok(devices)
+}
+
+/// The number of messages that one user has sent in a conversation, by device.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SendCounters {
+    /// The order number of each device's last message, which is how many it has sent.
+    pub(super) last_orders: BTreeMap<DeviceId, OrderNumber>,
+    /// The totals of the devices whose rows were removed.
+    pub(super) ended: MemberHistory,
+}
+
+impl SendCounters {
+    /// Returns the conversation's view for `user`, and their counters as of that view. `devices`
+    /// comes from [`device_ids`]. Loads the whole conversation without it, if the conversation stores
+    /// no receipt summary, or if its rows change during the read.
+    ///
+    /// # Errors
+    /// On a storage error.
+    pub fn read_with_view(
+        replica: &ShardReader,
+        id: ConversationId,
+        user: &UserId,
+        devices: Option<&BTreeSet<DeviceId>>,
+    ) -> Result<Option<(ConversationView, Self)>, StoreError> {
+        if let Some(devices) = devices {
+            let counters = Self::read(replica, id, user, devices)?;
+            let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
+            if Self::read(replica, id, user, devices)? == counters {
+                return Ok(Some((view, counters)));
+            }
+        }
+        let Some(conversation) = replica.conversation(id)? else { return Ok(None) };
+        let view = view_of_loaded(replica, id, &conversation, user)?;
+        let ended = conversation.member_histories.get(user).cloned();
+        Ok(Some((view, Self::from_rows(user, conversation.sender_states, ended))))
+    }
+
+    /// Returns the number of messages that the user has ever sent, from any device.
+    pub fn total(&self) -> u64 {
+        self.ended.sent + self.last_orders.values().map(|order| order.0).sum::<u64>()
+    }
+
+    fn read(
+        replica: &ShardReader,
+        id: ConversationId,
+        user: &UserId,
+        devices: &BTreeSet<DeviceId>,
+    ) -> Result<Self, StoreError> {
+        let mut sender_states = BTreeMap::new();
+        for &device in devices {
+            sender_states.extend(
+                replica.sender_state(id, device)?.map(|sender_state| (device, sender_state)),
+            );
+        }
+        Ok(Self::from_rows(user, sender_states, replica.member_history(id, user)?))
+    }
+
+    fn from_rows(
+        user: &UserId,
+        sender_states: BTreeMap<DeviceId, SenderState>,
+        ended: Option<MemberHistory>,
+    ) -> Self {
+        let own = sender_states.into_iter().filter(|(_, sender_state)| sender_state.user == *user);
+        let last_orders =
+            own.map(|(device, sender_state)| (device, sender_state.last_order)).collect();
+        Self { last_orders, ended: ended.unwrap_or_default() }
+    }
+}

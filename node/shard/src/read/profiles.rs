@@ -1,0 +1,410 @@
+//! Checks sessions, and caches the profiles of users whose shard this node does not hold, so that
+//! their requests, messages and receipts need no read from another node.
+//!
+//! A profile comes from a linearizable read, and its age counts from when this node asked. It is
+//! dropped when this node changes the user's record or receives an event about it. Beyond that:
+//!
+//! * A request's session is accepted from a profile for [`SESSION_STALENESS_MAX`].
+//! * A connection uses its user's settings and storage usage at any age, and a use after
+//!   [`REFRESH_AFTER`] starts a refresh. Only a connected user's events reach this node, so opening a
+//!   connection, or checking it after lost events, always reads the profile again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{AccountState, Device, DeviceId, IssuerName, UserEvent, UserId};
+use lru::LruCache;
+use parking_lot::Mutex;
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::history::{QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, SESSION_STALENESS_MAX, catch_up};
+use super::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
+use crate::problems;
+
+/// The age from which the use of a profile starts a refresh.
+const REFRESH_AFTER: Duration = Duration::from_secs(10);
+/// Most cached profiles. The least recently used one is dropped, and read again when needed.
+const PROFILES_MAX: usize = 65_536;
+
+/// Answers the queries of this module for other nodes.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<CheckSession>();
+    server.register::<ReadProfile>();
+}
+
+/// The signed-in user and the device that the session belongs to.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Identity {
+    /// Who is signed in.
+    pub user: UserId,
+    /// On which of their devices.
+    pub device: DeviceId,
+}
+
+impl Identity {
+    /// Returns the identity under which the application's backend acts as `user`.
+    pub fn backend(user: UserId) -> Self {
+        Self { device: DeviceId::backend(&user), user }
+    }
+
+    /// Returns whether this is the application's backend, acting as the user with an API key.
+    pub fn is_backend(&self) -> bool {
+        self.device == DeviceId::backend(&self.user)
+    }
+}
+
+/// What a node needs to know about a user to admit their requests.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Profile {
+    /// `None` if there is no such user.
+    state: Option<AccountState>,
+    /// The name that other users see.
+    pub display_name: String,
+    /// The name that an external issuer has claimed.
+    pub issuer_name: Option<IssuerName>,
+    /// The devices that have a session, without their initial cursors and key packages.
+    devices: Vec<(DeviceId, Device)>,
+    hide_read: bool,
+    /// The storage usage as read, plus what this node has admitted since.
+    used_bytes: u64,
+}
+
+impl Profile {
+    /// Returns the session of `device`, if it has one.
+    pub fn device(&self, device: DeviceId) -> Option<&Device> {
+        self.devices.iter().find(|(id, _)| *id == device).map(|(_, session)| session)
+    }
+
+    /// Like [`Profiles::check_session`], as of this profile of `user`.
+    pub fn check_session(&self, user: &UserId, device: DeviceId) -> Result<(), Problem> {
+        check_state(self.state, device == DeviceId::backend(user), self.device(device).is_some())
+    }
+}
+
+fn check_state(
+    state: Option<AccountState>,
+    is_backend: bool,
+    has_session: bool,
+) -> Result<(), Problem> {
+    let code = match state {
+        Some(AccountState::Active) if is_backend || has_session => return Ok(()),
+        Some(AccountState::Suspended) => ProblemCode::Suspended,
+        Some(AccountState::Deleted) if is_backend => ProblemCode::UserDeleted,
+        None if is_backend => ProblemCode::NoSuchUser,
+        _ => ProblemCode::SessionEnded,
+    };
+    Err(Problem::from_code(code))
+}
+
+#[derive(Serialize, Deserialize)]
+struct CheckSession {
+    user: UserId,
+    device: DeviceId,
+}
+
+impl Query for CheckSession {
+    const NAME: &'static str = "check_session";
+    type Output = ();
+
+    fn slot(&self) -> u16 {
+        self.user.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<(), QueryError> {
+        let state = shard.user(&self.user)?.map(|account| account.state);
+        let is_backend = self.device == DeviceId::backend(&self.user);
+        let has_session = !is_backend && shard.device(&self.user, self.device)?.is_some();
+        Ok(check_state(state, is_backend, has_session)?)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct ReadProfile(UserId);
+
+impl Query for ReadProfile {
+    const NAME: &'static str = "profile";
+    type Output = Profile;
+
+    fn slot(&self) -> u16 {
+        self.0.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Profile, QueryError> {
+        let account = shard.user(&self.0)?;
+        let state = account.as_ref().map(|account| account.state);
+        let (display_name, issuer_name) =
+            account.map(|account| (account.display_name, account.issuer_name)).unwrap_or_default();
+        let mut devices = shard.devices(&self.0)?;
+        for (_, device) in &mut devices {
+            device.start_seqs.clear();
+            device.key_package.clear();
+        }
+        let hide_read = shard.settings(&self.0)?.hide_read;
+        let used_bytes = shard.storage(&self.0)?.total();
+        Ok(Profile { state, display_name, issuer_name, devices, hide_read, used_bytes })
+    }
+}
+
+/// One user's place in the cache. A read takes the entry before it starts and fills it when it ends,
+/// so its result is lost if the entry was dropped meanwhile.
+#[derive(Default)]
+struct Entry {
+    /// The profile, and when it was asked for.
+    profile: Option<(Profile, Instant)>,
+    is_refreshing: bool,
+}
+
+/// The cached profiles of this node. Cheap to clone.
+#[derive(Clone)]
+pub struct ProfileCache(Arc<Mutex<LruCache<UserId, Arc<Mutex<Entry>>>>>);
+
+impl Default for ProfileCache {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(LruCache::unbounded())))
+    }
+}
+
+impl ProfileCache {
+    /// Drops the profile of `user` if `event` may have changed it.
+    pub fn on_event(&self, user: &UserId, event: &UserEvent) {
+        use UserEvent::{Linked, Unlinked, VisibilityChanged};
+        if !matches!(event, Linked { .. } | Unlinked { .. } | VisibilityChanged) {
+            self.remove(user);
+        }
+    }
+
+    /// Drops the profiles of the users in `slots`, whose events may have been missed.
+    pub fn remove_slots(&self, slots: &std::ops::Range<u16>) {
+        let users: Vec<UserId> = self.0.lock().iter().map(|(user, _)| user.clone()).collect();
+        users.iter().filter(|user| slots.contains(&user.slot())).for_each(|user| self.remove(user));
+    }
+
+    fn remove(&self, user: &UserId) {
+        self.0.lock().pop(user);
+    }
+
+    fn get(&self, user: &UserId) -> Option<Arc<Mutex<Entry>>> {
+        self.0.lock().get(user).cloned()
+    }
+
+    fn get_or_insert(&self, user: &UserId) -> Arc<Mutex<Entry>> {
+        let mut entries = self.0.lock();
+        let entry = Arc::clone(entries.get_or_insert(user.clone(), Arc::default));
+        if entries.len() > PROFILES_MAX {
+            entries.pop_lru();
+        }
+        entry
+    }
+}
+
+/// Reads users' sessions and settings, through the cache if their shard is not held. Cheap to clone.
+#[derive(Clone)]
+pub struct Profiles {
+    shards: Shards,
+    cache: ProfileCache,
+    /// Treats every shard as another node's.
+    #[cfg(any(test, feature = "testing"))]
+    holds_nothing: bool,
+}
+
+impl Profiles {
+    /// `cache` must receive the events of the users who are connected to this node.
+    pub fn new(shards: Shards, cache: ProfileCache) -> Self {
+        Self {
+            shards,
+            cache,
+            #[cfg(any(test, feature = "testing"))]
+            holds_nothing: false,
+        }
+    }
+
+    /// Returns a handle with the same cache that treats every shard as another node's.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn holding_nothing(&self) -> Self {
+        Self { holds_nothing: true, ..self.clone() }
+    }
+
+    fn local_shard(&self, slot: u16) -> Option<LocalShard> {
+        #[cfg(any(test, feature = "testing"))]
+        if self.holds_nothing {
+            return None;
+        }
+        self.shards.local_shard(slot)
+    }
+
+    /// Drops the profile of `user`. Must be called after this node has proposed a change to it.
+    pub fn invalidate(&self, user: &UserId) {
+        self.cache.remove(user);
+    }
+
+    /// Checks that the account is active and that `device` has a session, which the user's backend
+    /// device does not need. Never answers from the cache.
+    ///
+    /// This node's replica is trusted for only a few seconds after a read barrier, because a
+    /// partitioned node would never apply a suspension or the end of the session.
+    ///
+    /// # Errors
+    /// `suspended`; `session_ended`; for the backend device, `no_such_user` or `user_deleted`.
+    /// Another problem if the user's shard has no quorum, or on a storage error.
+    pub async fn check_session(&self, user: &UserId, device: DeviceId) -> Result<(), Problem> {
+        let (slot, router) = (user.slot(), self.shards.router());
+        if self.local_shard(slot).is_none() {
+            return Box::pin(self.read(user)).await?.check_session(user, device);
+        }
+        // A profile from before the shard came here must not be used after it has left again.
+        self.invalidate(user);
+        let query = || CheckSession { user: user.clone(), device };
+        if router.is_fresh_within(slot, SESSION_STALENESS_MAX)
+            && self.shards.query(query()).await.is_ok()
+        {
+            return Ok(());
+        }
+        catch_up(|| router.read_barrier(slot))
+            .await
+            .map_err(|error| problems::from_route(&error))?;
+        self.shards.query(query()).await
+    }
+
+    /// Returns whether a cached profile of `user` is recent enough to accept a session, and `admits`
+    /// accepts it.
+    pub fn is_admitted(&self, user: &UserId, admits: impl FnOnce(&Profile) -> bool) -> bool {
+        let Some(entry) = self.cache.get(user) else { return false };
+        let entry = entry.lock();
+        entry.profile.as_ref().is_some_and(|(profile, asked_at)| {
+            let is_recent = asked_at.elapsed() <= SESSION_STALENESS_MAX;
+            (is_recent || planted::bug(planted::Bug::ProfileNeverExpires)) && admits(profile)
+        })
+    }
+
+    /// Returns whether `user` hides their read receipts. The cache is used only if the receipt came
+    /// `over_connection`, because a change of the setting would otherwise not reach this node.
+    ///
+    /// # Errors
+    /// If the setting cannot be read.
+    pub async fn hides_read(&self, user: &UserId, over_connection: bool) -> Result<bool, Problem> {
+        if let Some(shard) = self.local_shard(user.slot())
+            && let Ok(settings) = shard.settings(user)
+        {
+            return Ok(settings.hide_read);
+        }
+        if !over_connection {
+            return Ok(Box::pin(self.read(user)).await?.hide_read);
+        }
+        let cached = self.use_cached(user, |profile| profile.hide_read);
+        match cached.filter(|_| !planted::bug(planted::Bug::ReadSettingNotCached)) {
+            Some(hide_read) => Ok(hide_read),
+            None => Ok(Box::pin(self.shards.settings(user)).await?.hide_read),
+        }
+    }
+
+    /// Adds `bytes` to the cached storage usage of `user`, if there is one and it is below `limit`.
+    pub fn charge(&self, user: &UserId, bytes: u64, limit: u64) -> bool {
+        let charge = |profile: &mut Profile| {
+            let has_space = profile.used_bytes < limit;
+            if has_space {
+                profile.used_bytes = profile.used_bytes.saturating_add(bytes);
+            }
+            has_space
+        };
+        self.local_shard(user.slot()).is_none() && self.use_cached(user, charge) == Some(true)
+    }
+
+    /// Applies `apply` to the cached profile of `user`, and starts a refresh if it is old or missing.
+    fn use_cached<T>(&self, user: &UserId, apply: impl FnOnce(&mut Profile) -> T) -> Option<T> {
+        let entry = self.cache.get_or_insert(user);
+        let mut entry = entry.lock();
+        let is_due = entry.profile.as_ref().is_none_or(|(_, at)| at.elapsed() >= REFRESH_AFTER);
+        if is_due && !std::mem::replace(&mut entry.is_refreshing, true) {
+            let (profiles, user) = (self.clone(), user.clone());
+            tokio::spawn(async move {
+                if let Err(problem) = profiles.read(&user).await {
+                    tracing::debug!(%user, detail = %problem.detail, "cannot refresh a profile");
+                }
+            });
+        }
+        entry.profile.as_mut().map(|(profile, _)| apply(profile))
+    }
+
+    /// Reads and caches the profile of `user`, and retries briefly while there seems to be no quorum.
+    /// A failure drops the cached profile, because this node may be missing the user's events too.
+    async fn read(&self, user: &UserId) -> Result<Profile, Problem> {
+        let entry = self.cache.get_or_insert(user);
+        let deadline = Instant::now() + QUORUM_TIMEOUT;
+        loop {
+            let asked_at = Instant::now();
+            let query = ReadProfile(user.clone());
+            let problem = match self.shards.query_with(Recency::Linearizable, query).await {
+                Ok(profile) => {
+                    let mut entry = entry.lock();
+                    entry.is_refreshing = false;
+                    if entry.profile.as_ref().is_none_or(|(_, at)| *at <= asked_at) {
+                        entry.profile = Some((profile.clone(), asked_at));
+                    }
+                    return Ok(profile);
+                }
+                Err(problem) => problem,
+            };
+            if problem.code != ProblemCode::Unavailable || Instant::now() >= deadline {
+                self.invalidate(user);
+                return Err(problem);
+            }
+            sleep(QUORUM_RETRY_INTERVAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use chat::UserCommand;
+
+    use super::*;
+    use crate::testing::FakeCluster;
+
+    /// Returns a node that receives no events and has just checked Alice's session.
+    async fn gateway() -> (Arc<FakeCluster>, Profiles, Identity) {
+        let fake = FakeCluster::new();
+        let alice = fake.create_user("alice", 1);
+        let profiles = Profiles::new(fake.shards(), ProfileCache::default()).holding_nothing();
+        profiles.check_session(&alice.user, alice.device).await.expect("alice is signed in");
+        (fake, profiles, alice)
+    }
+
+    fn is_admitted(profiles: &Profiles, Identity { user, device }: &Identity) -> bool {
+        profiles.is_admitted(user, |profile| profile.check_session(user, *device).is_ok())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cached_session_expires_and_is_never_used_to_open_a_connection() {
+        let (fake, profiles, alice) = gateway().await;
+        fake.apply_user(&alice.user, &UserCommand::EndSession { device: alice.device });
+        assert!(is_admitted(&profiles, &alice));
+        sleep(SESSION_STALENESS_MAX + Duration::from_millis(1)).await;
+        assert!(!is_admitted(&profiles, &alice));
+
+        let bob = fake.create_user("bob", 2);
+        profiles.check_session(&bob.user, bob.device).await.expect("bob is signed in");
+        fake.apply_user(&bob.user, &UserCommand::EndSession { device: bob.device });
+        let problem = profiles.check_session(&bob.user, bob.device).await.expect_err("signed out");
+        assert_eq!(problem.code, ProblemCode::SessionEnded);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn receipt_without_a_connection_does_not_use_the_cache() {
+        let (fake, profiles, alice) = gateway().await;
+        fake.apply_user(&alice.user, &UserCommand::Configure { hide_read: true });
+        assert_eq!(profiles.hides_read(&alice.user, true).await, Ok(false), "it is cached");
+        assert_eq!(profiles.hides_read(&alice.user, false).await, Ok(true));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn old_profile_admits_a_send_and_is_refreshed_in_the_background() {
+        let (_fake, profiles, alice) = gateway().await;
+        sleep(REFRESH_AFTER).await;
+        assert!(profiles.charge(&alice.user, 100, 100));
+        assert!(!profiles.charge(&alice.user, 100, 100), "the first charge counts");
+        sleep(QUORUM_TIMEOUT).await;
+        assert!(profiles.charge(&alice.user, 100, 100), "nothing was stored");
+    }
+}

@@ -1,0 +1,319 @@
+//! Typed reads of one shard, answered by this node's replica or by another node's.
+//!
+//! A [`Query`] is a function of one shard's rows. The function is sent to the rows, so a read costs
+//! one round trip however many rows it touches, and none if this node holds the shard.
+//!
+//! A query sees everything that an earlier query, read barrier or remote event batch on this node
+//! has seen of its shard. A *read barrier* is Raft's ReadIndex: it returns once a replica has
+//! applied everything that was committed before it began.
+//!
+//! See `docs/decisions/0068-shard-queries.md`.
+
+mod rows;
+mod server;
+
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::sync::Arc;
+
+use parking_lot::RwLock;
+use proto::{Problem, ProblemCode};
+use runtime::cost;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use store::StoreError;
+use tokio::time::Instant;
+
+pub use rows::register_queries as register_row_queries;
+pub use server::QueryServer;
+
+use crate::problems;
+use crate::routing::local_shards::Holding;
+pub use crate::routing::local_shards::LocalShard;
+use crate::routing::remote_shards::{RemoteShards, Routed, ShardRead};
+use crate::routing::router::{ROUTE_TIMEOUT, Router};
+use crate::routing::rpc;
+
+/// A read of the rows of one shard. [`QueryServer::register`] makes it available to other nodes.
+///
+/// The query and its output must each be smaller than 8 MiB encoded, and are subject to the
+/// [compatibility rule](crate::routing::rpc) of all typed requests.
+pub trait Query: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// Identifies the query on the wire.
+    const NAME: &'static str;
+    /// Whether another node runs it at low priority, because it may read many rows.
+    const IS_BACKGROUND: bool = false;
+    /// The answer, which may cross the network.
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Returns a slot of the shard to read.
+    fn slot(&self) -> u16;
+
+    /// Reads `shard`. A read of another shard's slot fails, even if this node holds that too.
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError>;
+}
+
+/// A request for a replica of one shard whose answer needs more than its rows, such as the search
+/// index. See [`Shards::call`] and [`QueryServer::register_with`].
+pub trait ShardRequest: Serialize + DeserializeOwned + Send + Sync + 'static {
+    /// Identifies the request on the wire.
+    const NAME: &'static str;
+    /// The answer, which may cross the network.
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// Returns a slot of the shard to read.
+    fn target_slot(&self) -> u16;
+}
+
+impl<Q: Query> ShardRequest for Q {
+    const NAME: &'static str = <Q as Query>::NAME;
+    type Output = <Q as Query>::Output;
+
+    fn target_slot(&self) -> u16 {
+        self.slot()
+    }
+}
+
+/// Why a replica has no output for a query.
+#[derive(Debug)]
+pub enum QueryError {
+    /// The query's own answer, such as `not_a_member`.
+    Refused(Problem),
+    /// The replica cannot be read.
+    Store(StoreError),
+}
+
+impl From<Problem> for QueryError {
+    fn from(problem: Problem) -> Self {
+        Self::Refused(problem)
+    }
+}
+
+impl From<StoreError> for QueryError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<QueryError> for Problem {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::Refused(problem) => problem,
+            QueryError::Store(error) => problems::from_store(&error),
+        }
+    }
+}
+
+/// How recent the state that a query reads must be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Recency {
+    /// Any replica that is not behind what this node has seen. Needs no leader.
+    Monotonic,
+    /// Includes every write that was acknowledged before the query.
+    Linearizable,
+}
+
+/// Reads any shard of the cluster. Cheap to clone.
+#[derive(Clone)]
+pub struct Shards(Arc<ShardsState>);
+
+struct ShardsState {
+    router: Router,
+    replicas: Replicas,
+    /// The names that this node answers for others.
+    registered: RwLock<BTreeSet<&'static str>>,
+}
+
+enum Replicas {
+    Cluster(RemoteShards),
+    #[cfg(any(test, feature = "testing"))]
+    Fixed(LocalShard),
+    #[cfg(any(test, feature = "testing"))]
+    Placed(Arc<RwLock<TestPlacement>>),
+}
+
+/// Where the shards of a test are. A shard that is not listed is unavailable.
+#[cfg(any(test, feature = "testing"))]
+#[derive(Default)]
+pub struct TestPlacement {
+    /// The shards that the node under test serves itself.
+    pub held: Vec<LocalShard>,
+    /// Shards that answer queries, but that the node does not hold.
+    pub remote: Vec<LocalShard>,
+}
+
+#[cfg(any(test, feature = "testing"))]
+fn find_shard(shards: &[LocalShard], slot: u16) -> Option<LocalShard> {
+    shards.iter().find(|shard| shard.slots().contains(&slot)).cloned()
+}
+
+impl Shards {
+    /// Creates access to all shards of a running cluster.
+    pub fn new(router: Router, remote: RemoteShards) -> Self {
+        Self::with_replicas(router, Replicas::Cluster(remote))
+    }
+
+    /// Creates a cluster with one local shard, whose rows are in `tables`.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn for_test(tables: Arc<dyn store::Tables>, router: Router) -> Self {
+        let shard = LocalShard::for_test(raft::GroupId(1), 0..chat::SLOTS, tables);
+        Self::with_replicas(router, Replicas::Fixed(shard))
+    }
+
+    /// Creates a cluster whose shards the test moves by changing `placement`.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn with_test_placement(placement: Arc<RwLock<TestPlacement>>, router: Router) -> Self {
+        Self::with_replicas(router, Replicas::Placed(placement))
+    }
+
+    fn with_replicas(router: Router, replicas: Replicas) -> Self {
+        Self(Arc::new(ShardsState { router, replicas, registered: RwLock::default() }))
+    }
+
+    /// Returns the router, which proposes commands.
+    pub fn router(&self) -> &Router {
+        &self.0.router
+    }
+
+    /// Returns this node's replica of the shard that owns `slot`, for work that a shard's replicas
+    /// or its leader do on their own rows. Returns `None` if the node cannot read it now, which says
+    /// nothing about its rows.
+    pub fn local_shard(&self, slot: u16) -> Option<LocalShard> {
+        match &self.0.replicas {
+            Replicas::Cluster(remote) => match remote.local().holding(slot) {
+                Holding::Local(shard) => Some(shard),
+                Holding::Behind | Holding::NotLocal => None,
+            },
+            #[cfg(any(test, feature = "testing"))]
+            Replicas::Fixed(shard) => Some(shard.clone()),
+            #[cfg(any(test, feature = "testing"))]
+            Replicas::Placed(placement) => find_shard(&placement.read().held, slot),
+        }
+    }
+
+    /// Returns the shards that this node serves. Unlike [`Shards::local_shard`], it includes a replica
+    /// that is behind what this node has seen elsewhere.
+    pub fn all_local(&self) -> Vec<LocalShard> {
+        match &self.0.replicas {
+            Replicas::Cluster(remote) => remote.local().served(),
+            #[cfg(any(test, feature = "testing"))]
+            Replicas::Fixed(shard) => vec![shard.clone()],
+            #[cfg(any(test, feature = "testing"))]
+            Replicas::Placed(placement) => placement.read().held.clone(),
+        }
+    }
+
+    /// Runs `query` with [`Recency::Monotonic`].
+    ///
+    /// # Errors
+    /// The query's refusal, `unavailable` if no replica answers, or `internal` on a storage error.
+    pub async fn query<Q: Query>(&self, query: Q) -> Result<Q::Output, Problem> {
+        self.query_with(Recency::Monotonic, query).await
+    }
+
+    /// Runs `query` on state that is at least as recent as `recency` demands.
+    ///
+    /// # Errors
+    /// As [`Shards::query`], and `unavailable` if a linearizable read finds no quorum.
+    pub async fn query_with<Q: Query>(
+        &self,
+        recency: Recency,
+        query: Q,
+    ) -> Result<Q::Output, Problem> {
+        self.call(recency, &query, |shard| ready(query.run(&shard))).await
+    }
+
+    /// Answers `request` with `answer` if this node holds its shard, and otherwise sends it to a
+    /// node that does. `answer` runs again if the shard is split or moved meanwhile. Either way
+    /// the current task's payer is charged, and waits here while it is over its limit.
+    ///
+    /// # Errors
+    /// As [`Shards::query_with`].
+    pub async fn call<R: ShardRequest, F>(
+        &self,
+        recency: Recency,
+        request: &R,
+        answer: impl Fn(LocalShard) -> F,
+    ) -> Result<R::Output, Problem>
+    where
+        F: Future<Output = Result<R::Output, QueryError>>,
+    {
+        debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
+        let (slot, read_barrier) = (request.target_slot(), recency == Recency::Linearizable);
+        loop {
+            cost::pace().await;
+            let shard = match self.local_shard(slot).or_else(|| self.planted_replica(slot)) {
+                Some(shard) if !read_barrier => shard,
+                _ => {
+                    let encode = || rpc::encode(request);
+                    let read = ShardRead { slot, name: R::NAME, encode: &encode, read_barrier };
+                    let routed = Box::pin(self.route(read)).await?;
+                    // All reads that have waited for one barrier continue at the same moment.
+                    cost::pace().await;
+                    match routed {
+                        Routed::Local(shard) => shard,
+                        Routed::Remote(result) => {
+                            return rpc::decode(&result).unwrap_or_else(|| Err(malformed(R::NAME)));
+                        }
+                    }
+                }
+            };
+            match answer(shard.clone()).await {
+                // The shard was split or moved during the read, so look its slot up again.
+                Err(_) if shard.is_released() => {}
+                result => return result.map_err(Problem::from),
+            }
+        }
+    }
+
+    /// Returns `None` unless the planted bug is active that reads any slot from the local tables.
+    fn planted_replica(&self, slot: u16) -> Option<LocalShard> {
+        if !planted::bug(planted::Bug::UnheldShardReadsEmpty) {
+            return None;
+        }
+        match &self.0.replicas {
+            Replicas::Cluster(remote) => remote.local().planted_replica(slot),
+            #[cfg(any(test, feature = "testing"))]
+            Replicas::Fixed(_) | Replicas::Placed(_) => None,
+        }
+    }
+
+    /// Sends `read` to another node, or returns the local replica once it is recent enough.
+    async fn route(&self, mut read: ShardRead<'_>) -> Result<Routed, Problem> {
+        let deadline = Instant::now() + ROUTE_TIMEOUT;
+        loop {
+            let routed = match &self.0.replicas {
+                Replicas::Cluster(remote) => remote.route(&read, deadline).await,
+                #[cfg(any(test, feature = "testing"))]
+                Replicas::Fixed(shard) => Ok(Routed::Local(shard.clone())),
+                #[cfg(any(test, feature = "testing"))]
+                Replicas::Placed(placement) => {
+                    let remote = find_shard(&placement.read().remote, read.slot);
+                    let shard = remote.or_else(|| self.local_shard(read.slot));
+                    shard.map(Routed::Local).ok_or(crate::routing::router::UNAVAILABLE)
+                }
+            };
+            let routed = routed.map_err(|error| problems::from_route(&error))?;
+            if !read.read_barrier || matches!(routed, Routed::Remote(_)) {
+                return Ok(routed);
+            }
+            let barrier = self.0.router.read_barrier(read.slot).await;
+            barrier.map_err(|error| problems::from_route(&error))?;
+            // The barrier may have applied a split, so look the replica up again.
+            read.read_barrier = false;
+        }
+    }
+
+    /// Returns whether this node answers the request `name` for other nodes, or has registered
+    /// none, as in unit tests. [`Shards::call`] asserts this, because a missing registration would
+    /// otherwise go unnoticed until a cluster has more nodes than replicas.
+    pub fn is_registered(&self, name: &str) -> bool {
+        let registered = self.0.registered.read();
+        registered.is_empty() || registered.contains(name)
+    }
+}
+
+fn malformed(name: &str) -> Problem {
+    tracing::error!(name, "cannot decode another node's result of a shard query");
+    Problem::from_code(ProblemCode::Internal)
+}

@@ -1,0 +1,92 @@
+//! Queries that each make one call of `ShardReader`, for callers that need a single row or range.
+//! Code that reads several of one shard defines a query of its own.
+
+use std::collections::BTreeMap;
+
+use chat::{
+    Asset, AssetId, Blocks, ConversationHead, ConversationId, ConversationListEntry, Departure,
+    Device, DeviceId, GrantEpoch, Member, NameClaim, PushId, PushRegistration, StorageUsage,
+    UserId,
+};
+use proto::Problem;
+use proto::row::{Account, Settings};
+use serde::{Deserialize, Serialize};
+
+use super::{LocalShard, Query, QueryError, QueryServer, Shards};
+
+/// Defines, for each method of `ShardReader`, a query and a method of [`Shards`] that runs it with
+/// `Recency::Monotonic`. The first argument determines the slot.
+macro_rules! row_queries {
+    ($($query:ident => $method:ident($($arg:ident: $pass:ident $type:ty),+) -> $output:ty;)+) => {
+        $(
+            #[derive(Serialize, Deserialize)]
+            struct $query { $($arg: $type),+ }
+
+            impl Query for $query {
+                const NAME: &'static str = stringify!($method);
+                type Output = $output;
+
+                fn slot(&self) -> u16 {
+                    ($(&self.$arg,)+).0.slot()
+                }
+
+                fn run(&self, shard: &LocalShard) -> Result<$output, QueryError> {
+                    Ok(shard.$method($(argument!($pass, pass self.$arg)),+)?)
+                }
+            }
+
+            impl Shards {
+                /// Reads this from any replica, as the `ShardReader` method of the same name does.
+                pub async fn $method(
+                    &self,
+                    $($arg: argument!($pass, type $type)),+
+                ) -> Result<$output, Problem> {
+                    self.query($query { $($arg: argument!($pass, own $arg)),+ }).await
+                }
+            }
+        )+
+
+        /// Answers these queries for other nodes.
+        pub fn register_queries(server: &QueryServer) {
+            $(server.register::<$query>();)+
+        }
+    };
+}
+
+/// Expands to an argument's type, to the value that a query stores, or to the one that it passes on.
+macro_rules! argument {
+    (copied, type $type:ty) => {
+        $type
+    };
+    (borrowed, type $type:ty) => {
+        &$type
+    };
+    (copied, $action:ident $value:expr) => {
+        $value
+    };
+    (borrowed, own $value:expr) => {
+        $value.clone()
+    };
+    (borrowed, pass $value:expr) => {
+        &$value
+    };
+}
+
+row_queries! {
+    ReadHead => head(id: copied ConversationId) -> Option<ConversationHead>;
+    ReadMember => member(id: copied ConversationId, user: borrowed UserId) -> Option<Member>;
+    ReadBlocks => blocks(id: copied ConversationId) -> Blocks;
+    ReadDeparture => departure(id: copied ConversationId, user: borrowed UserId) -> Departure;
+    ReadGrantEpoch => grant_epoch(id: copied ConversationId) -> GrantEpoch;
+    ReadUser => user(user: borrowed UserId) -> Option<Account>;
+    ReadSettings => settings(user: borrowed UserId) -> Settings;
+    ReadNameClaim => name_claim(lowercase: borrowed UserId) -> Option<NameClaim>;
+    ReadDevice => device(user: borrowed UserId, device: copied DeviceId) -> Option<Device>;
+    ReadDevices => devices(user: borrowed UserId) -> Vec<(DeviceId, Device)>;
+    ReadListEntries => links(user: borrowed UserId) -> Vec<(ConversationId, ConversationListEntry)>;
+    ReadBlockedUsers => blocked_users(user: borrowed UserId) -> Vec<UserId>;
+    ReadStorage => storage(user: borrowed UserId) -> StorageUsage;
+    ReadPushRegistrations => push_registrations(user: borrowed UserId)
+        -> BTreeMap<PushId, PushRegistration>;
+    ReadAsset => asset(id: copied AssetId) -> Option<Asset>;
+}

@@ -1,0 +1,125 @@
+//! Answers the queries of other nodes from this node's replicas.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use proto::Problem;
+use raft::GroupId;
+use runtime::background::BackgroundRuntime;
+use runtime::cost;
+use tokio::time::{Instant, sleep};
+use transport::peer::code;
+
+use super::{LocalShard, Query, QueryError, ShardRequest, Shards};
+use crate::routing::local_shards::{Holding, LocalShards};
+use crate::routing::remote_shards::{
+    CATCH_UP_POLL_INTERVAL, CATCH_UP_TIMEOUT, READ_BARRIER, RequestHeader, ResponseHeader,
+};
+use crate::routing::rpc::{self, RpcHandlers};
+
+/// Resolves to an encoded result.
+type EncodedAnswer = BoxFuture<'static, Bytes>;
+
+/// Registers the handlers of shard queries. Cheap to clone.
+#[derive(Clone)]
+pub struct QueryServer {
+    shards: Shards,
+    local: LocalShards,
+    handlers: RpcHandlers,
+    background: BackgroundRuntime,
+}
+
+impl QueryServer {
+    /// Starts answering read barriers.
+    pub fn start(
+        shards: Shards,
+        local: LocalShards,
+        handlers: RpcHandlers,
+        background: BackgroundRuntime,
+    ) -> Self {
+        let server = Self { shards, local, handlers, background };
+        server.register_encoded(READ_BARRIER, |_, _| Some(async { Bytes::new() }.boxed()));
+        server
+    }
+
+    /// Answers queries of type `Q` from now on.
+    pub fn register<Q: Query>(&self) {
+        let background = match Q::IS_BACKGROUND {
+            true => self.background.clone(),
+            false => BackgroundRuntime::default(),
+        };
+        self.register_with(move |query: Q, shard| {
+            let background = background.clone();
+            async move { background.run(async move { query.run(&shard) }).await }
+        });
+    }
+
+    /// Answers requests of type `R` with `answer` from now on. This must precede the first
+    /// [`Shards::call`] of that type on this node.
+    pub fn register_with<R: ShardRequest, F>(
+        &self,
+        answer: impl Fn(R, LocalShard) -> F + Send + Sync + 'static,
+    ) where
+        F: Future<Output = Result<R::Output, QueryError>> + Send + 'static,
+    {
+        self.register_encoded(R::NAME, move |body, shard| {
+            let answered = answer(rpc::decode(body)?, shard);
+            Some(answered.map(|result| rpc::encode(&result.map_err(Problem::from))).boxed())
+        });
+    }
+
+    /// `answer` returns `None` if it cannot decode the request.
+    fn register_encoded(
+        &self,
+        name: &'static str,
+        answer: impl Fn(&[u8], LocalShard) -> Option<EncodedAnswer> + Send + Sync + 'static,
+    ) {
+        self.shards.0.registered.write().insert(name);
+        let (server, answer): (_, Arc<Answer>) = (self.clone(), Arc::new(answer));
+        self.handlers.register_encoded(name, move |_from, request| {
+            server.clone().respond(request, Arc::clone(&answer)).boxed()
+        });
+    }
+
+    async fn respond(self, request: Bytes, answer: Arc<Answer>) -> Result<Bytes, String> {
+        let malformed = || code::MALFORMED.to_owned();
+        let (header, body) = postcard::take_from_bytes(&request).map_err(|_| malformed())?;
+        let Some(shard) = self.find_replica(header).await else {
+            return Ok(rpc::encode(&ResponseHeader::Unavailable));
+        };
+        let answering = answer(body, shard.clone()).ok_or_else(malformed)?;
+        let (result, cpu_time) = cost::measure(answering).await;
+        // This fails if the replica was released, which may also have failed the query.
+        let Ok(index) = shard.stored_index(shard.group()) else {
+            return Ok(rpc::encode(&ResponseHeader::Unavailable));
+        };
+        let (group, slots) = (shard.group().0, shard.slots());
+        let header = ResponseHeader::Served { group, slots, index, cpu_time };
+        Ok([rpc::encode(&header), result].concat().into())
+    }
+
+    /// Returns this node's replica for a request, once it is as recent as the request demands.
+    async fn find_replica(&self, header: RequestHeader) -> Option<LocalShard> {
+        let RequestHeader { slot, group, min_index, read_barrier } = header;
+        let holding = || self.local.holding_for_peer(slot, GroupId(group), min_index);
+        if matches!(holding(), Holding::NotLocal) {
+            return None;
+        }
+        if read_barrier {
+            self.shards.router().local_read_barrier(slot).await.ok()?;
+        }
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            match holding() {
+                Holding::Local(shard) => return Some(shard),
+                Holding::NotLocal => return None,
+                Holding::Behind if Instant::now() >= deadline => return None,
+                Holding::Behind => sleep(CATCH_UP_POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+type Answer = dyn Fn(&[u8], LocalShard) -> Option<EncodedAnswer> + Send + Sync;

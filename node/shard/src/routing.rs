@@ -1,0 +1,10 @@
+//! Finds the node that can serve a command or a read, and carries it there.
+
+pub mod local_shards;
+pub mod peer_network;
+pub mod peers;
+pub mod proposals;
+pub mod remote_shards;
+pub mod replica_status;
+pub mod router;
+pub mod rpc;

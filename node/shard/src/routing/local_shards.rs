@@ -1,0 +1,356 @@
+//! Tracks the shards that this node serves from its own replicas.
+//!
+//! A shard is *placed* on the nodes that the cluster config names. A node *serves* it if it is
+//! among [`ClusterConfig::serving_replicas`] and its replica has state, so a replica that is still
+//! being copied runs without being served. A served shard is *held*, and can be read, unless the
+//! replica is behind what this node has seen on another.
+//!
+//! A split gives the new shard a higher group id than its parent, and continues the parent's log
+//! indexes. Comparing two groups that have had the same slot therefore tells which is the newer.
+//!
+//! Invariants:
+//! * A shard that is not held never reads as empty. The only way to read a shard's rows is a
+//!   [`LocalShard`], and each of its reads fails unless the key is in that shard and the node still
+//!   holds it.
+//! * Reads are monotonic. Once this node has seen a shard at some log index, from any replica, it
+//!   reads no replica that has applied less.
+
+mod local_tables;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, Range};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+
+use chat::ConversationId;
+use cluster_config::ClusterConfig;
+use parking_lot::{Mutex, RwLock};
+use raft::{GroupId, NodeId};
+use store::tables::Tables;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::router::SlotOwners;
+use crate::state::{ShardListener, ShardReader};
+use local_tables::LocalTables;
+
+/// Read access to one shard of this node. Cheap to clone.
+///
+/// A read fails with [`NotLocal`](store::StoreError::NotLocal) if its slot is in another shard, or if
+/// the handle has been released because the shard was split, replaced or moved away.
+#[derive(Clone)]
+pub struct LocalShard(Arc<LocalShardState>);
+
+struct LocalShardState {
+    group: GroupId,
+    slots: Range<u16>,
+    reader: ShardReader,
+    released: Arc<AtomicBool>,
+    applied_index: AtomicU64,
+    growth_bytes: AtomicI64,
+}
+
+impl LocalShard {
+    fn new(group: GroupId, slots: Range<u16>, tables: Arc<dyn Tables>, index: u64) -> Self {
+        let released = Arc::new(AtomicBool::new(false));
+        let guarded = LocalTables::new(tables, slots.clone(), Arc::clone(&released));
+        let reader = ShardReader::new(Arc::new(guarded));
+        let applied_index = AtomicU64::new(index);
+        let growth_bytes = AtomicI64::new(0);
+        Self(Arc::new(LocalShardState {
+            group,
+            slots,
+            reader,
+            released,
+            applied_index,
+            growth_bytes,
+        }))
+    }
+
+    /// Creates a shard that is never released.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn for_test(group: GroupId, slots: Range<u16>, tables: Arc<dyn Tables>) -> Self {
+        Self::new(group, slots, tables, 1)
+    }
+
+    /// Returns the shard's Raft group.
+    pub fn group(&self) -> GroupId {
+        self.0.group
+    }
+
+    /// Returns the slots that this handle covers.
+    pub fn slots(&self) -> Range<u16> {
+        self.0.slots.clone()
+    }
+
+    /// Returns the log index up to which the replica has published its events. Its rows may be one
+    /// batch ahead.
+    pub fn applied_index(&self) -> u64 {
+        self.0.applied_index.load(Ordering::Acquire)
+    }
+
+    /// Returns the bytes of messages that were stored, less those erased, since this handle was
+    /// created. The shard's leader adds them to the size that it last scanned.
+    pub fn growth_bytes(&self) -> i64 {
+        self.0.growth_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the shard has since been split, replaced or moved away.
+    pub fn is_released(&self) -> bool {
+        self.0.released.load(Ordering::Acquire)
+    }
+
+    fn release(&self) {
+        self.0.released.store(true, Ordering::Release);
+    }
+}
+
+impl Deref for LocalShard {
+    type Target = ShardReader;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0.reader
+    }
+}
+
+/// Whether this node can read a slot itself.
+pub(crate) enum Holding {
+    Local(LocalShard),
+    /// The replica has not yet applied what this node has seen on another.
+    Behind,
+    NotLocal,
+}
+
+/// The replicas on this node. Learns of them as a [`ShardListener`]. Cheap to clone.
+#[derive(Clone)]
+pub struct LocalShards(Arc<Shared>);
+
+struct Shared {
+    node: NodeId,
+    tables: Arc<dyn Tables>,
+    owners: SlotOwners,
+    state: RwLock<State>,
+    /// For each group, the start time of the latest read barrier that succeeded. It bounds how
+    /// stale this node's reads of the group can be.
+    last_barriers: Mutex<BTreeMap<GroupId, Instant>>,
+    /// Notified whenever the served shards may have changed.
+    changed: watch::Sender<()>,
+}
+
+#[derive(Default)]
+struct State {
+    replicas: BTreeMap<GroupId, LocalShard>,
+    /// For each group in the cluster config, whether this node is among its serving replicas.
+    placed: BTreeMap<GroupId, bool>,
+    /// For each group, the highest log index that this node has seen on a replica that it does not
+    /// serve.
+    min_indexes: BTreeMap<GroupId, u64>,
+}
+
+impl State {
+    fn min_index(&self, group: GroupId) -> u64 {
+        self.min_indexes.get(&group).copied().unwrap_or(0)
+    }
+
+    fn raise_min_index(&mut self, group: GroupId, index: u64) {
+        let min_index = self.min_indexes.entry(group).or_default();
+        *min_index = index.max(*min_index);
+    }
+
+    /// Entry 0 only lists a new group's members, so a replica that has no later one has no state.
+    fn is_served(&self, shard: &LocalShard) -> bool {
+        self.placed.get(&shard.group()) == Some(&true) && shard.applied_index() > 0
+    }
+
+    /// Returns the served replica that has `slot`. While a split is published, two may have it.
+    fn served(&self, slot: u16, owner: GroupId) -> Option<&LocalShard> {
+        let has_slot = |shard: &&LocalShard| shard.0.slots.contains(&slot);
+        let shard = self.replicas.get(&owner).filter(has_slot);
+        shard
+            .or_else(|| self.replicas.values().rev().find(has_slot))
+            .filter(|it| self.is_served(it))
+    }
+}
+
+impl LocalShards {
+    /// Creates the set of `node`, which serves no shard yet.
+    pub fn new(node: NodeId, tables: Arc<dyn Tables>, owners: SlotOwners) -> Self {
+        let (state, last_barriers) = Default::default();
+        let changed = watch::Sender::new(());
+        Self(Arc::new(Shared { node, tables, owners, state, last_barriers, changed }))
+    }
+
+    /// Updates which shards are placed on this node.
+    pub fn apply_config(&self, config: &ClusterConfig) {
+        let mut state = self.0.state.write();
+        for group in config.shard_groups() {
+            let is_placed = config.serving_replicas(group).contains(&self.0.node);
+            let was_placed = state.placed.insert(group, is_placed) == Some(true);
+            if let Some(shard) = state.replicas.get(&group).filter(|_| was_placed && !is_placed) {
+                // The rows, which queries have read, may be one batch ahead of the published index.
+                let stored = shard.stored_index(group).unwrap_or(0);
+                let seen = stored.max(shard.applied_index());
+                state.raise_min_index(group, seen);
+            }
+        }
+        drop(state);
+        self.0.changed.send_replace(());
+    }
+
+    /// Returns whether this node can read `slot` for its own clients.
+    pub(crate) fn holding(&self, slot: u16) -> Holding {
+        let Some(owner) = self.0.owners.owner(slot) else { return Holding::NotLocal };
+        let state = self.0.state.read();
+        let Some(shard) = state.served(slot, owner) else { return Holding::NotLocal };
+        // A new group continues its parent's indexes, so a parent that lags behind the split is
+        // below any index of the owner.
+        let min_index = match shard.group() <= owner {
+            true => state.min_index(shard.group()).max(state.min_index(owner)),
+            false => state.min_index(shard.group()),
+        };
+        match shard.applied_index() >= min_index {
+            true => Holding::Local(shard.clone()),
+            false => Holding::Behind,
+        }
+    }
+
+    /// Returns whether this node can read `slot` for another node, which knows `group` as its owner
+    /// and has seen that group at `min_index`.
+    pub(crate) fn holding_for_peer(&self, slot: u16, group: GroupId, min_index: u64) -> Holding {
+        match self.0.state.read().served(slot, group) {
+            // A group that was split off has every entry of its parent that concerns its slots.
+            Some(shard) if shard.group() > group => Holding::Local(shard.clone()),
+            Some(shard) if shard.group() == group && shard.applied_index() >= min_index => {
+                Holding::Local(shard.clone())
+            }
+            Some(_) => Holding::Behind,
+            None => Holding::NotLocal,
+        }
+    }
+
+    /// Returns access to all local rows if the shard of `slot` is placed on other nodes. Only for
+    /// the planted bug `unheld_shard_reads_empty`.
+    pub(crate) fn planted_replica(&self, slot: u16) -> Option<LocalShard> {
+        let owner = self.0.owners.owner(slot)?;
+        let is_elsewhere = self.0.state.read().placed.get(&owner) == Some(&false);
+        is_elsewhere.then(|| LocalShard::new(owner, 0..chat::SLOTS, Arc::clone(&self.0.tables), 0))
+    }
+
+    /// Returns the shards that this node serves, by group id.
+    pub fn served(&self) -> Vec<LocalShard> {
+        let state = self.0.state.read();
+        state.replicas.values().filter(|shard| state.is_served(shard)).cloned().collect()
+    }
+
+    /// Returns the groups that this node serves, with their slots.
+    pub fn served_slots(&self) -> Vec<(GroupId, Range<u16>)> {
+        self.served().iter().map(|shard| (shard.group(), shard.slots())).collect()
+    }
+
+    /// Returns a receiver that is notified whenever [`LocalShards::served`] may have changed.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.0.changed.subscribe()
+    }
+
+    /// Releases the replica of `group`. Must be called after the group has stopped and before its
+    /// rows are deleted.
+    pub fn release(&self, group: GroupId) {
+        self.0.state.write().replicas.remove(&group).inspect(LocalShard::release);
+        self.0.changed.send_replace(());
+    }
+
+    /// Returns the highest log index of `group` that this node has seen on another node.
+    pub fn min_index(&self, group: GroupId) -> u64 {
+        self.0.state.read().min_index(group)
+    }
+
+    /// Records that another node has applied `group` up to `index`, and that the group has `slots`.
+    /// Must be called before anything that was read there is used.
+    pub fn observe(&self, group: GroupId, slots: &Range<u16>, index: u64) {
+        self.0.state.write().raise_min_index(group, index);
+        self.0.owners.learn_owner(group, slots);
+    }
+
+    /// Records that a read barrier on `group` that started at `started_at` has succeeded.
+    pub(crate) fn record_barrier(&self, group: GroupId, started_at: Instant) {
+        let mut barriers = self.0.last_barriers.lock();
+        let last = barriers.entry(group).or_insert(started_at);
+        *last = started_at.max(*last);
+    }
+
+    /// Returns the start time of the latest read barrier on `group` that succeeded.
+    pub(crate) fn last_barrier(&self, group: GroupId) -> Option<Instant> {
+        self.0.last_barriers.lock().get(&group).copied()
+    }
+
+    fn replace(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        let mut state = self.0.state.write();
+        // A split can be applied before the cluster config that announces it.
+        if !state.placed.contains_key(&group) {
+            let mut replicas = state.replicas.values();
+            let parent = replicas.find(|parent| parent.0.slots.contains(&slots.start));
+            let is_placed = parent.is_some_and(|parent| state.is_served(parent));
+            state.placed.insert(group, is_placed);
+        }
+        let shard = LocalShard::new(group, slots, Arc::clone(&self.0.tables), index);
+        state.replicas.insert(group, shard).inspect(LocalShard::release);
+        drop(state);
+        self.0.changed.send_replace(());
+    }
+}
+
+impl ShardListener for LocalShards {
+    fn on_resized(&self, group: GroupId, bytes: i64) {
+        if let Some(shard) = self.0.state.read().replicas.get(&group) {
+            shard.0.growth_bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    fn on_applied(&self, group: GroupId, index: u64, _conversations: &BTreeSet<ConversationId>) {
+        let state = self.0.state.read();
+        let Some(shard) = state.replicas.get(&group) else { return };
+        let is_first = shard.0.applied_index.fetch_max(index, Ordering::AcqRel) == 0;
+        drop(state);
+        if is_first {
+            self.0.changed.send_replace(());
+        }
+    }
+
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        self.replace(group, slots, index);
+    }
+
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        let index = self.0.state.read().replicas.get(&group).map_or(0, LocalShard::applied_index);
+        self.replace(group, slots, index);
+    }
+
+    fn on_removed(&self, group: GroupId, _slots: Range<u16>) {
+        self.release(group);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::{keys, row, rows};
+    use store::tables::{Batch, MemoryTables};
+
+    use super::*;
+    use crate::testing::bootstrapped;
+
+    #[test]
+    fn shard_that_moves_away_keeps_the_index_of_its_rows_as_the_minimum() {
+        let group = GroupId(1);
+        let tables: Arc<dyn Tables> = Arc::new(MemoryTables::new());
+        let mut batch = Batch::new();
+        let applied = rows::AppliedState { index: 7, ..Default::default() };
+        batch.put(keys::applied(group), row::encode_applied(&applied));
+        tables.write(batch).expect("in memory");
+        // The config places the shard on another node.
+        let local = LocalShards::new(NodeId(9), tables, SlotOwners::default());
+        local.on_started(group, 0..chat::SLOTS, 5);
+        local.0.state.write().placed.insert(group, true);
+        local.apply_config(&bootstrapped().expect("a config"));
+        assert_eq!(local.min_index(group), 7);
+    }
+}

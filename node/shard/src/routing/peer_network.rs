@@ -1,0 +1,192 @@
+//! The [`PeerNetwork`] trait: requests, bulk transfers and liveness between nodes.
+//!
+//! In production it is implemented by [`PeerTransport`]; the simulator has its own implementation.
+//! Both give the same guarantees: a request is enqueued when the call is made, and only
+//! `Unreachable` means that it was never sent.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use raft::Raft;
+use runtime::clock::{Clock as _, SystemClock};
+use runtime::timing::HEALTH_REPORT_INTERVAL;
+use tokio::sync::broadcast;
+use tokio_util::sync::CancellationToken;
+use transport::peer::{
+    self, Lane, LivenessEvent, NodeHealth, NodeRejection, PeerError, PeerTransport,
+};
+
+/// The network that connects a node to its peers.
+pub trait PeerNetwork: Send + Sync + 'static {
+    /// Sends a request and awaits the response. See [`PeerTransport::call`].
+    fn call(
+        &self,
+        to: u64,
+        lane: Lane,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
+
+    /// Streams a bulk transfer. See [`PeerTransport::send_bulk`].
+    fn send_bulk(
+        &self,
+        to: u64,
+        header: Bytes,
+        chunks: BoxStream<'static, Result<Bytes, String>>,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
+
+    /// Returns whether `node` is considered alive. See [`PeerTransport::is_alive`].
+    fn is_alive(&self, node: u64) -> bool;
+
+    /// Returns the time since the last packet from `node`. See [`PeerTransport::idle_time`].
+    fn idle_time(&self, node: u64) -> Option<Duration> {
+        self.is_alive(node).then_some(Duration::ZERO)
+    }
+
+    /// Returns whether `node` is connected on a lane. See [`PeerTransport::is_connected`].
+    fn is_connected(&self, node: u64, _lane: Lane) -> bool {
+        self.is_alive(node)
+    }
+
+    /// Returns the health that `node` last reported. See [`PeerTransport::peer_health`].
+    fn health(&self, _node: u64) -> NodeHealth {
+        NodeHealth::default()
+    }
+
+    /// Returns the clocks that peers last reported. See [`PeerTransport::peer_clocks`].
+    fn clocks(&self) -> Vec<u64> {
+        Vec::new()
+    }
+
+    /// Sets the health reported to peers. See [`PeerTransport::set_health`].
+    fn set_health(&self, _health: NodeHealth) {}
+
+    /// Replaces the TLS identity. See [`PeerTransport::replace_identity`].
+    ///
+    /// # Errors
+    /// If the identity cannot be used.
+    fn replace_identity(&self, _identity: &peer::PeerIdentity) -> Result<(), peer::Error> {
+        Ok(())
+    }
+
+    /// Partitions this node from `nodes`. See [`PeerTransport::partition_from`].
+    fn partition_from(&self, nodes: BTreeSet<u64>);
+
+    /// Adds a peer. See [`PeerTransport::add_peer`].
+    fn add_peer(&self, node: u64, address: String);
+
+    /// Removes a peer. See [`PeerTransport::remove_peer`].
+    fn remove_peer(&self, node: u64);
+
+    /// Waits until a peer rejects this node. See [`PeerTransport::wait_for_rejection`].
+    fn wait_for_rejection(&self) -> BoxFuture<'static, NodeRejection> {
+        Box::pin(std::future::pending())
+    }
+
+    /// Subscribes to liveness changes. See [`PeerTransport::subscribe_liveness`].
+    fn liveness(&self) -> broadcast::Receiver<LivenessEvent>;
+}
+
+impl PeerNetwork for PeerTransport {
+    fn call(
+        &self,
+        to: u64,
+        lane: Lane,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        Self::call(self, to, lane, request, timeout)
+    }
+
+    fn send_bulk(
+        &self,
+        to: u64,
+        header: Bytes,
+        chunks: BoxStream<'static, Result<Bytes, String>>,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        Self::send_bulk(self, to, header, chunks)
+    }
+
+    fn is_alive(&self, node: u64) -> bool {
+        Self::is_alive(self, node)
+    }
+
+    fn idle_time(&self, node: u64) -> Option<Duration> {
+        Self::idle_time(self, node)
+    }
+
+    fn is_connected(&self, node: u64, lane: Lane) -> bool {
+        Self::is_connected(self, node, lane)
+    }
+
+    fn health(&self, node: u64) -> NodeHealth {
+        Self::peer_health(self, node)
+    }
+
+    fn clocks(&self) -> Vec<u64> {
+        Self::peer_clocks(self)
+    }
+
+    fn set_health(&self, health: NodeHealth) {
+        Self::set_health(self, health);
+    }
+
+    fn replace_identity(&self, identity: &peer::PeerIdentity) -> Result<(), peer::Error> {
+        Self::replace_identity(self, identity)
+    }
+
+    fn partition_from(&self, nodes: BTreeSet<u64>) {
+        Self::partition_from(self, nodes);
+    }
+
+    fn add_peer(&self, node: u64, address: String) {
+        Self::add_peer(self, node, address);
+    }
+
+    fn remove_peer(&self, node: u64) {
+        Self::remove_peer(self, node);
+    }
+
+    fn wait_for_rejection(&self) -> BoxFuture<'static, NodeRejection> {
+        Self::wait_for_rejection(self)
+    }
+
+    fn liveness(&self) -> broadcast::Receiver<LivenessEvent> {
+        Self::subscribe_liveness(self)
+    }
+}
+
+/// Returns this node's current health.
+pub fn local_health(raft: &Raft) -> NodeHealth {
+    let raft::NodeHealth {
+        shutting_down: leaving,
+        critical_disk: spent_disk,
+        low_disk,
+        slow_disk,
+        ..
+    } = raft.health();
+    let (reach, clock_ms) = (raft.journal_stats().durable_position, SystemClock.now().0);
+    let (slow, full, spent) = (slow_disk, low_disk, spent_disk);
+    NodeHealth {
+        disk_slow: slow,
+        disk_low: full,
+        disk_critical: spent,
+        leaving,
+        journal_position: reach,
+        clock_ms,
+    }
+}
+
+/// Periodically refreshes the health reported to peers, until `stop` is cancelled.
+pub async fn report_health(network: Arc<dyn PeerNetwork>, raft: Raft, stop: CancellationToken) {
+    loop {
+        network.set_health(local_health(&raft));
+        if stop.run_until_cancelled(tokio::time::sleep(HEALTH_REPORT_INTERVAL)).await.is_none() {
+            return;
+        }
+    }
+}

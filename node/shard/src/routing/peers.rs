@@ -1,0 +1,337 @@
+//! Node-to-node RPC on top of the peer transport.
+//!
+//! [`PeerClient`] sends requests: it implements Raft's `Network` trait and the requests of the
+//! forward lane. The crate's `peer_server` module handles incoming requests.
+
+mod bandwidth;
+mod failures;
+mod queries;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{BoxStream, StreamExt as _};
+use prost::Message as _;
+use proto::peer::{
+    self, AssetHeader, ForwardRequest, ForwardResponse, Propose, forward_request, forward_response,
+};
+use raft::{GroupId, Network, NetworkError, NodeId, ProposeError};
+use tokio::sync::SetOnce;
+use tokio_util::sync::CancellationToken;
+use transport::connection::{ATTEMPT_LIFETIME_MAX, KEEPALIVE_TIMEOUT};
+use transport::peer::{Lane, NodeHealth, NodeRejection, PeerError};
+
+use crate::meta::config_watch::ClusterConfigWatch;
+use crate::routing::peer_network::PeerNetwork;
+use bandwidth::BandwidthLimiter;
+use failures::decode_failure;
+
+pub use failures::encode_failure;
+pub use queries::bootstrap_status;
+
+/// Timeout for a forwarded command: the time its leader may hold it, plus network time.
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(3500);
+const _: () = assert!(
+    KEEPALIVE_TIMEOUT.as_millis() + FORWARD_TIMEOUT.as_millis() <= ATTEMPT_LIFETIME_MAX.as_millis(),
+    "a command sent on a lost connection must be decided within the attempt lifetime"
+);
+/// Timeout for requests that a peer answers from memory.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The error code returned to peers while this node is not serving yet.
+pub const NOT_READY: &str = "not_ready";
+
+/// The RPC client for the other nodes. Cheap to clone. Peers are unreachable until
+/// [`PeerClient::connect`] is called.
+#[derive(Clone, Default)]
+pub struct PeerClient {
+    network: Arc<SetOnce<Arc<dyn PeerNetwork>>>,
+    /// The bandwidth limit for outgoing snapshots. Set together with `network`.
+    snapshot_limiter: Arc<OnceLock<BandwidthLimiter>>,
+}
+
+impl PeerClient {
+    /// Attaches the client to the peer network and sets the bandwidth limit for snapshots. Must be
+    /// called only once.
+    pub fn connect(&self, network: Arc<dyn PeerNetwork>, snapshot_bytes_per_s: u64) {
+        assert!(
+            self.snapshot_limiter.set(BandwidthLimiter::new(snapshot_bytes_per_s)).is_ok(),
+            "the snapshot limit is set only once"
+        );
+        assert!(self.network.set(network).is_ok(), "the peer network is connected only once");
+    }
+
+    /// Waits until a peer rejects this node as a cluster member, and returns the reason.
+    pub async fn wait_for_rejection(&self) -> NodeRejection {
+        self.network.wait().await.wait_for_rejection().await
+    }
+
+    /// Keeps the transport's peer list in sync with the cluster config until `stop` is cancelled.
+    pub async fn track_membership(
+        self,
+        own_id: NodeId,
+        mut config_rx: ClusterConfigWatch,
+        stop: CancellationToken,
+    ) {
+        let mut forgotten = BTreeSet::new();
+        loop {
+            let config = config_rx.borrow_and_update().clone();
+            if let (Some(config), Some(network)) = (config, self.network.get()) {
+                // Drop only nodes that were explicitly removed. With a stale config, an unlisted
+                // node may be a newer member, and perhaps the leader that will send the rest of the
+                // log.
+                let newly_removed = config.removed_nodes().filter(|node| forgotten.insert(*node));
+                newly_removed.for_each(|node| network.remove_peer(node.0));
+                for (node, member) in config.nodes.iter().filter(|(id, _)| **id != own_id) {
+                    network.add_peer(node.0, member.addresses.peer.clone());
+                }
+            }
+            if !matches!(stop.run_until_cancelled(config_rx.changed()).await, Some(Ok(()))) {
+                return;
+            }
+        }
+    }
+
+    /// Returns whether `node` is considered reachable.
+    pub fn is_alive(&self, node: u64) -> bool {
+        self.network.get().is_some_and(|network| network.is_alive(node))
+    }
+
+    /// Returns how long `node` has been silent. See [`PeerNetwork::idle_time`].
+    pub fn idle_time(&self, node: u64) -> Option<Duration> {
+        self.network.get()?.idle_time(node)
+    }
+
+    /// Returns the system clocks that the reachable peers last reported, in Unix milliseconds.
+    pub fn clocks(&self) -> Vec<u64> {
+        self.network.get().map(|network| network.clocks()).unwrap_or_default()
+    }
+
+    /// Sets the health that this node reports to its peers from now on.
+    pub fn set_health(&self, health: NodeHealth) {
+        if let Some(network) = self.network.get() {
+            network.set_health(health);
+        }
+    }
+
+    /// Returns the health that `node` last reported.
+    pub fn health(&self, node: u64) -> NodeHealth {
+        self.network.get().map(|network| network.health(node)).unwrap_or_default()
+    }
+
+    /// Replaces the TLS identity and the trusted CAs, starting with the next handshake.
+    pub fn replace_identity(
+        &self,
+        identity: &transport::peer::PeerIdentity,
+    ) -> Result<(), transport::peer::Error> {
+        self.network.get().map_or(Ok(()), |network| network.replace_identity(identity))
+    }
+
+    /// Partitions this node from `nodes` in both directions; an empty set heals the partition.
+    pub fn partition_from(&self, nodes: BTreeSet<u64>) {
+        if let Some(network) = self.network.get() {
+            network.partition_from(nodes);
+        }
+    }
+
+    /// Forwards a command to the leader of its group. The request is enqueued before this returns,
+    /// so commands are sent in call order.
+    pub fn forward(
+        &self,
+        to: u64,
+        group: GroupId,
+        command: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, ProposeError>> {
+        self.forward_in_term(to, group, 0, command)
+    }
+
+    /// Like [`PeerClient::forward`], but the receiver accepts the command only in `term`, unless
+    /// that is 0.
+    pub(crate) fn forward_in_term(
+        &self,
+        to: u64,
+        group: GroupId,
+        term: u64,
+        command: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, ProposeError>> {
+        let Some(network) = self.network.get() else {
+            return Box::pin(async { Err(ProposeError::NotLeader { leader: None }) });
+        };
+        let propose = Propose { group: group.0, command, term };
+        let request = ForwardRequest { request: Some(forward_request::Request::Propose(propose)) };
+        let call = network.call(to, Lane::Forward, request.encode_to_vec().into(), FORWARD_TIMEOUT);
+        Box::pin(async move { decode_forward_result(call.await) })
+    }
+
+    /// Sends a request on the forward lane. Returns `None` if the response is empty or cannot be
+    /// decoded.
+    async fn send_request(
+        &self,
+        node: u64,
+        payload: forward_request::Request,
+        timeout: Duration,
+    ) -> Result<Option<forward_response::Response>, PeerError> {
+        let network = self.network.get().ok_or(PeerError::Unreachable)?;
+        let request = ForwardRequest { request: Some(payload) }.encode_to_vec().into();
+        let response = network.call(node, Lane::Forward, request, timeout).await?;
+        Ok(ForwardResponse::decode(response).ok().and_then(|response| response.response))
+    }
+
+    /// Sends an encoded [typed request](super::rpc) and returns its encoded response.
+    pub(crate) async fn send_typed(
+        &self,
+        node: NodeId,
+        name: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, PeerError> {
+        let request = peer::TypedRequest { name: name.to_owned(), body };
+        match self.send_request(node.0, forward_request::Request::Typed(request), timeout).await? {
+            Some(forward_response::Response::Typed(response)) => Ok(response),
+            _ => Err(PeerError::Refused(transport::peer::code::MALFORMED.to_owned())),
+        }
+    }
+
+    /// Streams an asset to `node`. Resolves once the node has stored it durably.
+    pub fn send_asset(
+        &self,
+        node: u64,
+        header: &AssetHeader,
+        chunks: BoxStream<'static, Result<Bytes, String>>,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        match self.network.get() {
+            Some(network) => network.send_bulk(node, header.encode_to_vec().into(), chunks),
+            None => Box::pin(async { Err(PeerError::Unreachable) }),
+        }
+    }
+}
+
+/// Converts the response to a forwarded command. An error is reported as definite only if the
+/// command was certainly not proposed.
+fn decode_forward_result(response: Result<Bytes, PeerError>) -> Result<Bytes, ProposeError> {
+    let bytes = match response {
+        Ok(bytes) => bytes,
+        Err(PeerError::Unreachable) => return Err(ProposeError::NotLeader { leader: None }),
+        Err(PeerError::Refused(code)) if code == transport::peer::code::OVERLOADED => {
+            return Err(ProposeError::Overloaded { retry_after: OVERLOAD_RETRY_DELAY });
+        }
+        Err(PeerError::Refused(_) | PeerError::Lost | PeerError::Timeout) => {
+            return Err(ProposeError::Unknown);
+        }
+    };
+    match ForwardResponse::decode(bytes).ok().and_then(|response| response.response) {
+        Some(forward_response::Response::Outcome(outcome)) => Ok(outcome),
+        Some(forward_response::Response::Failure(failure)) => Err(decode_failure(&failure)),
+        Some(forward_response::Response::NodeInfo(_) | forward_response::Response::Typed(_))
+        | None => Err(ProposeError::Unknown),
+    }
+}
+
+/// Retry delay for an overloaded peer that did not specify one.
+const OVERLOAD_RETRY_DELAY: Duration = Duration::from_millis(50);
+
+impl Network for PeerClient {
+    fn call(
+        &self,
+        to: NodeId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, NetworkError>> {
+        let Some(network) = self.network.get() else {
+            return Box::pin(async { Err(NetworkError::Unreachable) });
+        };
+        let call = network.call(to.0, Lane::Raft, request, timeout);
+        Box::pin(async move { call.await.map_err(network_error) })
+    }
+
+    fn send_snapshot(
+        &self,
+        to: NodeId,
+        header: Bytes,
+        chunks: BoxStream<'static, Result<Bytes, raft::FatalError>>,
+    ) -> BoxFuture<'static, Result<Bytes, NetworkError>> {
+        let (Some(network), Some(limiter)) =
+            (self.network.get(), self.snapshot_limiter.get().cloned())
+        else {
+            return Box::pin(async { Err(NetworkError::Unreachable) });
+        };
+        let chunks = chunks.map(|chunk| chunk.map_err(|fatal| fatal.to_string()));
+        let sent = network.send_bulk(to.0, header, limiter.throttle(chunks.boxed()));
+        Box::pin(async move { sent.await.map_err(network_error) })
+    }
+
+    fn is_alive(&self, node: NodeId) -> bool {
+        PeerClient::is_alive(self, node.0)
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.network.get().is_some_and(|network| network.is_connected(node.0, Lane::Raft))
+    }
+
+    fn health(&self, node: NodeId) -> raft::NodeHealth {
+        let NodeHealth { leaving, disk_critical: spent, disk_low: full, disk_slow: slow, .. } =
+            PeerClient::health(self, node.0);
+        let (spent_disk, low_disk, slow_disk) = (spent, full, slow);
+        raft::NodeHealth {
+            shutting_down: leaving,
+            critical_disk: spent_disk,
+            low_disk,
+            slow_disk,
+            ..raft::NodeHealth::default()
+        }
+    }
+}
+
+/// Converts a transport error into its equivalent for Raft.
+pub fn network_error(error: PeerError) -> NetworkError {
+    match error {
+        PeerError::Unreachable => NetworkError::Unreachable,
+        PeerError::Lost => NetworkError::ConnectionLost,
+        PeerError::Timeout => NetworkError::Timeout,
+        PeerError::Refused(code) => NetworkError::Refused(code),
+    }
+}
+
+/// Encodes a response for the forward lane.
+pub fn encode_response(response: forward_response::Response) -> Bytes {
+    ForwardResponse { response: Some(response) }.encode_to_vec().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn propose_errors_round_trip_through_the_forward_lane() {
+        for error in [
+            ProposeError::NotLeader { leader: None },
+            ProposeError::NotLeader { leader: Some(NodeId(3)) },
+            ProposeError::Overloaded { retry_after: Duration::from_millis(70) },
+            ProposeError::LowDiskSpace { node: NodeId(2) },
+            ProposeError::Unavailable,
+            ProposeError::Unknown,
+            ProposeError::Stopped,
+        ] {
+            let bytes =
+                encode_response(forward_response::Response::Failure(encode_failure(&error)));
+            assert_eq!(decode_forward_result(Ok(bytes)), Err(error));
+        }
+    }
+
+    #[test]
+    fn only_an_unsent_request_is_a_definite_failure() {
+        let definite =
+            decode_forward_result(Err(PeerError::Unreachable)).expect_err("the request failed");
+        assert_eq!(definite.certainty(), raft::Certainty::Definite);
+        for lost in [PeerError::Lost, PeerError::Timeout, PeerError::Refused("gone".to_owned())] {
+            let error = decode_forward_result(Err(lost)).expect_err("the request failed");
+            assert_eq!(error.certainty(), raft::Certainty::Unknown);
+        }
+        let garbage = decode_forward_result(Ok(Bytes::from_static(b"\xff")))
+            .expect_err("the response is malformed");
+        assert_eq!(garbage.certainty(), raft::Certainty::Unknown);
+    }
+}

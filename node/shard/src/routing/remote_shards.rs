@@ -1,0 +1,253 @@
+//! Sends reads to the replicas of shards that this node does not hold.
+//!
+//! Each such shard has one *source*: the replica that is asked, at first the preferred leader. It
+//! is replaced when it fails or lags. Every request carries the highest log index that this node
+//! has seen, so a change of source never moves a read back in time.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
+use raft::{GroupId, NodeId};
+use runtime::cost;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+use transport::peer::{PeerError, code};
+
+use super::local_shards::{Holding, LocalShard, LocalShards};
+use super::peers::PeerClient;
+use super::router::{RouteError, SlotOwners, UNAVAILABLE};
+use super::rpc;
+
+/// The name of the request that only runs a read barrier.
+pub(crate) const READ_BARRIER: &str = "read_barrier";
+/// How long a reachable replica may take for a read before the next is asked too. Longer than a
+/// failover, during which no replica can complete a read barrier.
+const HEDGE_DELAY: Duration = Duration::from_secs(1);
+/// How often to check that a replica that has not answered yet is still reachable.
+const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// Pause before all replicas are asked again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a replica that is behind is checked.
+pub(crate) const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// How long a replica may be behind before another is read instead.
+pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Precedes an encoded request.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct RequestHeader {
+    pub(crate) slot: u16,
+    /// The slot's owner as far as the sender knows.
+    pub(crate) group: u32,
+    /// The replica answers only once it has applied this index of `group`.
+    pub(crate) min_index: u64,
+    /// Whether to run a read barrier first.
+    pub(crate) read_barrier: bool,
+}
+
+/// Precedes an encoded result.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum ResponseHeader {
+    /// The replica had applied `index` after the read, which took `cpu_time`.
+    Served { group: u32, slots: Range<u16>, index: u64, cpu_time: Duration },
+    /// The node does not hold the slot, lags, or could not complete the read barrier.
+    Unavailable,
+}
+
+/// A read for the shard that owns `slot`.
+pub struct ShardRead<'a> {
+    /// The slot that selects the shard.
+    pub slot: u16,
+    /// The name under which the query is registered.
+    pub name: &'static str,
+    /// Encodes the request. Not called if the shard is local.
+    pub(crate) encode: &'a (dyn Fn() -> Bytes + Sync),
+    pub(crate) read_barrier: bool,
+}
+
+/// Where a read is answered.
+pub enum Routed {
+    /// The caller reads this replica, after a read barrier if it needs one.
+    Local(LocalShard),
+    /// Another node has answered with this encoded result.
+    Remote(Bytes),
+}
+
+/// Chooses the source of each shard and sends it reads. Cheap to clone.
+#[derive(Clone)]
+pub struct RemoteShards {
+    node: NodeId,
+    peers: PeerClient,
+    owners: SlotOwners,
+    local: LocalShards,
+    sources: Arc<Mutex<BTreeMap<GroupId, NodeId>>>,
+}
+
+impl RemoteShards {
+    /// Creates the client of `node`.
+    pub fn new(node: NodeId, peers: PeerClient, owners: SlotOwners, local: LocalShards) -> Self {
+        Self { node, peers, owners, local, sources: Arc::default() }
+    }
+
+    /// Returns the shards that this node serves itself.
+    pub fn local(&self) -> &LocalShards {
+        &self.local
+    }
+
+    /// Returns the reachable other nodes that serve `group`, its current source first.
+    pub fn candidates(&self, group: GroupId) -> Vec<NodeId> {
+        let mut nodes = self.owners.serving_replicas(group);
+        let source = self.sources.lock().get(&group).copied();
+        let first = nodes.iter().position(|node| Some(*node) == source).unwrap_or(0);
+        nodes.rotate_left(first);
+        nodes.retain(|node| *node != self.node && self.peers.is_alive(node.0));
+        nodes
+    }
+
+    /// Makes `node` the source of `group`, after it has answered in place of another.
+    pub fn set_source(&self, group: GroupId, node: NodeId) {
+        self.sources.lock().insert(group, node);
+    }
+
+    /// Finds a replica for `read`, and sends it there unless it is this node's.
+    ///
+    /// # Errors
+    /// `Unavailable` if no replica answers by `deadline`, or sooner if none is reachable, or if
+    /// the read needs a barrier and no quorum is reachable.
+    pub async fn route(
+        &self,
+        read: &ShardRead<'_>,
+        deadline: Instant,
+    ) -> Result<Routed, RouteError> {
+        let catch_up_until = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            match self.local.holding(read.slot) {
+                Holding::Local(shard) => return Ok(Routed::Local(shard)),
+                Holding::Behind if Instant::now() < catch_up_until => {
+                    sleep(CATCH_UP_POLL_INTERVAL).await;
+                    continue;
+                }
+                Holding::Behind | Holding::NotLocal => {}
+            }
+            let group = self.owners.owner(read.slot).ok_or(UNAVAILABLE)?;
+            let candidates = self.candidates(group);
+            // This node's own replica may be about to apply its first entry.
+            if candidates.is_empty() && !self.owners.serving_replicas(group).contains(&self.node) {
+                break;
+            }
+            // Boxed, so that the future of a local read stays small.
+            if let Some(result) = Box::pin(self.ask_any(candidates, group, read, deadline)).await? {
+                return Ok(Routed::Remote(result));
+            }
+            let is_reachable = |node: NodeId| node == self.node || self.peers.is_alive(node.0);
+            if Instant::now() >= deadline
+                || read.read_barrier && !self.owners.is_quorum_reachable(group, is_reachable)
+            {
+                break;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Err(UNAVAILABLE)
+    }
+
+    /// Sends `read` to one of `candidates` after another, and returns the first answer. A slow one
+    /// may still answer after the next has been asked.
+    async fn ask_any(
+        &self,
+        candidates: Vec<NodeId>,
+        group: GroupId,
+        read: &ShardRead<'_>,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, RouteError> {
+        let (mut untried, mut pending) = (candidates.into_iter(), FuturesUnordered::new());
+        loop {
+            if let Some(node) = untried.next() {
+                pending.push(self.ask(node, group, read, deadline));
+            }
+            match timeout(HEDGE_DELAY, pending.next()).await {
+                Ok(Some(Ok(None))) | Err(_) => {}
+                Ok(Some(answered)) => return answered,
+                Ok(None) => return Ok(None),
+            }
+        }
+    }
+
+    /// Resolves once the failure detector considers `node` dead. A request to a paused or
+    /// partitioned node would otherwise wait for its timeout.
+    async fn wait_until_unreachable(&self, node: NodeId) {
+        while self.peers.is_alive(node.0) {
+            sleep(LIVENESS_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Sends `read` to `node`. Returns `None` if another replica should be asked.
+    async fn ask(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        read: &ShardRead<'_>,
+        deadline: Instant,
+    ) -> Result<Option<Bytes>, RouteError> {
+        let ShardRead { slot, name, read_barrier, .. } = *read;
+        let started_at = Instant::now();
+        let time_left = deadline.saturating_duration_since(started_at);
+        if time_left.is_zero() {
+            return Err(UNAVAILABLE);
+        }
+        let is_ignored = planted::bug(planted::Bug::MinIndexIgnored);
+        let min_index = if is_ignored { 0 } else { self.local.min_index(group) };
+        let header = RequestHeader { slot, group: group.0, min_index, read_barrier };
+        let request = [rpc::encode(&header), (read.encode)()].concat().into();
+        let response = tokio::select! {
+            biased;
+            response = self.peers.send_typed(node, name, request, time_left) => response,
+            () = self.wait_until_unreachable(node) => Err(PeerError::Lost),
+        };
+        let response = match response {
+            Ok(response) => response,
+            Err(PeerError::Refused(code)) if code == code::TOO_LARGE || code == code::MALFORMED => {
+                tracing::error!(%node, name, code, "a replica cannot answer a shard query");
+                return Err(UNAVAILABLE);
+            }
+            Err(error) => {
+                tracing::debug!(%node, %group, name, %error, "a replica did not answer a query");
+                self.skip_source(group, node);
+                return Ok(None);
+            }
+        };
+        let Ok((ResponseHeader::Served { group: served, slots, index, cpu_time }, result)) =
+            postcard::take_from_bytes(&response)
+        else {
+            self.skip_source(group, node);
+            return Ok(None);
+        };
+        cost::charge_cpu(cpu_time);
+        let served = GroupId(served);
+        // The answer is from a new group that this node's cluster config lacks. Accepting it would
+        // route later reads to a group whose replicas are unknown.
+        if self.owners.serving_replicas(served).is_empty() {
+            return Ok(None);
+        }
+        self.local.observe(served, &slots, index);
+        self.set_source(served, node);
+        if read_barrier {
+            self.local.record_barrier(served, started_at);
+        }
+        Ok(Some(response.slice_ref(result)))
+    }
+
+    /// Makes the replica after `failed` the source of `group`, so that the next read does not wait
+    /// for the same failure.
+    pub fn skip_source(&self, group: GroupId, failed: NodeId) {
+        let candidates = self.candidates(group);
+        if candidates.first() == Some(&failed)
+            && let Some(next) = candidates.get(1)
+        {
+            self.set_source(group, *next);
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Routes a command from its slot to the owning shard and that shard's leader, with at most one
+//! forward.
+//!
+//! The router never retries a command that may have taken effect. A command that was certainly not
+//! proposed is retried until its deadline. If the outcome is uncertain, the result is `Unknown`,
+//! and the caller may safely repeat the same command.
+
+mod group_client;
+mod leader_cache;
+mod order;
+mod owners;
+mod raft_router;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chat::{ConversationId, Outcome, Refusal};
+use futures::TryFutureExt as _;
+use futures::future::BoxFuture;
+use raft::{LOW_DISK_RETRY_DELAY, NodeId};
+use runtime::cost;
+use thiserror::Error;
+use tokio::time::Instant;
+
+pub use group_client::UNAVAILABLE;
+pub(crate) use group_client::{GroupClient, ROUTE_TIMEOUT};
+pub use order::CommandOrder;
+pub use owners::SlotOwners;
+pub use raft::Certainty;
+pub use raft_router::RaftRouter;
+
+/// How many times a refused command is charged. It stays in the log and its archive, but no storage
+/// quota covers it.
+const REFUSED_COMMAND_WEIGHT: usize = 16;
+/// What is charged for each member that a command adds. The shard then sends a command of its own to
+/// the shard of each, and another when the member leaves or the group is deleted.
+const ADDED_MEMBER_BYTES: usize = 4 << 10;
+
+/// Why a command produced no outcome.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum RouteError {
+    /// The shard's proposal queue is full, or admission control refused it. Nothing was written.
+    #[error("the shard is overloaded; retry in {retry_after:?}")]
+    Overloaded {
+        /// When to try again.
+        retry_after: Duration,
+    },
+    /// A node's disk is almost full. Nothing was written.
+    #[error("the disk of node {node} is almost full; retry when space has been freed")]
+    DiskFull {
+        /// The node that lacks disk space.
+        node: NodeId,
+    },
+    /// No leader with a live quorum could be reached in time. Nothing was written.
+    #[error(
+        "the shard has no leader with a quorum; retry in {retry_after:?}, preferably on \
+         another node"
+    )]
+    Unavailable {
+        /// When to try again.
+        retry_after: Duration,
+    },
+    /// The response was lost, so the command may or may not have been written.
+    #[error("the response was lost; it is safe to retry the same command")]
+    Unknown,
+    /// This node is stopping.
+    #[error("the node is stopping; retry on another node")]
+    Stopped,
+}
+
+impl RouteError {
+    /// Returns whether the command may have taken effect despite the error.
+    #[must_use]
+    pub fn certainty(&self) -> Certainty {
+        match self {
+            Self::Overloaded { .. }
+            | Self::DiskFull { .. }
+            | Self::Unavailable { .. }
+            | Self::Stopped => Certainty::Definite,
+            Self::Unknown => Certainty::Unknown,
+        }
+    }
+
+    /// Returns how long to wait before retrying the command.
+    #[must_use]
+    pub(crate) fn retry_after(&self) -> Duration {
+        match self {
+            Self::Overloaded { retry_after } | Self::Unavailable { retry_after } => *retry_after,
+            Self::DiskFull { .. } => LOW_DISK_RETRY_DELAY,
+            Self::Unknown | Self::Stopped => Duration::from_millis(50),
+        }
+    }
+}
+
+/// The future outcome of a routed command.
+pub type OutcomeFuture = BoxFuture<'static, Result<Outcome, RouteError>>;
+
+/// The implementation behind a [`Router`]: [`RaftRouter`] in production, fakes in tests.
+pub trait RouterBackend: Send + Sync + 'static {
+    /// Submits `command` to the shard that owns `slot`. It is enqueued before this returns, so
+    /// commands for one slot are proposed in call order while this node knows their leader.
+    fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture;
+
+    /// Like `submit`, but commands for one slot that share `order` also keep their order across
+    /// leader changes.
+    fn submit_ordered(&self, order: &CommandOrder, slot: u16, command: Bytes) -> OutcomeFuture {
+        let _ = order;
+        self.submit(slot, command)
+    }
+
+    /// Read barrier: once it resolves, every query from this node sees every write to `slot` that
+    /// was acknowledged before the call.
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>>;
+
+    /// Like `read_barrier`, but resolves only once this node's own replica has applied those writes.
+    /// Fails if it has none.
+    fn local_read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        self.read_barrier(slot)
+    }
+
+    /// Returns the slot after the last one of the shard that owns `slot`. Called after a read
+    /// barrier on `slot`, it bounds the slots that the barrier covered, even across a split.
+    fn shard_end(&self, slot: u16) -> u16 {
+        let _ = slot;
+        chat::SLOTS
+    }
+
+    /// Returns the latest time at which this node is known to have applied all acknowledged writes
+    /// to `slot`, if any.
+    fn fresh_at(&self, slot: u16) -> Option<Instant> {
+        let _ = slot;
+        None
+    }
+}
+
+fn refuse(refusal: Refusal) -> OutcomeFuture {
+    Box::pin(std::future::ready(Ok(Outcome::Refused(refusal))))
+}
+
+/// A handle to the node's router. Cheap to clone.
+///
+/// Every request reaches a shard through it. It refuses an oversized command as the shard would,
+/// without proposing it.
+#[derive(Clone)]
+pub struct Router(Arc<dyn RouterBackend>);
+
+impl Router {
+    /// Wraps `backend` with the size checks and the charging.
+    pub fn new(backend: Arc<dyn RouterBackend>) -> Self {
+        Self(backend)
+    }
+
+    /// See [`RouterBackend::submit`].
+    pub fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
+        if let Ok(decoded) = proto::decode_command(&command) {
+            if let Err(refusal) = decoded.check_size() {
+                return refuse(refusal);
+            }
+            charge_added_members(&decoded);
+        }
+        charge_command(command.len(), self.0.submit(slot, command))
+    }
+
+    /// Encodes and submits a command for conversation `id`; see [`RouterBackend::submit_ordered`].
+    pub fn submit_ordered(
+        &self,
+        order: &CommandOrder,
+        id: ConversationId,
+        command: &chat::Command,
+    ) -> OutcomeFuture {
+        if let Err(refusal) = command.check_size() {
+            return refuse(refusal);
+        }
+        let command = proto::encode_conversation_command(id, command);
+        charge_command(command.len(), self.0.submit_ordered(order, id.slot(), command))
+    }
+
+    /// See [`RouterBackend::read_barrier`].
+    pub async fn read_barrier(&self, slot: u16) -> Result<(), RouteError> {
+        self.0.read_barrier(slot).await
+    }
+
+    /// See [`RouterBackend::local_read_barrier`].
+    pub async fn local_read_barrier(&self, slot: u16) -> Result<(), RouteError> {
+        self.0.local_read_barrier(slot).await
+    }
+
+    /// See [`RouterBackend::shard_end`].
+    pub fn shard_end(&self, slot: u16) -> u16 {
+        self.0.shard_end(slot)
+    }
+
+    /// Groups `items` by the shard of their `slot`, in ascending order of slot.
+    pub fn group_by_shard<T>(&self, mut items: Vec<T>, slot: impl Fn(&T) -> u16) -> Vec<Vec<T>> {
+        items.sort_by_cached_key(&slot);
+        let (mut groups, mut end) = (Vec::<Vec<T>>::new(), 0);
+        for item in items {
+            match groups.last_mut().filter(|_| slot(&item) < end) {
+                Some(group) => group.push(item),
+                None => {
+                    end = self.shard_end(slot(&item));
+                    groups.push(vec![item]);
+                }
+            }
+        }
+        groups
+    }
+
+    /// Returns whether this node had applied all acknowledged writes to `slot` at most `age` ago.
+    pub fn is_fresh_within(&self, slot: u16, age: Duration) -> bool {
+        self.0.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)
+    }
+}
+
+/// Charges a submitted command of this many `bytes` to the current task's payer, if it has one.
+fn charge_command(bytes: usize, outcome: OutcomeFuture) -> OutcomeFuture {
+    let Some(budget) = cost::current_budget() else { return outcome };
+    budget.charge_log(bytes);
+    Box::pin(outcome.inspect_ok(move |outcome| {
+        if !matches!(outcome, Outcome::Accepted(_) | Outcome::Duplicate(_)) {
+            budget.charge_log(bytes * (REFUSED_COMMAND_WEIGHT - 1));
+        }
+    }))
+}
+
+fn charge_added_members(command: &proto::Command) {
+    use chat::Command::{AddMembers, CreateGroup};
+    if let proto::Command::Conversation { command, .. } = command
+        && let CreateGroup { members, .. } | AddMembers { members, .. } = command
+        && let Some(budget) = cost::current_budget()
+    {
+        budget.charge_log(members.len() * ADDED_MEMBER_BYTES);
+    }
+}

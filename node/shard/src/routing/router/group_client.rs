@@ -1,0 +1,268 @@
+//! Sends commands and reads to the leader of one group, on this node or another.
+//!
+//! The leader is named by this node's replica of the group or, for a shard that is served
+//! elsewhere, by the leader cache. The choice is made again for every attempt, so a command that
+//! waits while a replica is added or removed still finds the leader.
+
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use raft::{Group, GroupId, NodeId, ProposeError, Raft, ReadError};
+use tokio::time::Instant;
+
+use super::RouteError;
+use super::leader_cache::LeaderCache;
+use super::order::{LeaderTerm, OrderTicket, poll_until};
+use crate::routing::peers::PeerClient;
+
+/// How long a command may wait for a leader. It is longer than any failover, and shorter than the
+/// five seconds within which a node without a quorum must refuse a request.
+pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Delay before retrying after the presumed leader responded that it is not the leader.
+const NOT_LEADER_DELAY: Duration = Duration::from_millis(20);
+/// How often to check, while waiting for a leader, that a quorum is still reachable. A partitioned
+/// node loses its peers one at a time.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// The error for a group without a leader. The retry delay is about one failover.
+pub const UNAVAILABLE: RouteError =
+    RouteError::Unavailable { retry_after: Duration::from_millis(200) };
+
+/// A command that is being submitted to its group's leader.
+struct Submission {
+    client: GroupClient,
+    ticket: Arc<OrderTicket>,
+    command: Bytes,
+}
+
+type ProposeFuture = BoxFuture<'static, Result<Bytes, ProposeError>>;
+/// The leader to which a command was submitted, and its response.
+type Attempt = (LeaderTerm, ProposeFuture);
+
+impl Submission {
+    /// Enqueues the command at the current leader. Returns `None` if it must wait for earlier
+    /// commands; `waker` is then woken when it should try again.
+    fn try_submit(&self, waker: &Waker) -> Option<Attempt> {
+        let GroupClient { node, peers, .. } = &self.client;
+        let view = self.client.view();
+        let (group, leader, term) = view.leader();
+        if !self.ticket.try_start((group, leader, term), waker) {
+            return None;
+        }
+        let command = self.command.clone();
+        let future: ProposeFuture = match (leader, view) {
+            (Some(leader), LeaderView::Replica(replica)) if leader == *node => {
+                match replica.submit(command) {
+                    Ok(pending) => Box::pin(pending),
+                    Err(error) => Box::pin(async { Err(error) }),
+                }
+            }
+            (Some(leader), _) => peers.forward_in_term(leader.0, group, term, command),
+            (None, _) => Box::pin(async { Err(ProposeError::NotLeader { leader: None }) }),
+        };
+        Some(((group, leader, term), future))
+    }
+
+    /// Waits for the outcome. Resubmits the command only if it was certainly not proposed.
+    async fn wait_for_outcome(
+        self,
+        mut first: Option<Attempt>,
+        deadline: Instant,
+    ) -> Result<Bytes, RouteError> {
+        loop {
+            let (target, future) = match first.take() {
+                Some(attempt) => attempt,
+                None => {
+                    poll_until(deadline, |waker| self.try_submit(waker)).await.ok_or(UNAVAILABLE)?
+                }
+            };
+            let result = future.await;
+            if let Err(error) = &result {
+                self.client.report_failure(target, error);
+            }
+            let hint = match result {
+                Ok(outcome) => return Ok(outcome),
+                Err(ProposeError::NotLeader { leader }) => leader,
+                Err(ProposeError::Unavailable) => return Err(UNAVAILABLE),
+                Err(ProposeError::Overloaded { retry_after }) => {
+                    return Err(RouteError::Overloaded { retry_after });
+                }
+                Err(ProposeError::LowDiskSpace { node }) => {
+                    return Err(RouteError::DiskFull { node });
+                }
+                Err(ProposeError::Unknown)
+                    if planted::bug(planted::Bug::UnknownOutcomeAsFailure) =>
+                {
+                    return Err(UNAVAILABLE);
+                }
+                Err(ProposeError::Unknown) => return Err(RouteError::Unknown),
+                // Another node's replica has stopped, so its group is about to get a new leader.
+                Err(ProposeError::Stopped) if target.1 != Some(self.client.node) => None,
+                Err(ProposeError::Stopped) => return Err(RouteError::Stopped),
+            };
+            self.ticket.requeue();
+            let client = &self.client;
+            if !client.is_quorum_reachable() || !client.wait_for_leader(hint, deadline).await {
+                return Err(UNAVAILABLE);
+            }
+        }
+    }
+}
+
+/// A client for one Raft group that finds its leader and submits locally or forwards.
+pub(crate) struct GroupClient {
+    node: NodeId,
+    peers: PeerClient,
+    destination: Destination,
+}
+
+enum Destination {
+    /// A group that runs on this node.
+    Replica(Group),
+    /// A shard, wherever it runs.
+    Shard(GroupId, LeaderCache),
+}
+
+/// What names the leader for one attempt.
+enum LeaderView<'a> {
+    Replica(Group),
+    Cache(GroupId, &'a LeaderCache),
+}
+
+impl LeaderView<'_> {
+    fn leader(&self) -> LeaderTerm {
+        match self {
+            Self::Replica(replica) => {
+                let (leader, term) = replica.leader();
+                (replica.id(), leader, term)
+            }
+            Self::Cache(group, leaders) => leaders.leader(*group),
+        }
+    }
+}
+
+impl GroupClient {
+    /// Creates a client for `group`. Returns `None` while the group does not run on this node.
+    pub(crate) fn for_group(
+        node: NodeId,
+        raft: &Raft,
+        peers: &PeerClient,
+        group: GroupId,
+    ) -> Option<Self> {
+        let destination = Destination::Replica(raft.group(group)?);
+        Some(Self { node, peers: peers.clone(), destination })
+    }
+
+    /// Creates a client for the shard `group`, which need not run on this node.
+    pub(super) fn for_shard(
+        node: NodeId,
+        peers: &PeerClient,
+        leaders: &LeaderCache,
+        group: GroupId,
+    ) -> Self {
+        Self { node, peers: peers.clone(), destination: Destination::Shard(group, leaders.clone()) }
+    }
+
+    fn view(&self) -> LeaderView<'_> {
+        match &self.destination {
+            Destination::Replica(replica) => LeaderView::Replica(replica.clone()),
+            Destination::Shard(group, leaders) => match leaders.informed_replica(*group) {
+                Some(replica) => LeaderView::Replica(replica),
+                None => LeaderView::Cache(*group, leaders),
+            },
+        }
+    }
+
+    /// Makes the next command look the leader up again, unless `error` shows that `target` leads.
+    fn report_failure(&self, target: LeaderTerm, error: &ProposeError) {
+        let leads =
+            matches!(error, ProposeError::Overloaded { .. } | ProposeError::LowDiskSpace { .. });
+        if !leads && let Destination::Shard(_, leaders) = &self.destination {
+            leaders.forget(target);
+        }
+    }
+
+    /// Submits `command` and resolves to its encoded outcome. It is enqueued before this returns if
+    /// `ticket` allows. Stops waiting for a leader at `deadline`.
+    pub(crate) fn submit(
+        self,
+        ticket: Arc<OrderTicket>,
+        command: Bytes,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Bytes, RouteError>> + Send + 'static {
+        let submission = Submission { client: self, ticket, command };
+        let first = submission.try_submit(Waker::noop());
+        submission.wait_for_outcome(first, deadline)
+    }
+
+    /// Waits until this node has applied all previously acknowledged writes. Reads have no side
+    /// effects, so this retries as long as a leader can still be elected.
+    pub(crate) async fn read_barrier(self, deadline: Instant) -> Result<(), RouteError> {
+        let LeaderView::Replica(replica) = self.view() else { return Err(UNAVAILABLE) };
+        loop {
+            match tokio::time::timeout_at(deadline, replica.ensure_linearizable()).await {
+                Ok(Ok(())) => return Ok(()),
+                Ok(Err(ReadError::Stopped)) => return Err(RouteError::Stopped),
+                Ok(Err(ReadError::Unavailable))
+                    if self.is_quorum_reachable() && self.wait_for_leader(None, deadline).await => {
+                }
+                Ok(Err(ReadError::Unavailable)) | Err(_) => return Err(UNAVAILABLE),
+            }
+        }
+    }
+
+    /// Returns whether enough voters are reachable to elect a leader.
+    fn is_quorum_reachable(&self) -> bool {
+        let voters = match self.view() {
+            LeaderView::Replica(replica) => replica.status().voters,
+            LeaderView::Cache(group, leaders) => return leaders.is_quorum_reachable(group),
+        };
+        let alive = voters
+            .iter()
+            .filter(|voter| **voter == self.node || self.peers.is_alive(voter.0))
+            .count();
+        voters.is_empty() || alive > voters.len() / 2
+    }
+
+    /// Waits until the group has a reachable leader. Returns `false` at `deadline` or when the
+    /// quorum is lost.
+    async fn wait_for_leader(&self, hint: Option<NodeId>, deadline: Instant) -> bool {
+        if matches!(self.view(), LeaderView::Replica(_)) {
+            // A leader hint may be newer than the replica's view, so retry sooner. Still wait
+            // briefly, or two nodes that each take the other for the leader would spin. The cache
+            // needs no pause: it has forgotten the leader, and limits its own lookups.
+            let delay = if hint.is_some() { NOT_LEADER_DELAY / 4 } else { NOT_LEADER_DELAY };
+            tokio::time::sleep(delay).await;
+        }
+        let is_reachable = |leader: NodeId| leader == self.node || self.peers.is_alive(leader.0);
+        while Instant::now() < deadline {
+            let view = self.view();
+            if view.leader().1.is_some_and(is_reachable) {
+                return true;
+            }
+            if !self.is_quorum_reachable() {
+                break;
+            }
+            match view {
+                LeaderView::Replica(replica) => {
+                    let mut watch = replica.watch();
+                    let found = watch.wait_for(|status| status.leader.is_some_and(is_reachable));
+                    let check_at = deadline.min(Instant::now() + QUORUM_CHECK_INTERVAL);
+                    // The channel cannot close: `replica` has its sender.
+                    let _ = tokio::time::timeout_at(check_at, found).await;
+                }
+                LeaderView::Cache(group, leaders) => {
+                    // Boxed, so that the future of every command does not grow by a lookup.
+                    let lookup = Box::pin(leaders.look_up(group, hint));
+                    let _ = tokio::time::timeout_at(deadline, lookup).await;
+                }
+            }
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,147 @@
+//! Remembers the leaders of the shards that this node does not serve.
+//!
+//! A leader is remembered with its term until it fails a command or becomes unreachable. The next
+//! command then asks the shard's replicas. Such a lookup has no side effects, so a replica that
+//! does not answer never makes the outcome of a command unknown.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
+use raft::{Group, GroupId, NodeId};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use super::order::LeaderTerm;
+use super::owners::SlotOwners;
+use crate::routing::peers::PeerClient;
+use crate::routing::replica_status::{self, ReplicaStatus};
+
+/// The shortest time between two lookups of one group, however many commands wait. It is also the
+/// most that a lookup adds to a failover, apart from its round trip.
+const LOOKUP_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Returns a group if it runs on this node.
+pub(super) type RunningGroups = Box<dyn Fn(GroupId) -> Option<Group> + Send + Sync>;
+
+/// The known leaders of remote shards. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct LeaderCache(Arc<Shared>);
+
+struct Shared {
+    node: NodeId,
+    peers: PeerClient,
+    owners: SlotOwners,
+    running: RunningGroups,
+    entries: Mutex<BTreeMap<GroupId, Entry>>,
+    /// Notified whenever a leader is learned.
+    learned: watch::Sender<()>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Entry {
+    leader: Option<NodeId>,
+    /// The highest term that is known to have had a leader.
+    term: u64,
+    last_lookup: Option<Instant>,
+}
+
+impl LeaderCache {
+    pub(super) fn new(
+        node: NodeId,
+        peers: PeerClient,
+        owners: SlotOwners,
+        running: RunningGroups,
+    ) -> Self {
+        let (entries, learned) = (Mutex::default(), watch::Sender::new(()));
+        Self(Arc::new(Shared { node, peers, owners, running, entries, learned }))
+    }
+
+    /// Returns this node's replica of `group` if that knows the leader better than the cache does.
+    /// A replica that a move adds or removes may not hear from the leader, so it counts only while
+    /// it is the leader itself.
+    pub(super) fn informed_replica(&self, group: GroupId) -> Option<Group> {
+        let Shared { node, owners, running, .. } = &*self.0;
+        let replica = running(group)?;
+        let is_informed =
+            !owners.is_served_elsewhere(group, *node) || replica.leader().0 == Some(*node);
+        is_informed.then_some(replica)
+    }
+
+    /// Returns the leader of `group`, if it is known and is another node that is reachable.
+    pub(super) fn leader(&self, group: GroupId) -> LeaderTerm {
+        let entry = self.0.entries.lock().get(&group).copied().unwrap_or_default();
+        let is_usable = |node: &NodeId| *node != self.0.node && self.0.peers.is_alive(node.0);
+        (group, entry.leader.filter(is_usable), entry.term)
+    }
+
+    /// Forgets a leader that has failed a command, unless a newer one is known.
+    pub(super) fn forget(&self, (group, leader, term): LeaderTerm) {
+        if let Some(entry) = self.0.entries.lock().get_mut(&group)
+            && (entry.leader, entry.term) == (leader, term)
+        {
+            entry.leader = None;
+        }
+    }
+
+    /// Returns whether this node reaches a quorum of `group` according to the cluster config.
+    pub(super) fn is_quorum_reachable(&self, group: GroupId) -> bool {
+        let Shared { node, peers, owners, .. } = &*self.0;
+        owners.is_quorum_reachable(group, |id| id == *node || peers.is_alive(id.0))
+    }
+
+    /// Asks the replicas of `group`, and the node that a rejection named as `hint`, for the leader.
+    /// If another caller has just done so, waits briefly for its result instead.
+    pub(super) async fn look_up(&self, group: GroupId, hint: Option<NodeId>) {
+        let mut learned = self.0.learned.subscribe();
+        let Some(known_term) = self.start_lookup(group) else {
+            // The channel cannot close: `self` has its sender.
+            let _ = timeout(LOOKUP_INTERVAL, learned.changed()).await;
+            return;
+        };
+        let mut nodes = self.0.owners.possible_voters(group);
+        nodes.extend(hint);
+        nodes.remove(&self.0.node);
+        let mut responses = FuturesUnordered::new();
+        for node in nodes {
+            responses.push(replica_status::fetch(&self.0.peers, node, BTreeSet::from([group])));
+        }
+        while let Some(reports) = responses.next().await {
+            // A replica that names the leader that has just failed may not know its successor yet.
+            if reports.first().is_some_and(|report| self.learn(report) && report.term > known_term)
+            {
+                return;
+            }
+        }
+    }
+
+    /// Returns the known term of `group`, or `None` if it is too early for another lookup.
+    fn start_lookup(&self, group: GroupId) -> Option<u64> {
+        let mut entries = self.0.entries.lock();
+        let entry = entries.entry(group).or_default();
+        if entry.last_lookup.is_some_and(|at| at.elapsed() < LOOKUP_INTERVAL) {
+            return None;
+        }
+        entry.last_lookup = Some(Instant::now());
+        Some(entry.term)
+    }
+
+    /// Remembers the leader that `report` names. Returns `false` if it names none or an older one.
+    fn learn(&self, report: &ReplicaStatus) -> bool {
+        let Some(leader) = report.effective_leader() else { return false };
+        let mut entries = self.0.entries.lock();
+        let Some(entry) = entries.get_mut(&report.group).filter(|entry| entry.term <= report.term)
+        else {
+            return false;
+        };
+        let is_news = (entry.leader, entry.term) != (Some(leader), report.term);
+        (entry.leader, entry.term) = (Some(leader), report.term);
+        drop(entries);
+        if is_news {
+            self.0.learned.send_replace(());
+        }
+        true
+    }
+}

@@ -1,0 +1,264 @@
+//! Keeps the commands of one connection in order across leader changes.
+//!
+//! With a stable leader, ordering is free, because a command is enqueued there when it is
+//! submitted. But a command that a deposed leader rejects is resubmitted, and later commands must
+//! not reach the new leader before it.
+//!
+//! Invariant: a command is submitted only when every earlier command for its slot has completed, or
+//! was submitted to the same leader in the same term. A new leader gets one command at a time until
+//! it has accepted one, because other nodes may learn of its leadership before it does.
+//!
+//! A forwarded command names the term, and is rejected in any other. It therefore does not matter
+//! how old this node's knowledge of the leader is, or whether it comes from a local replica or from
+//! the leader cache.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Poll, Waker};
+
+use parking_lot::Mutex;
+use raft::{GroupId, NodeId};
+use tokio::time::{Instant, timeout_at};
+
+/// A group with its leader and term, as known on this node.
+pub(super) type LeaderTerm = (GroupId, Option<NodeId>, u64);
+
+/// The uncompleted commands of one slot, by sequence number.
+#[derive(Default)]
+struct SlotQueue {
+    next_number: u64,
+    leader: Option<LeaderTerm>,
+    /// Commands submitted to `leader`.
+    in_flight: BTreeSet<u64>,
+    /// Commands that were rejected, were submitted to a former leader, or are not submitted yet,
+    /// each with the waker of its task.
+    waiting: BTreeMap<u64, Option<Waker>>,
+}
+
+impl SlotQueue {
+    /// Switches to `leader`. Commands in flight at another leader may still be rejected, so they
+    /// hold back later ones again.
+    fn switch_leader(&mut self, leader: LeaderTerm) {
+        if self.leader.replace(leader) != Some(leader) {
+            let at_old_leader = std::mem::take(&mut self.in_flight);
+            self.waiting.extend(at_old_leader.into_iter().map(|number| (number, None)));
+        }
+    }
+
+    /// Takes the waker of the first waiting command.
+    fn take_first_waker(&mut self) -> Option<Waker> {
+        self.waiting.first_entry()?.get_mut().take()
+    }
+}
+
+#[derive(Default)]
+struct OrderState {
+    /// By slot.
+    queues: BTreeMap<u16, SlotQueue>,
+    /// For each group, the last leader that accepted a command from this connection.
+    confirmed_leaders: BTreeMap<GroupId, LeaderTerm>,
+}
+
+/// Orders the uncompleted commands of one connection. Its size is bounded by the connection's
+/// in-flight limit. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct CommandOrder(Arc<Mutex<OrderState>>);
+
+impl CommandOrder {
+    /// Issues the ticket for a new command, ordered after all earlier ones for `slot`.
+    pub(crate) fn issue_ticket(&self, slot: u16) -> Arc<OrderTicket> {
+        let mut state = self.0.lock();
+        let queue = state.queues.entry(slot).or_default();
+        let number = queue.next_number;
+        queue.next_number += 1;
+        queue.waiting.insert(number, None);
+        drop(state);
+        Arc::new(OrderTicket { order: self.clone(), slot, number })
+    }
+}
+
+/// A command's position in its connection's order. Dropping it marks the command as completed.
+pub(crate) struct OrderTicket {
+    order: CommandOrder,
+    slot: u16,
+    number: u64,
+}
+
+impl OrderTicket {
+    /// Returns whether the command may be submitted to `leader` now, in which case the caller must
+    /// submit it. Otherwise `waker` is woken when the caller should try again.
+    pub(super) fn try_start(&self, leader: LeaderTerm, waker: &Waker) -> bool {
+        if planted::bug(planted::Bug::RetryIgnoresOrder) {
+            return true;
+        }
+        let mut state = self.order.0.lock();
+        let is_confirmed = state.confirmed_leaders.get(&leader.0) == Some(&leader);
+        let queue = state.queues.entry(self.slot).or_default();
+        queue.switch_leader(leader);
+        let is_first = queue.waiting.keys().next() == Some(&self.number);
+        if !is_first || !(is_confirmed || queue.in_flight.is_empty()) {
+            queue.waiting.insert(self.number, Some(waker.clone()));
+            return false;
+        }
+        queue.waiting.remove(&self.number);
+        queue.in_flight.insert(self.number);
+        let next = queue.take_first_waker();
+        drop(state);
+        next.into_iter().for_each(Waker::wake);
+        true
+    }
+
+    /// Requeues the command after it was rejected, so that it can be submitted again.
+    pub(super) fn requeue(&self) {
+        let mut state = self.order.0.lock();
+        let queue = state.queues.entry(self.slot).or_default();
+        queue.in_flight.remove(&self.number);
+        queue.waiting.entry(self.number).or_default();
+        // An earlier command may have been waiting only for this one.
+        let next = queue.take_first_waker();
+        drop(state);
+        next.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Drop for OrderTicket {
+    fn drop(&mut self) {
+        let mut state = self.order.0.lock();
+        let OrderState { queues, confirmed_leaders } = &mut *state;
+        let Some(queue) = queues.get_mut(&self.slot) else { return };
+        if queue.in_flight.remove(&self.number)
+            && let Some(leader @ (group, Some(_), _)) = queue.leader
+        {
+            // A node that completed the command without rejecting it is the leader.
+            confirmed_leaders.insert(group, leader);
+        }
+        queue.waiting.remove(&self.number);
+        let next = queue.take_first_waker();
+        if queue.in_flight.is_empty() && queue.waiting.is_empty() {
+            queues.remove(&self.slot);
+        }
+        drop(state);
+        next.into_iter().for_each(Waker::wake);
+    }
+}
+
+/// Polls `try_submit` until it returns a value. Returns `None` at `deadline`.
+pub(super) async fn poll_until<T>(
+    deadline: Instant,
+    mut try_submit: impl FnMut(&Waker) -> Option<T>,
+) -> Option<T> {
+    let submitted =
+        poll_fn(|context| try_submit(context.waker()).map_or(Poll::Pending, Poll::Ready));
+    timeout_at(deadline, submitted).await.ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const OLD_LEADER: LeaderTerm = (GroupId(1), Some(NodeId(1)), 1);
+    const NEW_LEADER: LeaderTerm = (GroupId(1), Some(NodeId(2)), 2);
+    const UNKNOWN_LEADER: LeaderTerm = (GroupId(1), None, 0);
+
+    fn try_start(ticket: &OrderTicket, leader: LeaderTerm) -> bool {
+        ticket.try_start(leader, Waker::noop())
+    }
+
+    #[test]
+    fn no_command_overtakes_one_rejected_by_the_old_leader() {
+        let order = CommandOrder::default();
+        let [first, one, two, three] = [0; 4].map(|_| order.issue_ticket(7));
+        assert!(
+            try_start(&first, OLD_LEADER) && !try_start(&one, OLD_LEADER),
+            "an unconfirmed leader gets one command at a time"
+        );
+        drop(first);
+        assert!(
+            try_start(&one, OLD_LEADER) && try_start(&two, OLD_LEADER),
+            "a confirmed leader gets pipelined commands"
+        );
+        assert!(!try_start(&three, NEW_LEADER), "earlier commands may still be rejected");
+        two.requeue();
+        assert!(!try_start(&two, NEW_LEADER));
+        one.requeue();
+        assert!(
+            !try_start(&two, NEW_LEADER) && try_start(&one, NEW_LEADER),
+            "commands are resubmitted in their original order"
+        );
+        assert!(!try_start(&two, NEW_LEADER), "the new leader is not confirmed yet");
+        drop(one);
+        assert!(
+            !try_start(&three, NEW_LEADER)
+                && try_start(&two, NEW_LEADER)
+                && try_start(&three, NEW_LEADER)
+        );
+        assert!(try_start(&order.issue_ticket(8), NEW_LEADER), "other slots do not wait");
+        drop((two, three));
+        assert!(order.0.lock().queues.is_empty(), "completed commands leave no queue behind");
+        let [one, two] = [0; 2].map(|_| order.issue_ticket(7));
+        assert!(
+            try_start(&one, NEW_LEADER) && try_start(&two, NEW_LEADER),
+            "the confirmed leader is remembered"
+        );
+    }
+
+    #[test]
+    fn commands_go_one_at_a_time_while_the_leader_is_unknown() {
+        let order = CommandOrder::default();
+        for _ in 0..2 {
+            let [one, two] = [0; 2].map(|_| order.issue_ticket(7));
+            // The command is tried on one node after another, and a later one might find the leader
+            // first.
+            assert!(try_start(&one, UNKNOWN_LEADER) && !try_start(&two, UNKNOWN_LEADER));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waiting_commands_are_woken_in_order() {
+        let order = CommandOrder::default();
+        let [one, two, three] = [0; 3].map(|_| order.issue_ticket(7));
+        assert!(try_start(&one, OLD_LEADER));
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let wait = |ticket: Arc<OrderTicket>| {
+            tokio::spawn(async move {
+                let started =
+                    poll_until(deadline, |waker| ticket.try_start(NEW_LEADER, waker).then_some(()))
+                        .await;
+                (started, ticket)
+            })
+        };
+        let (third, second) = (wait(three), wait(two));
+        tokio::task::yield_now().await;
+        assert!(!second.is_finished() && !third.is_finished());
+        drop(one);
+        let (started, two) = second.await.expect("no panic");
+        assert_eq!(started, Some(()));
+        drop(two);
+        assert_eq!(third.await.expect("no panic").0, Some(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn command_blocked_by_a_later_one_is_woken_when_that_is_requeued() {
+        let order = CommandOrder::default();
+        let [first, one, two] = [0; 3].map(|_| order.issue_ticket(7));
+        assert!(try_start(&first, OLD_LEADER));
+        drop(first);
+        assert!(try_start(&one, OLD_LEADER) && try_start(&two, OLD_LEADER));
+        // The most recent response came from another leader, for another slot.
+        let other = order.issue_ticket(8);
+        assert!(try_start(&other, NEW_LEADER));
+        drop(other);
+        one.requeue();
+        let deadline = Instant::now() + Duration::from_secs(1);
+        let waiting = tokio::spawn(async move {
+            poll_until(deadline, |waker| one.try_start(OLD_LEADER, waker).then_some(())).await
+        });
+        tokio::task::yield_now().await;
+        assert!(!waiting.is_finished());
+        two.requeue();
+        assert_eq!(waiting.await.expect("no panic"), Some(()));
+    }
+}

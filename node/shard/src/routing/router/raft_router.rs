@@ -1,0 +1,220 @@
+//! The production router. It looks up a slot's owning group and its leader, and submits locally or
+//! forwards.
+//!
+//! A command that returns `Moved` was not executed, because the shard was split before the command
+//! was applied. It is resubmitted to the new owner within the same deadline. A local read barrier
+//! counts only if the group that confirmed it still owns the slot on this node afterwards.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use proto::CommandResponse;
+use raft::{GroupId, NodeId, Raft};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::group_client::{GroupClient, ROUTE_TIMEOUT, UNAVAILABLE};
+use super::leader_cache::LeaderCache;
+use super::order::OrderTicket;
+use super::owners::SlotOwners;
+use super::{CommandOrder, OutcomeFuture, RouteError, RouterBackend};
+use crate::routing::local_shards::Holding;
+use crate::routing::peers::PeerClient;
+use crate::routing::remote_shards::{READ_BARRIER, RemoteShards, Routed, ShardRead};
+
+/// How often to poll for a group that is about to start on this node, in case no notification
+/// arrives.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Routes commands by slot ownership and Raft leadership. Cheap to clone.
+#[derive(Clone)]
+pub struct RaftRouter {
+    node: NodeId,
+    raft: Raft,
+    peers: PeerClient,
+    owners: SlotOwners,
+    leaders: LeaderCache,
+    remote: RemoteShards,
+}
+
+type SubmitFuture = BoxFuture<'static, Result<Bytes, RouteError>>;
+
+impl RaftRouter {
+    /// Creates the router of `node`.
+    pub fn new(
+        node: NodeId,
+        raft: Raft,
+        peers: PeerClient,
+        owners: SlotOwners,
+        remote: RemoteShards,
+    ) -> Self {
+        let groups = raft.clone();
+        let running = Box::new(move |group: GroupId| groups.group(group));
+        let leaders = LeaderCache::new(node, peers.clone(), owners.clone(), running);
+        Self { node, raft, peers, owners, leaders, remote }
+    }
+
+    /// Submits `command` to `group`. It is enqueued before this returns if `ticket` allows.
+    fn submit_to(
+        &self,
+        group: GroupId,
+        ticket: &Arc<OrderTicket>,
+        command: &Bytes,
+        deadline: Instant,
+    ) -> (GroupId, SubmitFuture) {
+        let client = GroupClient::for_shard(self.node, &self.peers, &self.leaders, group);
+        (group, Box::pin(client.submit(Arc::clone(ticket), command.clone(), deadline)))
+    }
+
+    /// Waits until `slot` has a known owner other than `excluded`.
+    async fn wait_for_owner(
+        &self,
+        slot: u16,
+        excluded: Option<GroupId>,
+        deadline: Instant,
+    ) -> Result<GroupId, RouteError> {
+        let mut owner_changes = self.owners.subscribe();
+        loop {
+            if let Some(group) = excluded {
+                self.owners.learn_moved(group, slot);
+            }
+            if let Some(group) = self.owners.owner(slot).filter(|group| Some(*group) != excluded) {
+                return Ok(group);
+            }
+            // The channel cannot close: its sender lives as long as the router.
+            if timeout_at(deadline, owner_changes.changed()).await.is_err() {
+                return Err(UNAVAILABLE);
+            }
+        }
+    }
+
+    /// Waits for the outcome, and resubmits the command to the new owner if the slot has moved.
+    async fn wait_for_outcome(
+        self,
+        slot: u16,
+        ticket: Arc<OrderTicket>,
+        command: Bytes,
+        mut submitted: Option<(GroupId, SubmitFuture)>,
+        deadline: Instant,
+    ) -> Result<chat::Outcome, RouteError> {
+        let mut moved = None;
+        loop {
+            if let Some((group, response)) = submitted.take() {
+                match proto::decode_command_response(&response.await?) {
+                    Ok(CommandResponse::Outcome(outcome)) => return Ok(outcome),
+                    Ok(CommandResponse::Moved) => moved = Some(group),
+                    Err(error) => {
+                        tracing::error!(%error, "cannot decode the outcome of a command");
+                        return Err(RouteError::Unknown);
+                    }
+                }
+            }
+            ticket.requeue();
+            let group = self.wait_for_owner(slot, moved, deadline).await?;
+            submitted = Some(self.submit_to(group, &ticket, &command, deadline));
+        }
+    }
+
+    /// Runs a read barrier on the replica that queries of `slot` read.
+    async fn run_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
+        let read = ShardRead { slot, name: READ_BARRIER, encode: &Bytes::new, read_barrier: true };
+        let mut owner_changes = self.owners.subscribe();
+        loop {
+            if matches!(self.remote.route(&read, deadline).await?, Routed::Remote(_)) {
+                return Ok(());
+            }
+            // A replica that its group has removed gets no more entries, so its barrier would wait
+            // for a timeout.
+            let result = tokio::select! {
+                biased;
+                result = self.try_local_barrier(slot, deadline) => result,
+                () = self.wait_until_not_local(slot) => Ok(false),
+            };
+            // If the replica was moved away meanwhile, later queries read another one, for which
+            // neither a success nor a failure here counts.
+            let is_held = !matches!(self.remote.local().holding(slot), Holding::NotLocal);
+            if is_held && result? {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(UNAVAILABLE);
+            }
+            // The channel cannot close: its sender lives as long as the router.
+            let _ = timeout(POLL_INTERVAL, owner_changes.changed()).await;
+        }
+    }
+
+    /// Resolves once this node no longer serves the shard of `slot`.
+    async fn wait_until_not_local(&self, slot: u16) {
+        let local = self.remote.local();
+        let mut changes = local.subscribe();
+        while !matches!(local.holding(slot), Holding::NotLocal) {
+            // The channel cannot close: `local` has its sender.
+            let _ = changes.changed().await;
+        }
+    }
+
+    async fn run_local_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
+        let mut owner_changes = self.owners.subscribe();
+        while !self.try_local_barrier(slot, deadline).await? {
+            if Instant::now() >= deadline {
+                return Err(UNAVAILABLE);
+            }
+            // The channel cannot close: its sender lives as long as the router.
+            let _ = timeout(POLL_INTERVAL, owner_changes.changed()).await;
+        }
+        Ok(())
+    }
+
+    /// Runs a read barrier on this node's replica of the owner of `slot`. Returns `false` if that
+    /// does not run here, or if the shard was split before the read index, so that the new owner
+    /// must confirm.
+    async fn try_local_barrier(&self, slot: u16, deadline: Instant) -> Result<bool, RouteError> {
+        let Some(group) = self.owners.owner(slot) else { return Ok(false) };
+        let Some(client) = GroupClient::for_group(self.node, &self.raft, &self.peers, group) else {
+            return Ok(false);
+        };
+        let started_at = Instant::now();
+        client.read_barrier(deadline).await?;
+        let owns =
+            self.owners.holds(group, &(slot..slot + 1)) && self.owners.owner(slot) == Some(group);
+        if owns {
+            self.remote.local().record_barrier(group, started_at);
+        }
+        Ok(owns)
+    }
+}
+
+impl RouterBackend for RaftRouter {
+    fn submit(&self, slot: u16, command: Bytes) -> OutcomeFuture {
+        self.submit_ordered(&CommandOrder::default(), slot, command)
+    }
+
+    fn submit_ordered(&self, order: &CommandOrder, slot: u16, command: Bytes) -> OutcomeFuture {
+        let (deadline, ticket) = (Instant::now() + ROUTE_TIMEOUT, order.issue_ticket(slot));
+        // Enqueue the command now, before the future is polled, to preserve call order.
+        let owner = self.owners.owner(slot);
+        let submitted = owner.map(|group| self.submit_to(group, &ticket, &command, deadline));
+        Box::pin(self.clone().wait_for_outcome(slot, ticket, command, submitted, deadline))
+    }
+
+    fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(self.clone().run_read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
+    }
+
+    fn local_read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(self.clone().run_local_read_barrier(slot, Instant::now() + ROUTE_TIMEOUT))
+    }
+
+    fn shard_end(&self, slot: u16) -> u16 {
+        let owner = self.owners.owner(slot);
+        let mut rest = slot + 1..chat::SLOTS;
+        rest.find(|other| self.owners.owner(*other) != owner).unwrap_or(chat::SLOTS)
+    }
+
+    fn fresh_at(&self, slot: u16) -> Option<Instant> {
+        let group = self.owners.owner(slot)?;
+        self.remote.local().last_barrier(group)
+    }
+}

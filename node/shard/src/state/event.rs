@@ -1,0 +1,245 @@
+//! Events that a shard publishes to the rest of its node, on every replica, after a batch is
+//! written.
+//!
+//! Events are only hints: a consumer that misses one reads the tables, which are authoritative.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{
+    Change, ConversationId, ConversationKind, DeviceId, Member, MemberDeparture, Message,
+    ReceiptWatermarks, Seq, UserEvent, UserId,
+};
+use raft::GroupId;
+use serde::{Deserialize, Serialize};
+
+/// A state change that the shard has applied.
+#[derive(Clone, Debug)]
+pub enum ShardEvent {
+    /// A message was stored.
+    Message {
+        /// The message.
+        message: Arc<Message>,
+        /// The conversation's members.
+        audience: Arc<Audience>,
+    },
+    /// A user's furthest cursor advanced, or the user left and no longer holds back the receipts.
+    /// Not emitted for a device that only catches up with the user's other devices.
+    Cursors {
+        /// The conversation.
+        conversation: ConversationId,
+        /// The user whose cursor moved.
+        user: UserId,
+        /// The user's delivered cursor, before and after.
+        delivered: (Seq, Seq),
+        /// The user's read cursor as visible to others, before and after.
+        read: (Seq, Seq),
+        /// The device that read further and its read cursor, even if read receipts are hidden. Sent
+        /// to the user's other devices.
+        read_on: Option<(DeviceId, Seq)>,
+        /// The conversation's members.
+        audience: Arc<Audience>,
+        /// The receipt watermarks after the move.
+        watermarks: Arc<ReceiptWatermarks>,
+    },
+    /// A change (such as an edit, a reaction or a rename) was recorded.
+    Change {
+        /// The change.
+        change: Arc<Change>,
+        /// The conversation's members after the change.
+        audience: Arc<Audience>,
+    },
+    /// Members were added or removed. Creating a group adds all of its initial members.
+    Members {
+        /// The conversation.
+        conversation: ConversationId,
+        /// The added members.
+        added: Vec<UserId>,
+        /// The removed members.
+        removed: Vec<UserId>,
+    },
+    /// The read marker of a channel's member advanced.
+    ChannelRead {
+        /// The channel.
+        conversation: ConversationId,
+        /// The member.
+        user: UserId,
+        /// The device on which they read.
+        device: DeviceId,
+        /// The new read marker.
+        read: Seq,
+    },
+    /// A group was deleted. Follows the `Members` event that removes its members, which for a
+    /// channel lists only the owners and admins.
+    GroupDeleted(ConversationId),
+    /// The message just stored is the conversation's only unexpired one, or the only one under its
+    /// current retention period. No older message tells when it expires.
+    FirstUnexpiredMessage(ConversationId),
+    /// A user with push registrations may need a notification for a reason other than a new message:
+    /// their registrations, conversation list or account state changed.
+    PushStateChanged(UserId),
+    /// An asset's record was deleted, so its bytes can be removed.
+    AssetDeleted(chat::AssetId),
+    /// A user's state changed.
+    User {
+        /// The user.
+        user: UserId,
+        /// What changed.
+        event: UserEvent,
+    },
+}
+
+impl ShardEvent {
+    /// Returns a `Cursors` event for the messages that became delivered or read because a member
+    /// left, as if that member's cursors had advanced to the remaining members' watermarks. Returns
+    /// `None` if there are no such messages.
+    pub(crate) fn receipts_after_departure(
+        id: ConversationId,
+        left: &MemberDeparture,
+        audience: &Arc<Audience>,
+    ) -> Option<Self> {
+        let advance = |watermark: fn(&ReceiptWatermarks, &UserId) -> Seq, from: Seq| {
+            let watermarks = audience.members.keys().map(|user| watermark(&left.watermarks, user));
+            (from, watermarks.fold(from, Seq::max))
+        };
+        let delivered = advance(ReceiptWatermarks::delivered, left.delivered);
+        let read = advance(ReceiptWatermarks::read, left.read);
+        let has_advanced = delivered.0 < delivered.1 || read.0 < read.1;
+        has_advanced.then(|| Self::Cursors {
+            conversation: id,
+            user: left.user.clone(),
+            delivered,
+            read,
+            read_on: None,
+            audience: Arc::clone(audience),
+            watermarks: Arc::new(left.watermarks.clone()),
+        })
+    }
+}
+
+/// The members of a conversation. Built once and shared by all events until the membership changes.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Audience {
+    /// The kind of conversation: direct or group.
+    pub kind: ConversationKind,
+    /// Every member, with their role and the seq at which they joined. Of a channel, only its
+    /// owners and admins.
+    pub members: BTreeMap<UserId, Member>,
+    /// Whether the group is a channel.
+    pub is_channel: bool,
+}
+
+impl Audience {
+    /// Clamps a cursor move of `user` to the seq at which they joined. Receipts for earlier
+    /// messages do not depend on this member, so that part of the move is not reported.
+    pub fn clamp_to_join(&self, user: &UserId, (from, to): (Seq, Seq)) -> (Seq, Seq) {
+        let joined_at = self.members.get(user).map_or(Seq(0), |member| member.joined_at);
+        (from.max(joined_at), to.max(joined_at))
+    }
+}
+
+/// The events of the log entries that a replica has applied together.
+pub struct EventBatch<'a> {
+    /// The shard that has applied the batch.
+    pub group: GroupId,
+    /// What happened, in log order.
+    pub events: &'a [ShardEvent],
+    /// The log index of each event.
+    pub indexes: &'a [u64],
+}
+
+/// Receives a shard's events and progress. Called on the Raft group's thread, so it must not block.
+pub trait ShardListener: Send + Sync {
+    /// Receives the events of one batch, in log order.
+    fn on_events(&self, events: &[ShardEvent]) {
+        let _ = events;
+    }
+
+    /// Like `on_events`, for a listener that needs to know the group and the log indexes.
+    fn on_batch(&self, batch: &EventBatch<'_>) {
+        self.on_events(batch.events);
+    }
+
+    /// Called with the conversations in which the last batch edited, deleted or expired a message,
+    /// if there are any. An expiry has no event.
+    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
+        let _ = conversations;
+    }
+
+    /// Called with the bytes of the messages that a batch stored, less the content that it erased.
+    fn on_resized(&self, group: GroupId, bytes: i64) {
+        let _ = (group, bytes);
+    }
+
+    /// Called once all events up to log `index` have been published. `conversations` are those that
+    /// the last batch changed, added to a user's list or removed from one.
+    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
+        let _ = (group, index, conversations);
+    }
+
+    /// Called when a shard that owns `slots` starts publishing after log `index`: on opening, after
+    /// a snapshot, or when a split creates it. No events are available for earlier entries.
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        let _ = (group, slots, index);
+    }
+
+    /// Called when a split leaves a shard with only `slots`. The new shard is reported by
+    /// `on_started`.
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        let _ = (group, slots);
+    }
+
+    /// Called when a snapshot has replaced the state of `slots`. Anything in them may have changed
+    /// without an event, so subscribers must read their conversations again.
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        let _ = slots;
+    }
+
+    /// Called when this node's replica of `group`, which owned `slots`, has stopped because the shard
+    /// has moved away, and before its rows are deleted. Nothing more is published for the shard unless
+    /// it returns, which `on_started` reports. Called on the shard supervisor's task.
+    fn on_removed(&self, group: GroupId, slots: Range<u16>) {
+        let _ = (group, slots);
+    }
+}
+
+/// Independent listeners, each of which receives every call, in list order. All of them have the
+/// events of a batch before any learns that it is applied.
+impl ShardListener for Vec<Box<dyn ShardListener>> {
+    fn on_events(&self, events: &[ShardEvent]) {
+        self.iter().for_each(|listener| listener.on_events(events));
+    }
+
+    fn on_batch(&self, batch: &EventBatch<'_>) {
+        self.iter().for_each(|listener| listener.on_batch(batch));
+    }
+
+    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
+        self.iter().for_each(|listener| listener.on_text_changed(conversations));
+    }
+
+    fn on_resized(&self, group: GroupId, bytes: i64) {
+        self.iter().for_each(|listener| listener.on_resized(group, bytes));
+    }
+
+    fn on_applied(&self, group: GroupId, index: u64, conversations: &BTreeSet<ConversationId>) {
+        self.iter().for_each(|listener| listener.on_applied(group, index, conversations));
+    }
+
+    fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
+        self.iter().for_each(|listener| listener.on_started(group, slots.clone(), index));
+    }
+
+    fn on_slots_reduced(&self, group: GroupId, slots: Range<u16>) {
+        self.iter().for_each(|listener| listener.on_slots_reduced(group, slots.clone()));
+    }
+
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        self.iter().for_each(|listener| listener.on_state_replaced(slots.clone()));
+    }
+
+    fn on_removed(&self, group: GroupId, slots: Range<u16>) {
+        self.iter().for_each(|listener| listener.on_removed(group, slots.clone()));
+    }
+}

@@ -1,0 +1,556 @@
+//! Executes the commands of committed log entries: decodes each command, prefetches the rows it
+//! needs, calls the pure state machine in `chat`, and records the effects in the pending batch.
+//!
+//! Only prefetching reads the tables. Each command updates the cache immediately, so the next
+//! command sees its effects, whether it is in the same entry, the same batch or a later one.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use chat::{
+    Blocks, ChangeKind, ChangeWriteSet, Command, CommitInfo, Conversation, ConversationId, Event,
+    GroupId as ChatGroup, Outcome, Timestamp, User, UserCommand, UserId,
+};
+use raft::{FatalError, GroupId};
+use store::tables::Tables;
+
+use super::applied::{FeedBounds, OutboxCounters};
+use super::cache::{CacheWeight, DEFAULT_CACHE_BYTES, RowCache, capacities};
+use super::event::{Audience, ShardEvent};
+use super::pending_batch::PendingBatch;
+use super::prefetch::{self, MaxDedupKey, PrefetchResult};
+use super::{load, reports};
+
+/// A cached conversation. A `state` of `None` caches the fact that it does not exist.
+pub(super) struct CachedConversation {
+    pub(super) state: Option<Conversation>,
+    blocks: Blocks,
+    /// Built when an event first needs it; invalidated when the members or the group name change.
+    audience: Option<Arc<Audience>>,
+    pub(super) max_dedup_key: MaxDedupKey,
+}
+
+/// A cached user. A `state` of `None` caches the fact that the user does not exist.
+pub(super) struct CachedUser {
+    pub(super) state: Option<User>,
+}
+
+impl CacheWeight for CachedConversation {
+    fn row_count(&self) -> usize {
+        let rows = |conversation: &Conversation| {
+            conversation.members.len()
+                + conversation.sender_states.len()
+                + conversation.cursors.len()
+                + conversation.member_histories.len()
+        };
+        1 + self.state.as_ref().map_or(0, |state| rows(state) + state.usage.len())
+    }
+}
+
+impl CacheWeight for CachedUser {
+    fn row_count(&self) -> usize {
+        let rows = |user: &User| {
+            let starts = user.devices.values().map(|device| device.start_seqs.len());
+            let pushes = user.pushes.values().map(|push| {
+                1 + push.notifications.len() + push.notified_seqs.len() + push.dead_letters.len()
+            });
+            let nested = starts.sum::<usize>() + pushes.sum::<usize>();
+            user.devices.len() + user.conversations.len() + user.blocks.len() + nested
+        };
+        1 + self.state.as_ref().map_or(0, rows)
+    }
+}
+
+impl CachedConversation {
+    fn audience(&mut self) -> Arc<Audience> {
+        let state = self.state.as_ref().expect("a conversation that emits an event exists");
+        let audience = self.audience.get_or_insert_with(|| {
+            let (kind, members) = (state.head.kind.clone(), state.members.clone());
+            Arc::new(Audience { kind, members, is_channel: state.head.is_channel() })
+        });
+        Arc::clone(audience)
+    }
+}
+
+/// Executes a shard's commands and holds its in-memory state: the caches and the outbox counters.
+pub(super) struct CommandExecutor {
+    pub(super) group: GroupId,
+    pub(super) slots: Range<u16>,
+    pub(super) tables: Arc<dyn Tables>,
+    pub(super) conversations: RowCache<ConversationId, CachedConversation>,
+    pub(super) users: RowCache<UserId, CachedUser>,
+    /// The size of the caches of all shards on this node.
+    cache_bytes: u64,
+    pub(super) counters: OutboxCounters,
+    pub(super) feed: FeedBounds,
+}
+
+impl CommandExecutor {
+    pub(super) fn new(
+        group: GroupId,
+        slots: Range<u16>,
+        tables: Arc<dyn Tables>,
+        counters: OutboxCounters,
+        feed: FeedBounds,
+    ) -> Self {
+        let cache_bytes = DEFAULT_CACHE_BYTES;
+        let (conversations, users) = capacities(cache_bytes, &slots);
+        let (conversations, users) = (RowCache::new(conversations), RowCache::new(users));
+        Self { group, slots, tables, conversations, users, cache_bytes, counters, feed }
+    }
+
+    /// Sets the size of the caches of all shards on this node, of which this one takes its share.
+    pub(super) fn set_cache_bytes(&mut self, bytes: u64) {
+        self.cache_bytes = bytes;
+        self.set_slots(self.slots.clone());
+    }
+
+    /// Clears the caches after a snapshot has replaced the rows.
+    pub(super) fn reset(&mut self, counters: OutboxCounters, feed: FeedBounds, slots: Range<u16>) {
+        self.conversations.clear();
+        self.users.clear();
+        self.counters = counters;
+        self.feed = feed;
+        self.set_slots(slots);
+    }
+
+    /// Sets the slots that the shard owns and scales the caches to match.
+    pub(super) fn set_slots(&mut self, slots: Range<u16>) {
+        let (conversations, users) = capacities(self.cache_bytes, &slots);
+        self.conversations.set_capacity(conversations);
+        self.users.set_capacity(users);
+        self.slots = slots;
+    }
+
+    /// Applies all commands of one log entry. Returns their encoded outcomes if `wants_outcomes` is
+    /// set.
+    ///
+    /// A command that cannot be decoded is fatal. A node of this cluster proposed it, so either its
+    /// bytes are corrupt or this node is too old to follow the log, and guessing would make the
+    /// replica diverge.
+    pub(super) fn apply_entry(
+        &mut self,
+        entry: Bytes,
+        wants_outcomes: bool,
+        pending: &mut PendingBatch,
+    ) -> Result<Vec<Bytes>, FatalError> {
+        let mut entry = proto::decode_entry(entry).map_err(decode_failure)?;
+        if !wants_outcomes && planted::bug(planted::Bug::FollowerAppliesBackwards) {
+            entry.commands.reverse();
+        }
+        let at = Timestamp(entry.at_ms);
+        let mut outcomes =
+            Vec::with_capacity(if wants_outcomes { entry.commands.len() } else { 0 });
+        for command in &entry.commands {
+            if runtime::upgrade::is_simulated_command(command) {
+                outcomes.extend(wants_outcomes.then(Bytes::new));
+                continue;
+            }
+            let command = proto::decode_command(command).map_err(decode_failure)?;
+            if slot_of(&command).is_some_and(|slot| !self.slots.contains(&slot)) {
+                // The slot was split off before this command was applied. The proposer retries at
+                // the new owner.
+                outcomes.extend(wants_outcomes.then(proto::encode_moved));
+                continue;
+            }
+            let outcome = match command {
+                proto::Command::Conversation { id, command } => {
+                    self.apply_conversation_command(id, at, command, pending)?
+                }
+                proto::Command::User { user, command } => {
+                    self.apply_user_command(user, at, &command, pending)?
+                }
+                proto::Command::Asset { id, command } => {
+                    self.apply_asset_command(id, at, &command, pending)?
+                }
+                proto::Command::Storage { user, asset, command } => {
+                    self.apply_storage_command((user, asset), at, &command, pending)?
+                }
+                proto::Command::KeyBackup { user, command } => {
+                    self.apply_key_backup_command(&user, at, &command, pending)?
+                }
+                proto::Command::Report(command) => {
+                    reports::apply(&*self.tables, at, &command, pending)?
+                }
+                proto::Command::ReportUsage { user, conversation, report } => {
+                    self.apply_usage_report((user, conversation), at, report, pending)?
+                }
+                proto::Command::RaiseGrantEpoch { conversation, to } => {
+                    self.apply_raise_grant_epoch(conversation, at, to, pending)?
+                }
+                proto::Command::ClaimName { name, unused } => {
+                    self.apply_name_claim(at, &name, unused.as_ref(), pending)?
+                }
+                proto::Command::OutboxDone(up_to) => self.apply_outbox_done(at, up_to, pending),
+                proto::Command::TrimFeed { before } => self.apply_trim_feed(at, before, pending)?,
+                proto::Command::Webhook { id, command } => {
+                    self.apply_webhook_command(id, at, command, pending)?
+                }
+                proto::Command::Split { to, slots } => self.apply_split(at, to, &slots, pending)?,
+            };
+            if wants_outcomes {
+                outcomes.push(proto::encode_outcome(&outcome));
+            }
+        }
+        self.append_feed_row(at, pending);
+        Ok(outcomes)
+    }
+
+    fn apply_conversation_command(
+        &mut self,
+        id: ConversationId,
+        at: Timestamp,
+        command: Command,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let name_taken = match &command {
+            Command::CreateGroup { group, .. } => self.user_exists(group)?,
+            _ => false,
+        };
+        let tables = &*self.tables;
+        let cached = load_conversation(&mut self.conversations, tables, id)?;
+        let PrefetchResult { mut prefetched, dedup_key } = match &command {
+            Command::Send(message) => prefetch::for_send(tables, pending, id, cached, message)?,
+            Command::Change(change) => prefetch::for_change(tables, pending, id, change)?,
+            Command::Cleanup(command) => prefetch::for_cleanup(tables, pending, id, command)?,
+            Command::Expire { up_to, .. } => {
+                prefetch::for_expiry(tables, pending, id, cached.state.as_ref(), *up_to)?
+            }
+            Command::UpdateGroup { custom: Some(_), .. } => {
+                prefetch::for_custom(tables, pending, id)?
+            }
+            _ => PrefetchResult::default(),
+        };
+        prefetched.name_taken = name_taken;
+        prefetched.blocks = cached.blocks;
+        prefetch::for_admission(tables, pending, id, &command, &mut prefetched)?;
+        if let Some(state) = &cached.state {
+            prefetch::for_channel(tables, pending, (id, state), &command, &mut prefetched)?;
+        }
+        let members_before = cached.state.as_ref().map(|state| state.members.len());
+        let applied = chat::apply(&mut cached.state, id, at, command, &prefetched);
+        if let Some(state) = &cached.state {
+            let existed = members_before.is_some();
+            chat::conversation_events((id, existed), state, &applied, &mut pending.feed.events);
+            pending.record_receipts(id, (members_before.unwrap_or(0), state), &applied);
+            for user in &applied.writes.usage {
+                pending.put_usage(id, user, state.usage.get(user));
+            }
+        }
+        let skip_invalidation = planted::bug(planted::Bug::FanoutToRemovedMember);
+        let renamed =
+            |recorded: &ChangeWriteSet| matches!(recorded.change.kind, ChangeKind::Renamed { .. });
+        let audience_changed = !applied.writes.members.is_empty()
+            || applied.writes.change.as_deref().is_some_and(renamed);
+        if audience_changed && !skip_invalidation {
+            cached.audience = None;
+        }
+        pending.record_conversation(id, &applied.writes, dedup_key);
+        if let Some(recorded) = &applied.writes.change {
+            prefetch::erase_edits(tables, pending, id, &recorded.erased_edits)?;
+            if let (Some(_), Some(original)) = (&recorded.erased_message, &prefetched.target) {
+                pending.erase_content(original);
+            }
+        }
+        if let Some(number) = applied.writes.erased_reaction {
+            prefetch::erase_edits(tables, pending, id, &[number])?;
+            pending.erased_bytes += 1;
+        }
+        if let Some(expired) = &applied.writes.expired {
+            prefetch::erase_edits(tables, pending, id, &expired.erased_edits)?;
+            prefetched.expiring.iter().for_each(|original| pending.erase_content(original));
+        }
+        if !planted::bug(planted::Bug::OutboxNotDrained) {
+            pending.enqueue_outbox(self.group, &mut self.counters, &applied.outbox);
+        }
+        record_activation(&applied, pending);
+        record_blocks(cached, &applied, pending);
+        if let Some(Event::GroupDeleted { .. }) = applied.event {
+            pending.uncached_rows.insert(proto::keys::group_info(id), None);
+        }
+        if let Some(event) = applied.event {
+            push_shard_events(id, cached, event, &mut pending.events);
+        }
+        Ok(applied.outcome)
+    }
+
+    fn apply_user_command(
+        &mut self,
+        id: UserId,
+        at: Timestamp,
+        command: &UserCommand,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let name_taken = match command {
+            UserCommand::Create { .. } | UserCommand::Provision { .. } => self.group_exists(&id)?,
+            _ => false,
+        };
+        let cached = load_user(&mut self.users, &*self.tables, &id)?;
+        let before = cached.state.as_ref().map(chat::UserSummary::from);
+        let applied = chat::apply_user(&mut cached.state, at, command, name_taken);
+        let after = cached.state.as_ref().filter(|_| applied.writes.account);
+        pending
+            .feed
+            .events
+            .extend(after.and_then(|user| chat::user_event(&id, before.as_ref(), user)));
+        pending.record_user(&id, &applied.writes);
+        if applied.writes.avatar {
+            record_avatar(&id, command, pending);
+        }
+        if let Some(user) = &cached.state {
+            record_cleanup((&id, user), command, &applied, pending);
+            if affects_pushes(user, &applied) {
+                pending.events.push(ShardEvent::PushStateChanged(id.clone()));
+            }
+        }
+        if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
+            self.remove_key_backup(&id, pending)?;
+        }
+        pending.events.extend(applied.event.map(|event| ShardEvent::User { user: id, event }));
+        Ok(applied.outcome)
+    }
+
+    fn apply_name_claim(
+        &self,
+        at: Timestamp,
+        name: &UserId,
+        unused: Option<&UserId>,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let key = proto::keys::name_claim(&name.to_lowercase());
+        let decode = proto::row::decode_name_claim;
+        let mut claim = prefetch::read_current_row(&*self.tables, pending, &key, decode)?;
+        let outcome = chat::claim_name(&mut claim, at, name, unused);
+        if let (Outcome::Accepted(_), Some(claim)) = (&outcome, claim) {
+            pending.uncached_rows.insert(key, Some(proto::row::encode_name_claim(&claim)));
+        }
+        Ok(outcome)
+    }
+
+    /// Marks outbox items up to `up_to` as delivered. Idempotent; numbers that have not been
+    /// assigned yet are ignored.
+    fn apply_outbox_done(
+        &mut self,
+        at: Timestamp,
+        up_to: u64,
+        pending: &mut PendingBatch,
+    ) -> Outcome {
+        let up_to = up_to.min(self.counters.next - 1);
+        pending.dequeue_outbox(self.group, &mut self.counters, up_to);
+        Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() })
+    }
+
+    /// Users and groups share one namespace, so equal names map to the same slot and hence to this
+    /// shard.
+    fn user_exists(&mut self, group: &ChatGroup) -> Result<bool, FatalError> {
+        let user = UserId::from(group);
+        Ok(load_user(&mut self.users, &*self.tables, &user)?.state.is_some())
+    }
+
+    fn group_exists(&mut self, user: &UserId) -> Result<bool, FatalError> {
+        let group = ChatGroup::from(user);
+        let id = ConversationId::group(&group);
+        Ok(load_conversation(&mut self.conversations, &*self.tables, id)?.state.is_some())
+    }
+}
+
+/// Writes the avatar that `command` set, or deletes the row if it removed the avatar or the account.
+fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatch) {
+    let image = match command {
+        UserCommand::SetAvatar { image } if !image.is_empty() => {
+            Some(Bytes::copy_from_slice(image))
+        }
+        _ => None,
+    };
+    pending.uncached_rows.insert(proto::keys::avatar(user), image);
+    // An earlier image must leave the disk like the text of a deleted message. Its size was not
+    // read, and any amount above zero records that there is something to erase.
+    pending.erased_bytes += 1;
+}
+
+/// Writes the rows with which the cleanup worker finds a user and their former conversations.
+fn record_cleanup(
+    (id, user): (&UserId, &User),
+    command: &UserCommand,
+    applied: &chat::UserApplyResult,
+    pending: &mut PendingBatch,
+) {
+    // A link that was refused counts too: the user is a member all the same.
+    if let UserCommand::AddToList { conversation, .. }
+    | UserCommand::RemoveFromList { conversation, .. } = command
+        && !user.conversations.contains_key(conversation)
+    {
+        pending.put_former_list_entry(id, *conversation);
+    }
+    if applied.writes.cleanup {
+        record_pending_cleanup(id, user, pending);
+    }
+    if matches!(applied.event, Some(chat::UserEvent::Deleted { .. })) {
+        // The profile must leave the disk like the text of a deleted message.
+        pending.erased_bytes += 1;
+    }
+}
+
+/// Tells the cleanup worker that [`User::cleanup`] has changed.
+pub(super) fn record_pending_cleanup(id: &UserId, user: &User, pending: &mut PendingBatch) {
+    pending.set_cleanup_pending(id, user.cleanup.is_pending());
+    let event = ShardEvent::User { user: id.clone(), event: chat::UserEvent::CleanupPending };
+    pending.events.extend(user.cleanup.is_pending().then_some(event));
+}
+
+/// Has presence watches of a sender checked again if their message ended a passive membership.
+fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
+    if let Some(message) = &applied.writes.message
+        && !applied.writes.members.is_empty()
+        && !applied.outbox.iter().any(|op| matches!(op, chat::OutboxOp::AddToList { .. }))
+    {
+        let (user, event) = (message.sender.clone(), chat::UserEvent::VisibilityChanged);
+        pending.events.push(ShardEvent::User { user, event });
+    }
+}
+
+/// Returns whether a command may have left `user` with a notification to commit or send.
+fn affects_pushes(user: &User, applied: &chat::UserApplyResult) -> bool {
+    !user.pushes.is_empty()
+        && (applied.writes.push != chat::PushWriteSet::default()
+            || applied.writes.link.is_some()
+            || matches!(applied.event, Some(chat::UserEvent::StateChanged { .. })))
+}
+
+/// Returns whether the newest message is the first unexpired one of the conversation or of its open
+/// retention span.
+fn is_first_unexpired(head: &chat::ConversationHead) -> bool {
+    let open_span = head.retention_spans.last().filter(|span| span.up_to.is_none());
+    head.expired.next() == head.last_seq
+        || open_span.is_some_and(|span| span.after.next() == head.last_seq)
+}
+
+/// Caches changed blocks, and has presence watches of the blocker checked again.
+fn record_blocks(
+    cached: &mut CachedConversation,
+    applied: &chat::ApplyResult,
+    pending: &mut PendingBatch,
+) {
+    let Some(blocks) = applied.writes.blocks else { return };
+    cached.blocks = blocks;
+    for op in &applied.outbox {
+        if let chat::OutboxOp::ListBlock { user, .. } = op {
+            let (user, event) = (user.clone(), chat::UserEvent::VisibilityChanged);
+            pending.events.push(ShardEvent::User { user, event });
+        }
+    }
+}
+
+/// Returns the slot that a command targets, or `None` if it targets the shard itself.
+fn slot_of(command: &proto::Command) -> Option<u16> {
+    match command {
+        proto::Command::Conversation { id, .. }
+        | proto::Command::RaiseGrantEpoch { conversation: id, .. } => Some(id.slot()),
+        proto::Command::User { user, .. }
+        | proto::Command::Storage { user, .. }
+        | proto::Command::KeyBackup { user, .. }
+        | proto::Command::ReportUsage { user, .. } => Some(user.slot()),
+        proto::Command::Report(_) => Some(chat::REPORTS_SLOT),
+        proto::Command::Asset { id, .. } => Some(id.slot()),
+        proto::Command::ClaimName { name, .. } => Some(name.to_lowercase().slot()),
+        proto::Command::Webhook { .. } => Some(chat::WEBHOOK_SLOT),
+        proto::Command::TrimFeed { .. } => None,
+        proto::Command::OutboxDone(_) | proto::Command::Split { .. } => None,
+    }
+}
+
+fn load_conversation<'a>(
+    conversations: &'a mut RowCache<ConversationId, CachedConversation>,
+    tables: &dyn Tables,
+    id: ConversationId,
+) -> Result<&'a mut CachedConversation, FatalError> {
+    conversations.load(&id, || {
+        let (state, blocks) = load::conversation(tables, id)?;
+        Ok(CachedConversation {
+            state,
+            blocks,
+            audience: None,
+            max_dedup_key: MaxDedupKey::default(),
+        })
+    })
+}
+
+pub(super) fn load_user<'a>(
+    users: &'a mut RowCache<UserId, CachedUser>,
+    tables: &dyn Tables,
+    id: &UserId,
+) -> Result<&'a mut CachedUser, FatalError> {
+    users.load(id, || Ok(CachedUser { state: load::user(tables, id)? }))
+}
+
+/// Converts a conversation event into shard events. A cursor move that does not advance the user's
+/// furthest cursor produces none.
+fn push_shard_events(
+    id: ConversationId,
+    cached: &mut CachedConversation,
+    event: Event,
+    events: &mut Vec<ShardEvent>,
+) {
+    let audience = cached.audience();
+    let members = |added, removed| ShardEvent::Members { conversation: id, added, removed };
+    match event {
+        Event::MessageSent(message) => {
+            events.push(ShardEvent::Message { message, audience });
+            if cached.state.as_ref().is_some_and(|state| is_first_unexpired(&state.head)) {
+                events.push(ShardEvent::FirstUnexpiredMessage(id));
+            }
+        }
+        Event::Changed(change) => {
+            if let ChangeKind::Added { members: added } = &change.kind {
+                events.push(members(added.iter().cloned().collect(), Vec::new()));
+            }
+            events.push(ShardEvent::Change { change, audience });
+        }
+        Event::MemberLeft(left) => {
+            let receipts = ShardEvent::receipts_after_departure(id, &left, &audience);
+            events.push(members(Vec::new(), vec![left.user.clone()]));
+            events.push(ShardEvent::Change { change: left.change, audience });
+            events.extend(receipts);
+        }
+        Event::CursorMoved { progress_before: best_before, progress_after: best_after, .. }
+            if best_before == best_after => {}
+        Event::CursorMoved {
+            user,
+            device,
+            progress_before: best_before,
+            progress_after: best_after,
+            watermarks,
+            ..
+        } => {
+            let has_read = best_before.read < best_after.read;
+            events.push(ShardEvent::Cursors {
+                conversation: id,
+                user,
+                delivered: (best_before.delivered, best_after.delivered),
+                read: (best_before.public_read, best_after.public_read),
+                read_on: has_read.then_some((device, best_after.read)),
+                audience,
+                watermarks: Arc::new(watermarks),
+            });
+        }
+        Event::GroupDeleted { members: former } => {
+            events.push(members(Vec::new(), former.into_iter().collect()));
+            events.push(ShardEvent::GroupDeleted(id));
+        }
+        Event::ChannelMembers { added, removed, promotion } => {
+            events.push(members(added, removed));
+            events.extend(promotion.map(|change| ShardEvent::Change { change, audience }));
+        }
+        Event::ChannelRead { user, device, read } => {
+            events.push(ShardEvent::ChannelRead { conversation: id, user, device, read });
+        }
+        Event::GroupCreated => {
+            events.push(members(audience.members.keys().cloned().collect(), Vec::new()));
+        }
+    }
+}
+
+pub(super) fn decode_failure(error: proto::DecodeError) -> FatalError {
+    FatalError::new(format!("cannot decode a committed command or a row that it reads: {error}"))
+}

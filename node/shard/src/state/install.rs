@@ -1,0 +1,333 @@
+//! Crash-safe installation of a Raft snapshot: the rows are staged, one marker row commits them,
+//! and they are then rolled forward into place.
+//!
+//! ```text
+//! begin   previously staged rows are deleted
+//! stage   rows are written under the staging prefix; the old state is still current
+//! commit  the marker row is written and flushed: from here on the new state survives any crash
+//!         the rows are moved into place
+//!         the applied state is written and the marker deleted, in one batch
+//!         the staged rows are deleted
+//! ```
+//!
+//! On startup, a marker means that the roll-forward, which is idempotent, is repeated from the
+//! beginning. Staged rows without a marker are deleted. A replica with no state yet takes a
+//! shortcut: see `initial`.
+//!
+//! Readers run concurrently with the roll-forward but never see a partly updated conversation or
+//! user. Messages are moved first, which is safe because no conversation head refers to the new
+//! ones yet, and rows that are read together are written in one batch. Both states are prefixes of
+//! the same log, so each conversation only moves forward.
+
+mod initial;
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use chat::{ConversationId, UserId};
+use cluster_config::SHARDS_MAX;
+use proto::keys::{self, Key};
+use raft::{AppliedState, FatalError, GroupId};
+use store::StoreError;
+use store::tables::{Batch, KeyRange, Row, RowView, Tables};
+
+use super::applied;
+use super::snapshot_view::SnapshotView;
+
+/// Rows per write batch while moving or deleting: enough to amortise the cost of a batch, few
+/// enough that other shards' writes can interleave. Small in tests, which move few rows and inspect
+/// the state between writes.
+const BATCH_ROWS_MAX: usize = if cfg!(test) { 4 } else { 1024 };
+/// Value bytes at which a write batch is full. Writing a thousand large messages at once stalled a
+/// node until its peers considered it dead.
+pub(super) const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// Installs a snapshot into one shard. At most one installation per shard is in progress.
+pub(super) struct SnapshotInstaller<'a> {
+    group: GroupId,
+    slots: Range<u16>,
+    tables: &'a dyn Tables,
+}
+
+impl<'a> SnapshotInstaller<'a> {
+    pub(super) fn new(group: GroupId, slots: Range<u16>, tables: &'a dyn Tables) -> Self {
+        Self { group, slots, tables }
+    }
+
+    /// Completes a committed installation after a restart, and discards an uncommitted one.
+    pub(super) fn recover(&self) -> Result<(), FatalError> {
+        if let Some(marker) = self.tables.get(&keys::installing(self.group))? {
+            tracing::info!(group = %self.group, "resuming an interrupted snapshot installation");
+            self.roll_forward(marker)?;
+        }
+        self.discard_staged()
+    }
+
+    pub(super) fn begin(&self) -> Result<(), FatalError> {
+        self.discard_staged()?;
+        self.mark_initial_if_empty()
+    }
+
+    pub(super) fn stage(&self, rows: Vec<Row>) -> Result<(), FatalError> {
+        let (is_initial, mut writer) = (self.is_initial()?, BatchWriter::new(self.tables));
+        for (key, value) in rows {
+            if !self.owns(&key) {
+                if within(keys::slot_range(0, chat::SLOTS), &key) {
+                    // Another group on this node may own the row. See `can_commit`.
+                    continue;
+                }
+                return Err(FatalError::new(format!(
+                    "snapshot contains a row that does not belong to this shard: {key:?}"
+                )));
+            }
+            match keys::parse(&key) {
+                Ok(Key::MessageRef(..)) if planted::bug(planted::Bug::DedupeNotInSnapshot) => {}
+                Ok(Key::Message(..)) if is_initial => writer.put(key, value),
+                _ => writer.put(keys::staging(self.group, &key), value),
+            }
+        }
+        writer.write()
+    }
+
+    /// Returns whether the staged snapshot has only slots of this replica. An empty replica holds
+    /// just its shard's current slots, so a snapshot from before a split has more.
+    pub(super) fn can_commit(&self) -> Result<bool, FatalError> {
+        let key = keys::staging(self.group, &keys::applied(self.group));
+        let Some(row) = self.tables.get(&key)? else { return Ok(true) };
+        let slots = applied::decode(&row)?.slots;
+        Ok(slots.is_none_or(|slots| self.slots.start <= slots.start && slots.end <= self.slots.end))
+    }
+
+    pub(super) fn commit(&self, applied: &AppliedState) -> Result<(), FatalError> {
+        let counters = keys::staging(self.group, &keys::applied(self.group));
+        let Some(row) = self.tables.get(&counters)? else {
+            return Err(FatalError::new(
+                "snapshot has no applied-state row with the outbox counters",
+            ));
+        };
+        let applied::AppliedRow { counters, feed, slots, .. } = applied::decode(&row)?;
+        // Use the snapshot's slots, not this replica's: a split may have reduced them.
+        let slots = slots.unwrap_or_else(|| self.slots.clone());
+        let marker = applied::encode(applied, counters, feed, Some(&slots));
+        if !self.is_initial()? {
+            let mut batch = Batch::new();
+            batch.put(keys::installing(self.group), marker.clone());
+            self.tables.write(batch)?;
+            // The commit point. After a crash, the marker is never on disk without all the staged
+            // rows.
+            self.tables.flush()?;
+        }
+        self.roll_forward(marker)?;
+        self.discard_staged()
+    }
+
+    /// Moves every staged row into place. Idempotent.
+    fn roll_forward(&self, marker: Bytes) -> Result<(), FatalError> {
+        let slots = applied::decode(&marker)?.slots.unwrap_or_else(|| self.slots.clone());
+        // During an initial installation, the rows in the slots came from the snapshot and are not
+        // old state.
+        let old_slots = if self.is_initial()? { 0..0 } else { slots };
+        if !planted::bug(planted::Bug::PartialSnapshotInstall) {
+            self.move_messages()?;
+        }
+        self.replace_other_rows(old_slots)?;
+        let mut batch = Batch::new();
+        batch.put(keys::applied(self.group), marker);
+        batch.delete(keys::installing(self.group));
+        batch.delete(initial::marker_key(self.group));
+        self.tables.write(batch)?;
+        Ok(self.tables.flush()?)
+    }
+
+    fn move_messages(&self) -> Result<(), FatalError> {
+        let mut staged = self.staged_rows()?;
+        let mut writer = BatchWriter::new(self.tables);
+        while let Some((key, value)) = staged.next()? {
+            if is_message_row(&parse_key(&key)?) {
+                writer.put(key, value);
+            }
+            writer.write_if_full()?;
+        }
+        writer.write()
+    }
+
+    /// Merges the old and the staged rows in key order: deletes rows that the snapshot lacks and
+    /// writes those that differ, except the message rows already moved.
+    fn replace_other_rows(&self, slots: Range<u16>) -> Result<(), FatalError> {
+        let mut old = SnapshotView::open(self.group, slots, self.tables)?;
+        let mut staged = self.staged_rows()?;
+        let (mut old_row, mut new_row) = (old.next()?, staged.next()?);
+        let mut writer = BatchWriter::new(self.tables);
+        let mut previous_unit = None;
+        while let Some(key) = min_key(old_row.as_ref(), new_row.as_ref()) {
+            let parsed = parse_key(&key)?;
+            let unit = AtomicUnit::from_key(&parsed);
+            if unit.is_none() || unit != previous_unit {
+                writer.write_if_full()?;
+            }
+            previous_unit = unit;
+            let before = old_row.take_if(|(old, _)| *old == key);
+            let after = new_row.take_if(|(new, _)| *new == key);
+            match (before, &after) {
+                // The applied state is written last, in the batch that deletes the markers.
+                _ if matches!(parsed, Key::Applied(_) | Key::Installing(_)) => {}
+                (Some(_), None) => writer.delete(key),
+                (Some((_, before)), Some((_, after))) if before == *after => {}
+                (_, Some((_, after))) if !is_message_row(&parsed) => writer.put(key, after.clone()),
+                _ => {}
+            }
+            if old_row.is_none() {
+                old_row = old.next()?;
+            }
+            if new_row.is_none() {
+                new_row = staged.next()?;
+            }
+        }
+        writer.write()
+    }
+
+    /// Deletes the staged rows and any rows of an unfinished initial installation.
+    fn discard_staged(&self) -> Result<(), FatalError> {
+        self.undo_initial(|writer, key, _| writer.delete(key))?;
+        let StagedRows(mut rows) = self.staged_rows()?;
+        let mut writer = BatchWriter::new(self.tables);
+        while let Some((key, _)) = rows.next()? {
+            writer.delete(key);
+            writer.write_if_full()?;
+        }
+        writer.write()
+    }
+
+    fn staged_rows(&self) -> Result<StagedRows, FatalError> {
+        let range = keys::staging_range(self.group);
+        Ok(StagedRows(self.tables.view(KeyRange::new(range.start, range.end))?))
+    }
+
+    fn owns(&self, key: &[u8]) -> bool {
+        within(keys::slot_range(self.slots.start, self.slots.end), key)
+            || within(keys::outbox_range(self.group), key)
+            || within(keys::feed_range(self.group), key)
+            || *key == *keys::applied(self.group)
+    }
+}
+
+fn within(range: Range<Bytes>, key: &[u8]) -> bool {
+    KeyRange::new(range.start, range.end).contains(key)
+}
+
+/// Splits many writes into bounded batches, so that other shards' writes can interleave.
+struct BatchWriter<'a> {
+    tables: &'a dyn Tables,
+    batch: Batch,
+    /// Total size of the values in `batch`.
+    bytes: usize,
+}
+
+impl<'a> BatchWriter<'a> {
+    fn new(tables: &'a dyn Tables) -> Self {
+        Self { tables, batch: Batch::new(), bytes: 0 }
+    }
+
+    fn put(&mut self, key: Bytes, value: Bytes) {
+        self.bytes += value.len();
+        self.batch.put(key, value);
+    }
+
+    fn delete(&mut self, key: Bytes) {
+        self.batch.delete(key);
+    }
+
+    fn write_if_full(&mut self) -> Result<(), FatalError> {
+        let is_full = self.batch.len() >= BATCH_ROWS_MAX || self.bytes >= BATCH_BYTES_MAX;
+        if is_full { self.write() } else { Ok(()) }
+    }
+
+    /// Writes the batch, then flushes if the next write would block. Otherwise the thread that
+    /// sends heartbeats might be the one to find the tables' buffer full.
+    fn write(&mut self) -> Result<(), FatalError> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        self.bytes = 0;
+        self.tables.write(std::mem::take(&mut self.batch))?;
+        if self.tables.would_block() {
+            self.tables.flush()?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether any group is moving a snapshot into place. If so, the rows of its slots are not
+/// consistent with each other.
+///
+/// # Errors
+/// If the tables cannot be read.
+pub fn is_installing(tables: &dyn Tables) -> Result<bool, StoreError> {
+    for group in (1..=SHARDS_MAX).map(GroupId) {
+        if tables
+            .get(&keys::installing(group))?
+            .or(tables.get(&initial::marker_key(group))?)
+            .is_some()
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Iterates over the staged rows, yielding each under its final key.
+struct StagedRows(Box<dyn RowView>);
+
+impl StagedRows {
+    fn next(&mut self) -> Result<Option<Row>, FatalError> {
+        let Some((key, value)) = self.0.next()? else {
+            return Ok(None);
+        };
+        let (_, final_key) = keys::decode_staging(&key).map_err(corrupt_row)?;
+        Ok(Some((key.slice_ref(final_key), value)))
+    }
+}
+
+/// A set of rows that are read together and must therefore be written in one batch.
+#[derive(PartialEq, Eq)]
+enum AtomicUnit {
+    Conversation(ConversationId),
+    User(UserId),
+}
+
+impl AtomicUnit {
+    fn from_key(key: &Key) -> Option<Self> {
+        match key {
+            Key::Head(id)
+            | Key::Member(id, _)
+            // Otherwise a removed member could read up to the new head.
+            | Key::ChannelMember(id, _)
+            | Key::SenderState(id, _)
+            | Key::Cursor(id, _)
+            | Key::Blocks(id)
+            | Key::Receipts(id)
+            | Key::MemberHistory(id, _)
+            | Key::Usage(id, _) => Some(Self::Conversation(*id)),
+            Key::User(user) | Key::Device(user, _) | Key::ListEntry(user, _) => {
+                Some(Self::User(user.clone()))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn is_message_row(key: &Key) -> bool {
+    matches!(key, Key::Message(..) | Key::MessageRef(..))
+}
+
+fn min_key(one: Option<&Row>, other: Option<&Row>) -> Option<Bytes> {
+    [one, other].into_iter().flatten().map(|(key, _)| key).min().cloned()
+}
+
+fn parse_key(key: &[u8]) -> Result<Key, FatalError> {
+    keys::parse(key).map_err(corrupt_row)
+}
+
+fn corrupt_row(error: proto::DecodeError) -> FatalError {
+    FatalError::new(format!("corrupt snapshot row: {error}"))
+}

@@ -1,0 +1,69 @@
+//! Shortcut for the first snapshot of an empty replica: messages are written directly into place,
+//! so a new node writes most of its bytes once instead of twice.
+//!
+//! There is no old state to preserve, so no commit marker is needed. Instead, an "initial" marker
+//! declares all rows of the shard invalid until the batch that writes the applied state deletes it.
+//! If recovery finds this marker, it deletes all the rows. The messages are not read in the
+//! meantime, because no conversation head refers to them. See
+//! `docs/decisions/0041-first-snapshot-install.md`.
+
+use bytes::Bytes;
+use proto::keys;
+use raft::{FatalError, GroupId};
+
+use super::{BatchWriter, SnapshotInstaller, SnapshotView};
+
+/// Returns the key of the initial marker. It is in the staging range, so a release that does not
+/// know the marker deletes it with the other staged rows.
+pub(super) fn marker_key(group: GroupId) -> Bytes {
+    keys::staging(group, &keys::installing(group))
+}
+
+impl SnapshotInstaller<'_> {
+    /// Writes the initial marker if the shard has no rows.
+    pub(super) fn mark_initial_if_empty(&self) -> Result<(), FatalError> {
+        let mut writer = BatchWriter::new(self.tables);
+        if self.current_rows()?.next()?.is_none() {
+            writer.put(marker_key(self.group), Bytes::new());
+        }
+        writer.write()
+    }
+
+    /// Returns whether an initial installation is in progress, in which case the rows in the
+    /// shard's slots are not valid state.
+    pub(in crate::state) fn is_initial(&self) -> Result<bool, FatalError> {
+        Ok(self.tables.get(&marker_key(self.group))?.is_some())
+    }
+
+    /// Moves the messages of an unfinished initial installation to the staging range. Needed when
+    /// the first log entries arrive during the installation and must be applied to empty slots.
+    pub(in crate::state) fn fall_back_to_staging(&self) -> Result<(), FatalError> {
+        self.undo_initial(|writer, key, value| {
+            writer.put(keys::staging(self.group, &key), value);
+            writer.delete(key);
+        })
+    }
+
+    /// Calls `remove` on each row of an unfinished initial installation, then deletes the marker.
+    pub(super) fn undo_initial(
+        &self,
+        remove: impl Fn(&mut BatchWriter<'_>, Bytes, Bytes),
+    ) -> Result<(), FatalError> {
+        if !self.is_initial()? {
+            return Ok(());
+        }
+        let (mut rows, mut writer) = (self.current_rows()?, BatchWriter::new(self.tables));
+        while let Some((key, value)) = rows.next()? {
+            remove(&mut writer, key, value);
+            writer.write_if_full()?;
+        }
+        writer.delete(marker_key(self.group));
+        writer.write()
+    }
+
+    /// Returns all rows of the shard. Until it has applied an entry, the shard owns the slots
+    /// that it was opened with.
+    fn current_rows(&self) -> Result<SnapshotView, FatalError> {
+        SnapshotView::open(self.group, self.slots.clone(), self.tables)
+    }
+}

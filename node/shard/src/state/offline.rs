@@ -1,0 +1,176 @@
+//! Reads, copies and deletes whole replicas in the tables of stopped nodes, for restore and
+//! disaster recovery.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::keys;
+use raft::{
+    CommittedEntry, CommittedPayload, FatalError, GroupId, Position, RowReader as _,
+    StateMachine as _,
+};
+use store::Journal;
+use store::tables::{Batch, KeyRange, Tables};
+
+use super::applied::{self, AppliedRow, FeedBounds};
+use super::install::BATCH_BYTES_MAX;
+use super::snapshot_view::SnapshotView;
+use super::state_machine::ShardStateMachine;
+
+/// What the tables hold of one group, counting a snapshot whose installation is committed.
+pub struct StoredState {
+    /// The last applied entry, or `None` if the tables have no state of the group.
+    pub position: Option<Position>,
+    /// The group's slots at that entry; `None` means its initial slots.
+    pub slots: Option<Range<u16>>,
+}
+
+/// Reads what `tables` hold of `group`.
+///
+/// # Errors
+/// Like every function of this module, if the tables or the journal fail or are corrupt.
+pub fn stored_state(tables: &dyn Tables, group: GroupId) -> Result<StoredState, FatalError> {
+    let row = tables.get(&keys::installing(group))?.or(tables.get(&keys::applied(group))?);
+    let row = row.map(|row| applied::decode(&row)).transpose()?.unwrap_or_default();
+    Ok(StoredState { position: row.applied.position, slots: row.slots })
+}
+
+/// Returns the shards that have an applied-state row.
+pub fn stored_groups(tables: &dyn Tables) -> Result<Vec<GroupId>, FatalError> {
+    let range = keys::applied_range();
+    let mut rows = tables.view(KeyRange::new(range.start, range.end))?;
+    let mut groups = Vec::new();
+    while let Some((key, _)) = rows.next()? {
+        let group = keys::decode_applied(&key).map_err(|e| FatalError::new(e.to_string()))?;
+        if group != GroupId::META {
+            groups.push(group);
+        }
+    }
+    Ok(groups)
+}
+
+/// Deletes the rows of `slots` and those that belong to `group` itself.
+pub fn delete_rows(
+    tables: &dyn Tables,
+    group: GroupId,
+    slots: Range<u16>,
+) -> Result<(), FatalError> {
+    let mut view = SnapshotView::open(group, slots, tables)?;
+    while let Some(rows) = view.next_chunk(BATCH_BYTES_MAX)? {
+        let mut batch = Batch::new();
+        rows.into_iter().for_each(|(key, _)| batch.delete(key));
+        tables.write(batch)?;
+    }
+    Ok(())
+}
+
+/// Replaces `group` in `target` with the replica in `tables` and `journal`, whose stored state has
+/// `slots`, and applies the rest of that replica's log to the copy, committed or not.
+///
+/// The source changes only as it would when its node starts: an interrupted snapshot installation
+/// is completed or discarded.
+pub fn copy_replica(
+    (tables, journal): (&Arc<dyn Tables>, &Journal),
+    target: &Arc<dyn Tables>,
+    group: GroupId,
+    slots: Range<u16>,
+) -> Result<(), FatalError> {
+    delete_rows(&**target, group, slots.clone())?;
+    let position = stored_state(&**tables, group)?.position;
+    if position.is_some() {
+        let source = ShardStateMachine::open_offline(group, slots.clone(), Arc::clone(tables))?;
+        let mut view = source.view()?;
+        while let Some(rows) = view.next_chunk(BATCH_BYTES_MAX)? {
+            let mut batch = Batch::new();
+            rows.into_iter().for_each(|(key, value)| batch.put(key, value));
+            target.write(batch)?;
+        }
+    }
+    let mut machine = ShardStateMachine::open_offline(group, slots, Arc::clone(target))?;
+    let entry = |index, payload| CommittedEntry {
+        position: Position { term: 0, node: 0, index },
+        payload,
+        applied_membership: Bytes::new(),
+        wants_outcomes: false,
+    };
+    let mut next = position.map_or(0, |at| at.index + 1);
+    for (index, payload) in raft::read_payloads_from(journal, group, next)? {
+        let blanks = (next..index).map(|index| entry(index, CommittedPayload::Blank));
+        let commands = entry(index, CommittedPayload::Commands(payload));
+        machine.apply(blanks.chain([commands]).collect())?;
+        next = index + 1;
+    }
+    Ok(())
+}
+
+/// Makes `shards` the only groups in `tables`, whose replicas may be from before or after a split.
+/// The rows of the slots stay where they are.
+///
+/// The outbox of any other group is appended to that of the first shard, and its feed is deleted.
+/// No feed waits for its parent's any more, because that may end before the split.
+pub fn assign_slots(
+    tables: &dyn Tables,
+    shards: &BTreeMap<GroupId, Range<u16>>,
+) -> Result<(), FatalError> {
+    let mut others = stored_groups(tables)?;
+    others.retain(|group| !shards.contains_key(group));
+    for (group, slots) in shards {
+        let row = tables.get(&keys::applied(*group))?.map(|row| applied::decode(&row));
+        let AppliedRow { applied: state, mut counters, feed, .. } =
+            row.transpose()?.unwrap_or_default();
+        for other in others.drain(..) {
+            let range = keys::outbox_range(other);
+            let mut items = tables.view(KeyRange::new(range.start, range.end))?;
+            while let Some((_, item)) = items.next()? {
+                put_row(tables, keys::outbox(*group, counters.next), item)?;
+                counters.next += 1;
+            }
+            delete_rows(tables, other, 0..0)?;
+        }
+        let feed = FeedBounds { parent: None, ..feed };
+        let row = applied::encode(&state, counters, feed, Some(slots));
+        put_row(tables, keys::applied(*group), row)?;
+    }
+    Ok(())
+}
+
+/// Writes one row.
+pub fn put_row(tables: &dyn Tables, key: Bytes, value: Bytes) -> Result<(), FatalError> {
+    let mut batch = Batch::new();
+    batch.put(key, value);
+    Ok(tables.write(batch)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use raft::AppliedState;
+    use store::MemoryTables;
+
+    use super::super::applied::OutboxCounters;
+    use super::*;
+
+    #[test]
+    fn assigning_slots_keeps_the_outbox_of_a_group_that_is_dropped() {
+        let tables = MemoryTables::new();
+        let put = |key, value| put_row(&tables, key, value).expect("in memory");
+        let get = |key: Bytes| tables.get(&key).expect("in memory");
+        let (kept, new, dropped) = (GroupId(2), GroupId(3), GroupId(4));
+        let counters = OutboxCounters { next: 8, done: 6 };
+        let feed = FeedBounds { last: 5, trimmed: 1, parent: Some((GroupId(1), 9)) };
+        for (group, slots, item) in [(kept, 0..50, "first"), (dropped, 50..100, "second")] {
+            let row = applied::encode(&AppliedState::default(), counters, feed, Some(&slots));
+            put(keys::applied(group), row);
+            put(keys::outbox(group, 7), Bytes::from(item));
+        }
+        assign_slots(&tables, &[(kept, 0..70), (new, 70..100)].into()).expect("in memory");
+        assert_eq!(stored_groups(&tables).expect("in memory"), [kept, new]);
+        let row = applied::decode(&get(keys::applied(kept)).expect("present")).expect("valid");
+        assert_eq!((row.slots, row.counters.next), (Some(0..70), 9));
+        assert_eq!(row.feed, FeedBounds { parent: None, ..feed });
+        assert_eq!(get(keys::outbox(kept, 8)), Some(Bytes::from("second")));
+        assert_eq!(get(keys::outbox(dropped, 7)), None);
+        assert_eq!(stored_state(&tables, new).expect("in memory").slots, Some(70..100));
+    }
+}

@@ -1,0 +1,561 @@
+//! Typed reads of the applied state of any shard on this node.
+//!
+//! Results reflect what the local replica has applied and may be stale. A caller that needs fresh
+//! data first performs a linearizable read on the shard's Raft group.
+
+mod key_backup;
+mod moderation;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use chat::{
+    Asset, AssetCharge, AssetId, Change, ChangeNumber, ChannelMember, Conversation,
+    ConversationHead, ConversationId, ConversationListEntry, ConversationView, Cursor, Device,
+    DeviceId, GrantEpoch, Member, MemberHistory, Message, MessageId, MessagePatch, NameClaim,
+    PushId, PushRegistration, SendDedupRecord, SenderState, Seq, StorageUsage, UserId,
+    UserProgress,
+};
+use proto::DecodeError;
+use proto::keys;
+use proto::row::{self, Account, GroupInfo};
+use store::StoreError;
+use store::tables::{Direction, KeyRange, Tables};
+
+pub use self::key_backup::BackupEntryPage;
+use super::load::{self, corrupt_row};
+use crate::read::history::{self, MessageRange};
+
+/// A cheaply cloned handle that reads the tables as `chat` types. It never waits for a state
+/// machine. Each point read or scan is consistent in itself. Every error is fatal: a disk failure
+/// or a corrupt row.
+#[derive(Clone)]
+pub struct ShardReader {
+    pub(super) tables: Arc<dyn Tables>,
+}
+
+impl ShardReader {
+    /// Creates a reader for every row of `tables`.
+    pub fn new(tables: Arc<dyn Tables>) -> Self {
+        Self { tables }
+    }
+
+    /// Returns the log index that the rows of `group` reflect; 0 if it has applied nothing.
+    pub(crate) fn stored_index(&self, group: raft::GroupId) -> Result<u64, StoreError> {
+        let Some(row) = self.tables.get(&keys::applied(group))? else { return Ok(0) };
+        let row = super::applied::decode(&row)
+            .map_err(|error| StoreError::corrupt("tables", 0, error.to_string()))?;
+        Ok(row.applied.position.map_or(0, |position| position.index))
+    }
+
+    /// Returns a conversation's state, without its messages. Reads a row per member and device, so
+    /// prefer [`Self::view`]. It has only the owners and admins of a channel.
+    pub fn conversation(&self, id: ConversationId) -> Result<Option<Conversation>, StoreError> {
+        Ok(load::conversation(&*self.tables, id)?.0)
+    }
+
+    /// Returns a conversation's view for `users`. A large group costs three rows and two for each
+    /// user, whatever its size. Any other conversation is scanned, which in a channel does not
+    /// include the ordinary members.
+    pub fn view(
+        &self,
+        id: ConversationId,
+        users: &[&UserId],
+    ) -> Result<Option<ConversationView>, StoreError> {
+        let read_members = || {
+            let mut members = BTreeMap::new();
+            for user in users.iter().copied().collect::<BTreeSet<_>>() {
+                let member = self.read_row(&keys::member(id, user), row::decode_member_progress)?;
+                members.extend(member.map(|member| (user.clone(), member)));
+            }
+            Ok::<_, StoreError>(members)
+        };
+        if let Some(view) = self.stored_view(id, read_members)? {
+            return Ok(Some(view));
+        }
+        let conversation = self.conversation(id)?;
+        conversation.map(|loaded| self.view_of(id, &loaded, users.iter().copied())).transpose()
+    }
+
+    /// Returns a conversation's view for all its members. With a receipt summary, this reads the
+    /// head once, and the summary and member rows twice. Without one, it reads the device rows too.
+    /// It has only the owners and admins of a channel.
+    pub fn view_of_all_members(
+        &self,
+        id: ConversationId,
+    ) -> Result<Option<ConversationView>, StoreError> {
+        if let Some(view) =
+            self.stored_view(id, || self.member_rows(id, row::decode_member_progress))?
+        {
+            return Ok(Some(view));
+        }
+        let conversation = self.conversation(id)?;
+        conversation.map(|loaded| self.view_of(id, &loaded, loaded.members.keys())).transpose()
+    }
+
+    /// Returns the view of a loaded conversation. A channel costs one more row for each user.
+    fn view_of<'a>(
+        &self,
+        id: ConversationId,
+        conversation: &Conversation,
+        users: impl Iterator<Item = &'a UserId>,
+    ) -> Result<ConversationView, StoreError> {
+        if !conversation.head.is_channel() {
+            return Ok(conversation.view(users));
+        }
+        let mut rows = Vec::new();
+        for user in users {
+            rows.extend(self.channel_member(id, user)?.map(|row| (user.clone(), row)));
+        }
+        Ok(ConversationView::of_channel(conversation.head.clone(), rows))
+    }
+
+    /// Reads a view from a group's receipt summary. Returns `None` if there is none, or if one of
+    /// the rows of `read_members` changed meanwhile, because it may then disagree with the others.
+    fn stored_view(
+        &self,
+        id: ConversationId,
+        read_members: impl Fn() -> Result<BTreeMap<UserId, (Member, UserProgress)>, StoreError>,
+    ) -> Result<Option<ConversationView>, StoreError> {
+        if self.tables.get(&keys::receipts(id))?.is_none() {
+            return Ok(None);
+        }
+        let members = read_members()?;
+        let head = self.head(id)?;
+        let receipts = self.read_row(&keys::receipts(id), row::decode_receipts)?;
+        let is_consistent = read_members()? == members;
+        let rows = head.zip(receipts).filter(|_| is_consistent);
+        Ok(rows.map(|(head, receipts)| ConversationView { head, receipts, members }))
+    }
+
+    /// Returns the claim on all spellings of a lowercase user or group id.
+    pub fn name_claim(&self, lowercase: &UserId) -> Result<Option<NameClaim>, StoreError> {
+        self.read_row(&keys::name_claim(lowercase), row::decode_name_claim)
+    }
+
+    /// Returns a conversation's head: the part of its state that every message updates.
+    pub fn head(&self, id: ConversationId) -> Result<Option<ConversationHead>, StoreError> {
+        self.read_row(&keys::head(id), row::decode_head)
+    }
+
+    /// Returns one user's membership.
+    pub fn member(&self, id: ConversationId, user: &UserId) -> Result<Option<Member>, StoreError> {
+        if let Some(member) = self.read_row(&keys::member(id, user), row::decode_member)? {
+            return Ok(Some(member));
+        }
+        let Some(stored) = self.channel_member(id, user)? else { return Ok(None) };
+        Ok(self.head(id)?.filter(|head| !head.deleted).map(|_| stored.member))
+    }
+
+    fn channel_member(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<ChannelMember>, StoreError> {
+        self.read_row(&keys::channel_member(id, user), row::decode_channel_member)
+    }
+
+    /// Returns the first `limit` members of a channel after `after`, ascending by user id. They
+    /// include its owners and admins.
+    pub fn channel_members(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError> {
+        let rows = self.channel_member_rows(id, after, limit)?;
+        Ok(if self.head(id)?.is_some_and(|head| !head.deleted) { rows } else { Vec::new() })
+    }
+
+    /// Returns the first `limit` member rows of a channel after `after`, even if it was deleted.
+    pub fn channel_member_rows(
+        &self,
+        id: ConversationId,
+        after: Option<&UserId>,
+        limit: usize,
+    ) -> Result<Vec<(UserId, ChannelMember)>, StoreError> {
+        let range = keys::channel_member_range(id, after);
+        let range = KeyRange::new(range.start, range.end);
+        let rows = self.tables.scan(range, Direction::Ascending, limit)?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, user) = keys::decode_channel_member(key).map_err(corrupt_row)?;
+                Ok((user, row::decode_channel_member(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns a device's cursor; `None` is equivalent to a cursor at 0.
+    pub fn cursor(
+        &self,
+        id: ConversationId,
+        device: DeviceId,
+    ) -> Result<Option<Cursor>, StoreError> {
+        self.read_row(&keys::cursor(id, device), row::decode_cursor)
+    }
+
+    /// Returns a device's send state, or `None` if it has sent no message in the conversation.
+    pub fn sender_state(
+        &self,
+        id: ConversationId,
+        device: DeviceId,
+    ) -> Result<Option<SenderState>, StoreError> {
+        self.read_row(&keys::sender_state(id, device), row::decode_sender_state)
+    }
+
+    /// Returns a user's record, with the progress and message count of their removed devices.
+    pub(crate) fn member_history(
+        &self,
+        id: ConversationId,
+        user: &UserId,
+    ) -> Result<Option<MemberHistory>, StoreError> {
+        self.read_row(&keys::member_history(id, user), row::decode_member_history)
+    }
+
+    /// Returns the messages in `range`, in its order. A read of more than a few on behalf of a
+    /// user belongs in [`scan`](history::scan), which also bounds its bytes.
+    pub fn messages(
+        &self,
+        id: ConversationId,
+        range: MessageRange,
+    ) -> Result<Vec<Message>, StoreError> {
+        let MessageRange { after, before, limit, direction } = range;
+        let end = before.unwrap_or(Seq(u64::MAX));
+        if end.0 <= after.0.saturating_add(1) {
+            return Ok(Vec::new());
+        }
+        let range = keys::message_range(id, after.next(), end);
+        let direction = match direction {
+            history::Direction::OldestFirst => Direction::Ascending,
+            history::Direction::NewestFirst => Direction::Descending,
+        };
+        let rows = self.tables.scan(KeyRange::new(range.start, range.end), direction, limit)?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (id, seq) = keys::decode_message(key).map_err(corrupt_row)?;
+                row::decode_message(id, seq, value).map_err(corrupt_row)
+            })
+            .collect()
+    }
+
+    /// Returns whether a message with a seq of at least `from` references `asset`. Reads one index
+    /// row.
+    pub fn references_asset(
+        &self,
+        id: ConversationId,
+        asset: AssetId,
+        from: Seq,
+    ) -> Result<bool, StoreError> {
+        let range = keys::attachment_range(id, asset, from);
+        let range = KeyRange::new(range.start, range.end);
+        Ok(!self.tables.scan(range, Direction::Ascending, 1)?.is_empty())
+    }
+
+    /// Returns the patches of those messages in `from..=to` that have one. Only worth calling if
+    /// the conversation has changes; see [`ConversationHead::last_change`].
+    pub fn patches(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+    ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
+        self.newest_patches(id, from, to, load::ROWS_MAX)
+    }
+
+    /// Returns the last `limit` patches of the messages in `from..=to`.
+    pub(crate) fn newest_patches(
+        &self,
+        id: ConversationId,
+        from: Seq,
+        to: Seq,
+        limit: usize,
+    ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
+        let range = keys::patch_range(id, from, to.next());
+        let rows = self.tables.scan(
+            KeyRange::new(range.start, range.end),
+            Direction::Descending,
+            limit,
+        )?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, seq) = keys::decode_patch(key).map_err(corrupt_row)?;
+                Ok((seq, row::decode_patch(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns up to `limit` changes with a number above `after`, in ascending order.
+    pub fn changes(
+        &self,
+        id: ConversationId,
+        after: ChangeNumber,
+        limit: usize,
+    ) -> Result<Vec<Change>, StoreError> {
+        let Some(from) = after.0.checked_add(1).map(ChangeNumber) else { return Ok(Vec::new()) };
+        let range = keys::change_range(id, from, ChangeNumber(u64::MAX));
+        let range = KeyRange::new(range.start, range.end);
+        let rows = self.tables.scan(range, Direction::Ascending, limit)?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (id, number) = keys::decode_change(key).map_err(corrupt_row)?;
+                row::decode_change(id, number, value).map_err(corrupt_row)
+            })
+            .collect()
+    }
+
+    /// Returns whether `device` has made a change with this client change id.
+    pub fn has_change(
+        &self,
+        id: ConversationId,
+        change: &MessageId,
+        device: DeviceId,
+    ) -> Result<bool, StoreError> {
+        Ok(self.read_row(&keys::change_ref(id, change, device), row::decode_change_ref)?.is_some())
+    }
+
+    /// Returns the application's data of a group.
+    pub fn group_custom(&self, id: ConversationId) -> Result<Option<chat::CustomData>, StoreError> {
+        self.read_row(&keys::group_custom(id), row::decode_group_custom)
+    }
+
+    /// Returns the MLS group info that a device needs to join an encrypted conversation.
+    pub fn group_info(&self, id: ConversationId) -> Result<Option<GroupInfo>, StoreError> {
+        self.read_row(&keys::group_info(id), row::decode_group_info)
+    }
+
+    /// Returns all members. Of a channel, only its owners and admins.
+    pub fn members(&self, id: ConversationId) -> Result<BTreeMap<UserId, Member>, StoreError> {
+        self.member_rows(id, row::decode_member)
+    }
+
+    fn member_rows<T>(
+        &self,
+        id: ConversationId,
+        decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<BTreeMap<UserId, T>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::member_range(id))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, user) = keys::decode_member(key).map_err(corrupt_row)?;
+                Ok((user, decode(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns a user's settings.
+    pub fn settings(&self, user: &UserId) -> Result<row::Settings, StoreError> {
+        Ok(self.read_row(&keys::settings(user), row::decode_settings)?.unwrap_or_default())
+    }
+
+    /// Returns the deduplication records of a message id, one per device that used it, ordered by
+    /// device.
+    pub fn dedup_records(
+        &self,
+        id: ConversationId,
+        message_id: &MessageId,
+    ) -> Result<Vec<(DeviceId, SendDedupRecord)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::message_ref_range(id, message_id))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, _, device) = keys::decode_message_ref(key).map_err(corrupt_row)?;
+                Ok((device, row::decode_message_ref(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns a user's account, without devices and conversation links.
+    pub fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError> {
+        self.read_row(&keys::user(user), row::decode_account)
+    }
+
+    /// Returns the image of a user's avatar.
+    pub fn avatar(&self, user: &UserId) -> Result<Option<Vec<u8>>, StoreError> {
+        Ok(self.tables.get(&keys::avatar(user))?.map(Vec::from))
+    }
+
+    /// Returns the least user id in `slot` that is `from` or sorts after it. Costs one seek.
+    pub fn first_user(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError> {
+        let range = keys::users_from(slot, from);
+        let rows =
+            self.tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, 1)?;
+        rows.first().map(|(key, _)| keys::decode_user(key).map_err(corrupt_row)).transpose()
+    }
+
+    /// Returns one device of a user, or `None` if its session has ended.
+    pub fn device(&self, user: &UserId, device: DeviceId) -> Result<Option<Device>, StoreError> {
+        self.read_row(&keys::device(user, device), row::decode_device)
+    }
+
+    /// Returns all devices of a user, at most [`DEVICES_MAX`](chat::limits::DEVICES_MAX).
+    pub fn devices(&self, user: &UserId) -> Result<Vec<(DeviceId, Device)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::device_range(user))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, device) = keys::decode_device(key).map_err(corrupt_row)?;
+                Ok((device, row::decode_device(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns a user's conversation list, at most
+    /// [`CONVERSATIONS_MAX`](chat::limits::CONVERSATIONS_MAX) entries.
+    pub fn links(
+        &self,
+        user: &UserId,
+    ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::list_entry_range(user))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let (_, conversation) = keys::decode_list_entry(key).map_err(corrupt_row)?;
+                Ok((conversation, row::decode_list_entry(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns the first `limit` conversations after `after` that a user is or was in, ascending.
+    pub(crate) fn conversations_ever_joined(
+        &self,
+        user: &UserId,
+        after: Option<ConversationId>,
+        limit: usize,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let scan = |range: Range<bytes::Bytes>,
+                    key: fn(&UserId, ConversationId) -> bytes::Bytes| {
+            let start = after.map_or(range.start, |after| keys::prefix_end(&key(user, after)));
+            self.tables.scan(KeyRange::new(start, range.end), Direction::Ascending, limit)
+        };
+        // The list is read first, so that an entry that leaves it meanwhile is found as a former one.
+        let listed = scan(keys::list_entry_range(user), keys::list_entry)?;
+        let former = scan(keys::former_list_entry_range(user), keys::former_list_entry)?;
+        let listed = listed.iter().map(|(key, _)| keys::decode_list_entry(key));
+        let found = listed.chain(former.iter().map(|(key, _)| keys::decode_former_list_entry(key)));
+        let found = found.map(|key| key.map(|(_, id)| id).map_err(corrupt_row));
+        let found = found.collect::<Result<BTreeSet<_>, _>>()?;
+        Ok(found.into_iter().take(limit).collect())
+    }
+
+    /// Returns the users in a slot who have pending cleanup.
+    pub fn pending_cleanups(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::pending_cleanup_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_pending_cleanup(key).map_err(corrupt_row)).collect()
+    }
+
+    /// Returns an asset's record.
+    pub fn asset(&self, id: AssetId) -> Result<Option<Asset>, StoreError> {
+        self.read_row(&keys::asset(id), row::decode_asset)
+    }
+
+    /// Returns a conversation's grant epoch: its messages rely on no asset grant older than this.
+    pub fn grant_epoch(&self, id: ConversationId) -> Result<GrantEpoch, StoreError> {
+        Ok(self.read_row(&keys::grant_epoch(id), row::decode_grant_epoch)?.unwrap_or_default())
+    }
+
+    /// Returns a user's total storage usage.
+    pub fn storage(&self, user: &UserId) -> Result<StorageUsage, StoreError> {
+        Ok(self
+            .read_row(&keys::storage_usage(user), row::decode_storage_usage)?
+            .unwrap_or_default())
+    }
+
+    /// Returns all assets of a slot. There are few, because ids spread evenly over the slots.
+    pub fn assets_in_slot(&self, slot: u16) -> Result<Vec<(AssetId, Asset)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::asset_range(slot))?;
+        rows.iter()
+            .map(|(key, value)| {
+                let id = keys::decode_asset(key).map_err(corrupt_row)?;
+                Ok((id, row::decode_asset(value).map_err(corrupt_row)?))
+            })
+            .collect()
+    }
+
+    /// Returns the per-asset storage charges of all users in a slot.
+    pub fn asset_charges_in_slot(
+        &self,
+        slot: u16,
+    ) -> Result<Vec<(UserId, AssetId, AssetCharge)>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::storage_range(slot))?;
+        let charges = rows.iter().filter_map(|(key, value)| {
+            let (user, asset) = keys::decode_storage_charge(key).ok()?;
+            Some(
+                row::decode_storage_charge(value)
+                    .map_err(corrupt_row)
+                    .map(|charge| (user, asset, charge)),
+            )
+        });
+        charges.collect()
+    }
+
+    /// Returns a user's push registrations with their notifications, marks and dead letters.
+    pub fn push_registrations(
+        &self,
+        user: &UserId,
+    ) -> Result<BTreeMap<PushId, PushRegistration>, StoreError> {
+        load::push_registrations(&load::scan_all(&*self.tables, keys::push_range(user))?)
+    }
+
+    /// Returns the users in a slot who have push registrations.
+    pub fn push_users(&self, slot: u16) -> Result<Vec<UserId>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::push_user_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_push_user(key).map_err(corrupt_row)).collect()
+    }
+
+    /// Returns those of `slots` that contain rows, at the cost of one seek per non-empty slot.
+    /// After a read error, all remaining slots are included, so the caller gets the error when it
+    /// reads them.
+    pub fn occupied_slots(&self, slots: Range<u16>) -> Vec<u16> {
+        let (mut from, mut found) = (slots.start, Vec::new());
+        while from < slots.end {
+            let rest = keys::slot_range(from, slots.end);
+            let rest = KeyRange::new(rest.start, rest.end);
+            let Ok(next) = self.tables.scan(rest, Direction::Ascending, 1) else {
+                found.extend(from..slots.end);
+                break;
+            };
+            let Some(slot) = next.first().and_then(|(key, _)| key.first_chunk()) else { break };
+            let slot = u16::from_be_bytes(*slot);
+            found.push(slot);
+            from = slot + 1;
+        }
+        found
+    }
+
+    /// Returns all conversations of a slot. Costs one seek per conversation, skipping the rows
+    /// between heads.
+    pub fn conversations_in_slot(&self, slot: u16) -> Result<Vec<ConversationId>, StoreError> {
+        let range = keys::conversation_states_range(slot);
+        let (mut from, mut found) = (range.start, Vec::new());
+        loop {
+            let rest = KeyRange::new(from, range.end.clone());
+            let next = self.tables.scan(rest, Direction::Ascending, 1)?;
+            let Some((key, _)) = next.first() else { return Ok(found) };
+            let (id, exists) = match keys::parse(key).map_err(corrupt_row)? {
+                keys::Key::Head(id) => (id, true),
+                keys::Key::Blocks(id) => (id, false),
+                other => return Err(load::unexpected_key(&other)),
+            };
+            from = keys::after_conversation(id);
+            found.extend(exists.then_some(id));
+        }
+    }
+
+    /// Returns the conversations of a slot that have a retention period.
+    pub fn conversations_with_retention(
+        &self,
+        slot: u16,
+    ) -> Result<Vec<ConversationId>, StoreError> {
+        let rows = load::scan_all(&*self.tables, keys::retention_range(slot))?;
+        rows.iter().map(|(key, _)| keys::decode_retention(key).map_err(corrupt_row)).collect()
+    }
+
+    fn read_row<T>(
+        &self,
+        key: &[u8],
+        decode: impl FnOnce(&[u8]) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, StoreError> {
+        let Some(value) = self.tables.get(key)? else {
+            return Ok(None);
+        };
+        decode(&value).map(Some).map_err(corrupt_row)
+    }
+}

@@ -1,0 +1,306 @@
+//! The Raft state machine of one shard. Each `apply` call writes one atomic batch.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::keys;
+use raft::{
+    AppliedState, CommittedEntry, CommittedPayload, FatalError, FlushFn, GroupId, Position,
+    RowReader, StateMachine, UsesReserveFn,
+};
+use store::tables::Tables;
+
+use super::applied::{self, AppliedRow};
+use super::event::{EventBatch, ShardListener};
+use super::executor::CommandExecutor;
+use super::install::SnapshotInstaller;
+use super::outbox::OutboxHandle;
+use super::pending_batch::PendingBatch;
+use super::snapshot_view::SnapshotView;
+use super::split::PendingSplit;
+use crate::routing::router::SlotOwners;
+
+/// This node's replica of one shard's state machine.
+pub struct ShardStateMachine {
+    group: GroupId,
+    tables: Arc<dyn Tables>,
+    listener: Arc<dyn ShardListener>,
+    executor: CommandExecutor,
+    applied: AppliedState,
+    /// The term in which this replica is the leader; `None` if it is not.
+    leader_term: Option<u64>,
+    outbox: OutboxHandle,
+    owners: SlotOwners,
+}
+
+impl ShardStateMachine {
+    /// Opens the shard of `group`, first completing a snapshot installation that a crash
+    /// interrupted.
+    ///
+    /// Resumes from the stored applied state, with the stored slots or, if there are none,
+    /// `initial_slots`. `outbox` is the handle of the shard's [`Outbox`](super::Outbox).
+    ///
+    /// # Errors
+    /// If the tables are unreadable or corrupt, or another group on this node owns some of the
+    /// slots.
+    pub fn open(
+        group: GroupId,
+        initial_slots: Range<u16>,
+        tables: Arc<dyn Tables>,
+        listener: Arc<dyn ShardListener>,
+        outbox: OutboxHandle,
+        owners: SlotOwners,
+    ) -> Result<Self, FatalError> {
+        SnapshotInstaller::new(group, initial_slots.clone(), &*tables).recover()?;
+        let AppliedRow { applied, counters, feed, slots } = read_applied(&*tables, group)?;
+        let slots = slots.unwrap_or(initial_slots);
+        assert!(
+            slots.start < slots.end && slots.end <= chat::SLOTS,
+            "a shard owns a valid, non-empty slot range"
+        );
+        owners.hold(group, slots.clone())?;
+        let executor =
+            CommandExecutor::new(group, slots.clone(), Arc::clone(&tables), counters, feed);
+        outbox.update(None, counters);
+        listener.on_started(
+            group,
+            slots.clone(),
+            applied.position.map_or(0, |position| position.index),
+        );
+        Ok(Self { group, tables, listener, executor, applied, leader_term: None, outbox, owners })
+    }
+
+    /// Opens the shard of `group` outside a running node, to replay entries while preparing a
+    /// restored state. Events are discarded, and outbox items stay queued.
+    ///
+    /// # Errors
+    /// As for [`ShardStateMachine::open`].
+    pub fn open_offline(
+        group: GroupId,
+        initial_slots: Range<u16>,
+        tables: Arc<dyn Tables>,
+    ) -> Result<Self, FatalError> {
+        let (listener, outbox, owners) =
+            (Arc::new(NoopListener), OutboxHandle::detached(), SlotOwners::default());
+        Self::open(group, initial_slots, tables, listener, outbox, owners)
+    }
+
+    /// Sets the size of the caches of all shards on this node, of which this one takes its share.
+    pub fn with_cache_bytes(mut self, bytes: u64) -> Self {
+        self.executor.set_cache_bytes(bytes);
+        self
+    }
+
+    /// Advances the applied position. Fails unless `position` has the next log index.
+    fn advance(&mut self, position: Position, membership: Bytes) -> Result<(), FatalError> {
+        let expected = self.applied.position.map_or(0, |last| last.index + 1);
+        if position.index != expected {
+            let index = position.index;
+            return Err(FatalError::new(format!(
+                "log entry {index} is out of order: expected entry {expected}"
+            )));
+        }
+        self.applied = AppliedState { position: Some(position), membership };
+        Ok(())
+    }
+
+    /// Writes the batch atomically, then publishes its events.
+    fn persist(&mut self, mut pending: PendingBatch) -> Result<(), FatalError> {
+        let touched = pending.touched_conversations();
+        let mut batch = pending.take_writes(&self.executor.conversations, &self.executor.users);
+        std::mem::take(&mut pending.feed).write_rows(self.group, &mut batch);
+        let slots = self.executor.slots.clone();
+        let state = applied::encode(
+            &self.applied,
+            self.executor.counters,
+            self.executor.feed,
+            Some(&slots),
+        );
+        if planted::bug(planted::Bug::AppliedIndexBeforeRows) {
+            let mut separate = store::tables::Batch::new();
+            separate.put(keys::applied(self.group), state.clone());
+            self.tables.write(separate)?;
+        }
+        batch.put(keys::applied(self.group), state);
+        for split in &pending.splits {
+            batch.put(keys::applied(split.to), split.encode_applied_row());
+        }
+        self.tables.write(batch)?;
+        self.publish_splits(&pending.splits);
+        self.executor.conversations.trim(pending.conversations.keys());
+        self.executor.users.trim(pending.users.iter());
+        self.notify_outbox();
+        if !pending.events.is_empty() {
+            let (events, indexes) = (&pending.events[..], &pending.event_indexes[..]);
+            self.listener.on_batch(&EventBatch { group: self.group, events, indexes });
+        }
+        if !pending.text_changed.is_empty() {
+            self.listener.on_text_changed(&pending.text_changed);
+        }
+        if pending.message_bytes != pending.erased_bytes {
+            let bytes = pending.message_bytes as i64 - pending.erased_bytes as i64;
+            self.listener.on_resized(self.group, bytes);
+        }
+        // After the events, so that a listener that has consumed all events posted so far is up to
+        // date with this index.
+        let index = self.applied.position.map_or(0, |position| position.index);
+        self.listener.on_applied(self.group, index, &touched);
+        // Last, so that a compaction that sees the count also sees the search index's pending work.
+        self.tables.note_erased(pending.erased_bytes);
+        Ok(())
+    }
+
+    /// Sets the initial applied state of any group that the entry just applied split off: the group
+    /// starts after that entry.
+    fn set_split_states(&self, pending: &mut PendingBatch) -> Result<(), FatalError> {
+        let at = self.applied.position.expect("an entry has been applied").index;
+        for split in pending.splits.iter_mut().filter(|split| split.initial_state.is_none()) {
+            let initial_state = raft::split_state(&self.applied.membership, at);
+            split.initial_state =
+                Some(initial_state.map_err(|error| FatalError::new(error.to_string()))?);
+        }
+        Ok(())
+    }
+
+    /// Announces splits to the listener and the router. Must run after the batch is written and
+    /// before it is reported as applied.
+    fn publish_splits(&self, splits: &[PendingSplit]) {
+        for PendingSplit { to, slots, initial_state, .. } in splits {
+            let at = initial_state
+                .as_ref()
+                .and_then(|initial_state| initial_state.position)
+                .map_or(0, |at| at.index);
+            let remaining = self.executor.slots.clone();
+            tracing::info!(group = %self.group, %to, ?slots, ?remaining, at, "shard split applied");
+            self.listener.on_started(*to, slots.clone(), at);
+            self.listener.on_slots_reduced(self.group, remaining.clone());
+            self.owners.split_off(self.group, remaining, *to, slots.clone());
+        }
+    }
+
+    fn notify_outbox(&self) {
+        self.outbox.update(self.leader_term, self.executor.counters);
+    }
+
+    /// Shrinks the caches, so that tests exercise eviction.
+    #[cfg(test)]
+    pub(super) fn shrink_caches(&mut self, rows: usize) {
+        self.executor.conversations.shrink_to(rows);
+        self.executor.users.shrink_to(rows);
+    }
+
+    fn installer(&self) -> SnapshotInstaller<'_> {
+        SnapshotInstaller::new(self.group, self.executor.slots.clone(), &*self.tables)
+    }
+}
+
+impl StateMachine for ShardStateMachine {
+    fn uses_reserve(&self) -> UsesReserveFn {
+        |command| proto::decode_command(command).is_ok_and(|command| !command.needs_disk_space())
+    }
+
+    fn flusher(&self) -> FlushFn {
+        let tables = Arc::clone(&self.tables);
+        Arc::new(move || {
+            if planted::bug(planted::Bug::StateNotFlushed) {
+                return Ok(());
+            }
+            Ok(tables.flush()?)
+        })
+    }
+
+    fn may_block(&self) -> bool {
+        // The first entries may have to move an unfinished initial snapshot out of the way.
+        self.tables.would_block() || self.applied.position.is_none()
+    }
+
+    fn applied_state(&self) -> Result<AppliedState, FatalError> {
+        Ok(self.applied.clone())
+    }
+
+    fn apply(&mut self, entries: Vec<CommittedEntry>) -> Result<Vec<Vec<Bytes>>, FatalError> {
+        if entries.is_empty() {
+            return Ok(Vec::new());
+        }
+        if self.applied.position.is_none() {
+            self.installer().fall_back_to_staging()?;
+        }
+        let mut pending = PendingBatch::default();
+        let mut outcomes = Vec::with_capacity(entries.len());
+        for entry in entries {
+            self.advance(entry.position, entry.applied_membership)?;
+            let skipped = planted::bug(planted::Bug::FollowerSkipsEntries)
+                && !entry.wants_outcomes
+                && entry.position.index.is_multiple_of(61);
+            outcomes.push(match entry.payload {
+                CommittedPayload::Commands(_) if skipped => Vec::new(),
+                CommittedPayload::Commands(bytes) => {
+                    let entry_outcomes =
+                        self.executor.apply_entry(bytes, entry.wants_outcomes, &mut pending)?;
+                    self.set_split_states(&mut pending)?;
+                    pending.event_indexes.resize(pending.events.len(), entry.position.index);
+                    entry_outcomes
+                }
+                CommittedPayload::Membership(_) | CommittedPayload::Blank => Vec::new(),
+            });
+        }
+        self.persist(pending)?;
+        Ok(outcomes)
+    }
+
+    fn view(&self) -> Result<Box<dyn RowReader>, FatalError> {
+        let has_no_state = self.applied.position.is_none() && self.installer().is_initial()?;
+        let slots = if has_no_state { 0..0 } else { self.executor.slots.clone() };
+        Ok(Box::new(SnapshotView::open(self.group, slots, &*self.tables)?))
+    }
+
+    fn begin_install(&mut self) -> Result<(), FatalError> {
+        self.installer().begin()
+    }
+
+    fn stage(&mut self, rows: Vec<(Bytes, Bytes)>) -> Result<(), FatalError> {
+        self.installer().stage(rows)
+    }
+
+    fn can_install(&self) -> Result<bool, FatalError> {
+        self.installer().can_commit()
+    }
+
+    fn install(&mut self, applied: AppliedState) -> Result<(), FatalError> {
+        self.installer().commit(&applied)?;
+        let AppliedRow { applied: stored, counters, feed, slots } =
+            read_applied(&*self.tables, self.group)?;
+        assert_eq!(stored, applied, "the stored applied state matches the installed snapshot");
+        let slots = slots.unwrap_or_else(|| self.executor.slots.clone());
+        self.applied = applied;
+        self.executor.reset(counters, feed, slots.clone());
+        self.notify_outbox();
+        self.listener.on_state_replaced(slots.clone());
+        let index = self.applied.position.map_or(0, |position| position.index);
+        self.listener.on_started(self.group, slots.clone(), index);
+        // After the listener has released the readers of the old slots, because the rows of any
+        // slots that the snapshot lacks may be deleted from here on.
+        self.owners.hold(self.group, slots)?;
+        // The snapshot may include deletions that this replica never applied, of unknown size.
+        self.tables.note_erased(1);
+        Ok(())
+    }
+
+    fn set_leader_term(&mut self, term: Option<u64>) {
+        self.leader_term = term;
+        self.notify_outbox();
+    }
+}
+
+/// Discards all events.
+struct NoopListener;
+
+impl ShardListener for NoopListener {}
+
+fn read_applied(tables: &dyn Tables, group: GroupId) -> Result<AppliedRow, FatalError> {
+    match tables.get(&keys::applied(group))? {
+        Some(row) => applied::decode(&row),
+        None => Ok(AppliedRow::default()),
+    }
+}

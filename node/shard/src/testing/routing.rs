@@ -1,0 +1,91 @@
+//! The `RouterBackend` implementation of the fake cluster: applies commands synchronously and
+//! injects scripted faults.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use chat::{CommitInfo, ConversationId, Outcome};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::FakeCluster;
+use crate::routing::router::{OutcomeFuture, RouteError, RouterBackend};
+
+const UNAVAILABLE: RouteError = RouteError::Unavailable { retry_after: Duration::from_millis(200) };
+
+/// A fault that affects one submitted command.
+#[derive(Debug)]
+pub enum InjectedFault {
+    /// The command is unaffected, so that the next fault hits a later one.
+    Skip,
+    /// The command is refused, because the shard's proposal queue is full.
+    QueueFull,
+    /// The command is applied, but its response is lost.
+    ResponseLost,
+    /// The response is lost, and the given command is applied before the retry.
+    CommandBeforeRetry(ConversationId, Box<chat::Command>),
+    /// The given command commits just before this one. This node applies neither until the next
+    /// linearizable read.
+    AppliedLate(ConversationId, Box<chat::Command>),
+}
+
+impl RouterBackend for FakeCluster {
+    fn submit(&self, _slot: u16, command: Bytes) -> OutcomeFuture {
+        *self.command_count.lock() += 1;
+        let fault = self.faults.lock().pop_front();
+        let result = match fault {
+            _ if self.partitioned.load(Ordering::Relaxed) => Err(UNAVAILABLE),
+            None | Some(InjectedFault::Skip) => Ok(self.apply_encoded(&command)),
+            Some(InjectedFault::QueueFull) => {
+                Err(RouteError::Overloaded { retry_after: Duration::from_millis(20) })
+            }
+            Some(InjectedFault::AppliedLate(id, other)) => {
+                let other = proto::encode_conversation_command(id, &other);
+                self.unapplied.lock().extend([other, command]);
+                Ok(Outcome::Accepted(CommitInfo::default()))
+            }
+            Some(fault) => {
+                self.apply_encoded(&command);
+                if let InjectedFault::CommandBeforeRetry(id, other) = fault {
+                    self.apply(id, &other);
+                }
+                Err(RouteError::Unknown)
+            }
+        };
+        async move { result }.boxed()
+    }
+
+    fn read_barrier(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        let result = match self.partitioned.load(Ordering::Relaxed) {
+            true => Err(UNAVAILABLE),
+            false => {
+                let unapplied = std::mem::take(&mut *self.unapplied.lock());
+                for command in unapplied {
+                    self.apply_encoded(&command);
+                }
+                *self.linearized_at.lock() = Instant::now();
+                Ok(())
+            }
+        };
+        async move { result }.boxed()
+    }
+
+    fn fresh_at(&self, _slot: u16) -> Option<Instant> {
+        Some(*self.linearized_at.lock())
+    }
+}
+
+/// A route on which every request fails, for tests that do not exercise the outbox.
+pub(crate) struct StoppedRoute;
+
+impl RouterBackend for StoppedRoute {
+    fn submit(&self, _slot: u16, _command: Bytes) -> OutcomeFuture {
+        Box::pin(async { Err(RouteError::Stopped) })
+    }
+
+    fn read_barrier(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+        Box::pin(async { Err(RouteError::Stopped) })
+    }
+}

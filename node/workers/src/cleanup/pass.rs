@@ -1,0 +1,344 @@
+//! One cleanup pass for one user. It removes a deleted user from their conversations, or else the
+//! rows of the user's ended (signed-out) devices. It also deletes discarded key backups.
+
+use std::pin::pin;
+
+use chat::limits::{BACKUP_BATCH_ENTRIES_MAX, ENDED_DEVICES_MAX};
+use chat::{
+    AccountState, ChangeKind, ChangeNumber, Cleanup, CleanupCommand, Command, ConversationId,
+    ConversationKind, DeviceId, KeyBackupCommand, Outcome, Refusal, Seq, Timestamp, UserCommand,
+    UserId,
+};
+use futures::future::{join, try_join_all};
+use futures::stream::{FuturesUnordered, TryStreamExt as _};
+use proto::row::Account;
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use shard::problems;
+use shard::read::history::{self, Participation, SentMessages};
+use shard::read::query::{LocalShard, Query, QueryError, QueryServer};
+use shard::routing::proposals::{
+    propose, propose_to_key_backup, propose_to_user, require_accepted,
+};
+use store::StoreError;
+use tokio::task::yield_now;
+
+use super::CleanupWorker;
+
+/// How long the rows of an ended device stay, so that its commands in flight are applied first. Nodes
+/// accept a session for up to 5 s after its end, and then try to route a command for up to 5 s.
+const GRACE_MS: u64 = 10_000;
+/// Conversations of one user that are cleaned up concurrently.
+const CONCURRENT_CONVERSATIONS: usize = 8;
+/// Changes read at once, and so the most reactions erased at once.
+const CHANGES_PER_PAGE: usize = 128;
+
+/// What a pass does in one conversation.
+#[derive(Clone, Copy)]
+enum Step {
+    /// Ends a deleted user's membership, after which the conversation refuses their commands.
+    EndMembership,
+    /// Removes a deleted user's devices and, if `erase` is set, their messages and reactions.
+    RemoveData { erase: bool },
+    /// Removes the devices whose sessions ended up to this time, for a user who is not deleted.
+    RemoveDevices { ended_up_to: Timestamp },
+}
+
+/// Finds the reactions of `user` in one page of a conversation's change log.
+#[derive(Serialize, Deserialize)]
+struct FindReactions {
+    id: ConversationId,
+    user: UserId,
+    after: ChangeNumber,
+}
+
+impl Query for FindReactions {
+    const NAME: &'static str = "find_reactions";
+    const IS_BACKGROUND: bool = true;
+    /// The message and the change of each reaction, and the page's last change unless it is empty.
+    type Output = (Vec<(Seq, ChangeNumber)>, Option<ChangeNumber>);
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let page = shard.changes(self.id, self.after, CHANGES_PER_PAGE)?;
+        let reactions = page.iter().filter_map(|change| match &change.kind {
+            ChangeKind::Reacted { seq, reaction }
+                if change.by == self.user && !reaction.is_empty() =>
+            {
+                Some((*seq, change.number))
+            }
+            _ => None,
+        });
+        Ok((reactions.collect(), page.last().map(|last| last.number)))
+    }
+}
+
+/// Answers the queries of this module for other nodes.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<FindReactions>();
+}
+
+/// Returns whether a pass would have anything to do at `now`.
+pub(super) fn is_due(cleanup: &Cleanup, now: Timestamp) -> bool {
+    cleanup.finished < cleanup.requested
+        || cleanup.ended.len() >= ENDED_DEVICES_MAX
+        || cleanup.ended.values().any(|at| *at <= grace_cutoff(now))
+}
+
+/// Returns the latest time at which a session can have ended if its [`GRACE_MS`] is over at `now`.
+fn grace_cutoff(now: Timestamp) -> Timestamp {
+    Timestamp(now.0.saturating_sub(GRACE_MS))
+}
+
+impl CleanupWorker {
+    /// Does all pending work of `user`, and records that in their shard.
+    pub(super) async fn clean_up(&self, user: &UserId) -> Result<(), Problem> {
+        let ended_up_to = grace_cutoff(self.clock.now());
+        let Account { state, cleanup, .. } = self.current_account(user).await?;
+        // A discarded backup no longer counts against the quota, so a failure in another shard must
+        // not stop its purge.
+        let (visited, purged) = join(
+            Box::pin(self.clean_up_content(user, state, cleanup.erase, ended_up_to)),
+            Box::pin(self.purge_key_backups(user, state)),
+        )
+        .await;
+        visited?;
+        purged?;
+        let finish = UserCommand::FinishCleanup { requested: cleanup.requested, ended_up_to };
+        require_accepted(&propose_to_user(self.shards.router(), user, &finish).await?.outcome)
+    }
+
+    /// Does the work in the conversations and uploads of `user`, which may be in any shard.
+    async fn clean_up_content(
+        &self,
+        user: &UserId,
+        state: AccountState,
+        erase: bool,
+        ended_up_to: Timestamp,
+    ) -> Result<(), Problem> {
+        if state != AccountState::Deleted {
+            return self.for_each_conversation(user, Step::RemoveDevices { ended_up_to }).await;
+        }
+        self.for_each_conversation(user, Step::EndMembership).await?;
+        self.for_each_conversation(user, Step::RemoveData { erase }).await?;
+        self.unmute_all(user).await?;
+        self.assets.delete_uploads(user, erase).await
+    }
+
+    /// Reads this node's replica of the shard of `user`. Fails if the shard has moved away, which
+    /// leaves the pass to its next leader.
+    fn read_user_rows<T>(
+        &self,
+        user: &UserId,
+        read: impl FnOnce(&LocalShard) -> Result<T, StoreError>,
+    ) -> Result<T, Problem> {
+        let shard =
+            self.shards.local_shard(user.slot()).ok_or(StoreError::NotLocal { slot: user.slot() });
+        shard.and_then(|shard| read(&shard)).map_err(|error| problems::from_store(&error))
+    }
+
+    async fn read_barrier(&self, user: &UserId) -> Result<(), Problem> {
+        let barrier = self.shards.router().read_barrier(user.slot()).await;
+        barrier.map_err(|error| problems::from_route(&error))
+    }
+
+    async fn current_account(&self, user: &UserId) -> Result<Account, Problem> {
+        self.read_barrier(user).await?;
+        let account = self.read_user_rows(user, |shard| shard.user(user))?;
+        account.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchUser))
+    }
+
+    /// Deletes the entries of the former key backups of `user`, one page per command.
+    async fn purge_key_backups(&self, user: &UserId, state: AccountState) -> Result<(), Problem> {
+        let backup = self.read_user_rows(user, |shard| shard.key_backup(user))?;
+        let mut former = 0..backup.kept_from(state);
+        while let Some(generation) = self
+            .read_user_rows(user, |shard| shard.first_key_backup_generation(user, former.clone()))?
+        {
+            let mut after = None;
+            loop {
+                let page = self.read_user_rows(user, |shard| {
+                    let limit = BACKUP_BATCH_ENTRIES_MAX;
+                    shard.key_backup_entries(user, generation, "", after.as_ref(), limit)
+                })?;
+                let ids = page.entries.into_iter().map(|(id, _)| id).collect();
+                let purge = KeyBackupCommand::Purge { generation, ids };
+                propose_to_key_backup(self.shards.router(), user, purge).await?;
+                after = page.next;
+                if after.is_none() {
+                    break;
+                }
+            }
+            former.start = generation + 1;
+        }
+        Ok(())
+    }
+
+    /// Clears the mute flags that remain in a deleted user's conversation list.
+    async fn unmute_all(&self, user: &UserId) -> Result<(), Problem> {
+        let mut links = self.read_user_rows(user, |shard| shard.links(user))?;
+        links.retain(|(_, link)| link.muted);
+        for (conversation, _) in links {
+            let unmute = UserCommand::SetMuted { conversation, muted: false, last_seq: Seq(0) };
+            // Refused only if the entry is gone.
+            propose_to_user(self.shards.router(), user, &unmute).await?;
+        }
+        Ok(())
+    }
+
+    async fn for_each_conversation(&self, user: &UserId, step: Step) -> Result<(), Problem> {
+        let mut ids = pin!(history::conversations_ever_joined(&self.shards, user));
+        let mut running = FuturesUnordered::new();
+        while let Some(id) = ids.try_next().await? {
+            if running.len() == CONCURRENT_CONVERSATIONS {
+                running.try_next().await?;
+            }
+            running.push(self.run_step(user, id, step));
+        }
+        while running.try_next().await?.is_some() {}
+        Ok(())
+    }
+
+    async fn run_step(&self, user: &UserId, id: ConversationId, step: Step) -> Result<(), Problem> {
+        let participation = Participation::read(&self.shards, id, user).await?;
+        let Some(participation) = participation else { return Ok(()) };
+        match step {
+            Step::EndMembership => self.end_membership(user, id, &participation).await,
+            Step::RemoveData { erase } => {
+                if erase {
+                    self.erase_messages(user, id, &participation).await?;
+                    self.erase_reactions(user, id).await?;
+                }
+                let removals = participation.device_removals(user);
+                self.propose_all(id, removals.into_iter().map(|(_, removal)| removal).collect())
+                    .await
+            }
+            Step::RemoveDevices { ended_up_to } => {
+                let removals = participation.device_removals(user);
+                self.remove_ended_devices(user, id, removals, ended_up_to).await
+            }
+        }
+    }
+
+    async fn end_membership(
+        &self,
+        user: &UserId,
+        id: ConversationId,
+        participation: &Participation,
+    ) -> Result<(), Problem> {
+        if !participation.view.members.contains_key(user) || participation.is_closed {
+            return Ok(());
+        }
+        let command = match participation.view.head.kind {
+            ConversationKind::Direct { .. } => {
+                Command::Cleanup(CleanupCommand::CloseDirect { user: user.clone() })
+            }
+            ConversationKind::Group { .. } if participation.view.head.is_channel() => {
+                Command::Cleanup(CleanupCommand::LeaveChannel { user: user.clone() })
+            }
+            ConversationKind::Group { .. } => {
+                Command::RemoveMember { by: user.clone(), member: user.clone() }
+            }
+        };
+        self.propose(id, command).await
+    }
+
+    async fn erase_messages(
+        &self,
+        user: &UserId,
+        id: ConversationId,
+        participation: &Participation,
+    ) -> Result<(), Problem> {
+        let mut messages = SentMessages::new(id, participation, user);
+        while let Some(page) = messages.next_page(&self.shards).await? {
+            let deletions = page
+                .messages
+                .into_iter()
+                .map(|sent| CleanupCommand::DeleteMessage { seq: sent.seq });
+            self.propose_all(id, deletions.collect()).await?;
+        }
+        Ok(())
+    }
+
+    /// Erases each reaction of `user` in the change log, including those since replaced.
+    async fn erase_reactions(&self, user: &UserId, id: ConversationId) -> Result<(), Problem> {
+        let mut next = Some(ChangeNumber(0));
+        while let Some(after) = next {
+            yield_now().await;
+            let query = FindReactions { id, user: user.clone(), after };
+            let (reactions, last) = self.shards.query(query).await?;
+            let erasures = reactions.into_iter().map(|(seq, change)| {
+                CleanupCommand::EraseReaction { user: user.clone(), seq, change }
+            });
+            self.propose_all(id, erasures.collect()).await?;
+            next = last;
+        }
+        Ok(())
+    }
+
+    /// Proposes those of `removals` whose devices have had no session since `ended_up_to`.
+    async fn remove_ended_devices(
+        &self,
+        user: &UserId,
+        id: ConversationId,
+        mut removals: Vec<(DeviceId, CleanupCommand)>,
+        ended_up_to: Timestamp,
+    ) -> Result<(), Problem> {
+        self.retain_sessionless(user, &mut removals)?;
+        if removals.is_empty() {
+            return Ok(());
+        }
+        // Check again after a read barrier: on a stale replica, a new device would look ended. Read
+        // the sessions before the list of ended devices, so that a device whose session ends in
+        // between is found in one of them.
+        self.read_barrier(user).await?;
+        self.retain_sessionless(user, &mut removals)?;
+        let account = self.read_user_rows(user, |shard| shard.user(user))?;
+        let ended = account.map(|account| account.cleanup.ended).unwrap_or_default();
+        removals.retain(|(device, _)| ended.get(device).is_none_or(|at| *at <= ended_up_to));
+        self.propose_all(id, removals.into_iter().map(|(_, removal)| removal).collect()).await
+    }
+
+    /// Keeps only the removals of devices without a session. The backend's device never has one, and
+    /// is not removed.
+    fn retain_sessionless(
+        &self,
+        user: &UserId,
+        removals: &mut Vec<(DeviceId, CleanupCommand)>,
+    ) -> Result<(), Problem> {
+        let mut sessionless = Vec::new();
+        for (device, removal) in removals.drain(..) {
+            let session = self.read_user_rows(user, |shard| shard.device(user, device))?;
+            if session.is_none() && device != DeviceId::backend(user) {
+                sessionless.push((device, removal));
+            }
+        }
+        *removals = sessionless;
+        Ok(())
+    }
+
+    /// Proposes commands concurrently, so that they share log entries.
+    async fn propose_all(
+        &self,
+        id: ConversationId,
+        commands: Vec<CleanupCommand>,
+    ) -> Result<(), Problem> {
+        let mut proposals = Vec::new();
+        for command in commands {
+            proposals.push(self.propose(id, Command::Cleanup(command)));
+        }
+        try_join_all(proposals).await.map(drop)
+    }
+
+    async fn propose(&self, id: ConversationId, command: Command) -> Result<(), Problem> {
+        let command = proto::encode_conversation_command(id, &command);
+        match propose(self.shards.router(), id.slot(), command).await?.outcome {
+            // Something else has done the work meanwhile.
+            Outcome::Refused(Refusal::NotAMember | Refusal::MessageExpired) => Ok(()),
+            outcome => require_accepted(&outcome),
+        }
+    }
+}

@@ -1,0 +1,420 @@
+//! Reads what events refer to, and writes them as JSON.
+//!
+//! An event is rendered by the shard that has its subject now, which after a split may not be the one
+//! that recorded it. Each query renders a batch. It reads a conversation's head once, its receipts
+//! once per sender, and its new messages in ranges.
+
+use std::collections::{BTreeMap, VecDeque, btree_map};
+use std::fmt::Write as _;
+
+use api_types::scalars::Custom;
+use chat::{
+    CanonicalId, ChangeNumber, ConversationId, ConversationKind, EventSubject, EventType,
+    FeedEvent, Message, MessagePatch, Seq, UserId,
+};
+use futures::future::try_join_all;
+use proto::spec_json::{self, DeliveryStatus, MessageDetail, MessageView, rfc3339};
+use proto::{Destination, Problem};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use shard::read::history::{DeliveryStatuses, MessageRange};
+use shard::read::query::{LocalShard, Query, QueryError, Shards};
+use shard::state::{ShardFeed, ShardReader};
+use store::StoreError;
+
+use super::merge::NumberedEvent;
+use super::{FeedPage, PageQuery, unavailable};
+
+/// Messages per range read.
+const READ_AHEAD_MAX: u64 = 64;
+/// Messages are read one by one while this many bytes of them have been read ahead.
+const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+/// A batch or page ends once the receipts that it has read cover this many members, which bounds its
+/// memory and work.
+const LOADED_MEMBERS_MAX: usize = 100_000;
+/// Most events in one query.
+const BATCH_EVENTS_MAX: usize = 1024;
+/// A batch ends with the event that makes it this long.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The fields of `data` that are not content. Each is short.
+const METADATA_FIELDS: [&str; 20] = [
+    "canonicalId",
+    "conversationId",
+    "createdAt",
+    "deleted",
+    "edited",
+    "groupId",
+    "id",
+    "kind",
+    "members",
+    "messageId",
+    "receiverId",
+    "replyTo",
+    "reporterId",
+    "senderId",
+    "sequence",
+    "serverTimestamp",
+    "state",
+    "system",
+    "threadId",
+    "userId",
+];
+
+/// Renders as many of `events` as fit a page, but at least one. `feeds` are the shards that have
+/// their subjects.
+pub(super) async fn page(
+    shards: &Shards,
+    feeds: &[ShardFeed],
+    history_epoch: u64,
+    query: &PageQuery<'_>,
+    events: &[NumberedEvent],
+) -> Result<FeedPage, Problem> {
+    let is_wanted = |event: &FeedEvent| query.types.is_empty() || query.types.contains(&event.kind);
+    let mut queues = RenderQueues::default();
+    for NumberedEvent { event, .. } in events {
+        if is_wanted(event) {
+            queues.of(feeds, event).unrendered.push_back(event);
+        }
+    }
+    let mut page = FeedPage { events: String::new(), count: 0, cursor: query.after.clone() };
+    for NumberedEvent { group, number, at, event } in events {
+        if page.events.len() >= query.bytes_max {
+            break;
+        }
+        if is_wanted(event) {
+            if queues.of(feeds, event).rendered.is_empty() {
+                if queues.loaded_members >= LOADED_MEMBERS_MAX {
+                    break;
+                }
+                queues.render(shards, query.bytes_max - page.events.len()).await?;
+            }
+            let data = queues.of(feeds, event).rendered.pop_front().ok_or_else(unavailable)?;
+            let separator = if page.count == 0 { "" } else { "," };
+            let (group, kind, time) = (group.0, event.kind, rfc3339(*at));
+            let length_before = page.events.len();
+            write!(
+                page.events,
+                r#"{separator}{{"id":"evt_{history_epoch}_{group}_{number}","type":"{kind}","time":"{time}","data":{data}}}"#
+            )
+            .expect("writing to a String cannot fail");
+            if page.count > 0 && page.events.len() > query.bytes_max {
+                page.events.truncate(length_before);
+                break;
+            }
+            page.count += 1;
+        }
+        page.cursor.set_position(*group, *number);
+    }
+    Ok(page)
+}
+
+/// Reduces a rendered event to its metadata, and marks it with `contentOmitted`. Returns `None` if
+/// it has no content.
+pub(super) fn without_content(event: &str) -> Option<String> {
+    let mut event: Value = proto::json::from_str(event).ok()?;
+    let data = event.get_mut("data")?.as_object_mut()?;
+    let (field_count, is_message) = (data.len(), data.contains_key("messageText"));
+    data.retain(|name, _| METADATA_FIELDS.contains(&name.as_str()));
+    if data.len() == field_count {
+        return None;
+    }
+    if is_message {
+        data.insert("messageText".to_owned(), json!(""));
+    }
+    event["contentOmitted"] = json!(true);
+    Some(event.to_string())
+}
+
+/// The events that have yet to be added to a page, by the shard that has their subject.
+#[derive(Default)]
+struct RenderQueues<'a> {
+    by_shard: BTreeMap<Option<usize>, RenderQueue<'a>>,
+    loaded_members: usize,
+}
+
+/// One shard's events in the order of the page: `rendered`, then `unrendered`.
+#[derive(Default)]
+struct RenderQueue<'a> {
+    rendered: VecDeque<String>,
+    unrendered: VecDeque<&'a FeedEvent>,
+}
+
+impl<'a> RenderQueues<'a> {
+    fn of(&mut self, feeds: &[ShardFeed], event: &FeedEvent) -> &mut RenderQueue<'a> {
+        let slot = event.subject.slot();
+        let shard = feeds.iter().position(|feed| feed.slots.contains(&slot));
+        self.by_shard.entry(shard).or_default()
+    }
+
+    /// Renders a batch for each shard that has no rendered event. The shards share the `bytes_left`
+    /// of the page, so that little is rendered in vain.
+    async fn render(&mut self, shards: &Shards, bytes_left: usize) -> Result<(), Problem> {
+        self.by_shard.retain(|_, queue| queue.rendered.len() + queue.unrendered.len() > 0);
+        let bytes_max = bytes_left / self.by_shard.len().max(1);
+        let mut batches = Vec::new();
+        for queue in self.by_shard.values_mut() {
+            if queue.rendered.is_empty() {
+                batches.push(queue.render(shards, bytes_max));
+            }
+        }
+        let loaded_members = try_join_all(batches).await?;
+        self.loaded_members += loaded_members.into_iter().sum::<usize>();
+        Ok(())
+    }
+}
+
+impl RenderQueue<'_> {
+    /// Renders the next batch, and returns how many members that has loaded.
+    async fn render(&mut self, shards: &Shards, bytes_max: usize) -> Result<usize, Problem> {
+        let events = self.unrendered.iter().take(BATCH_EVENTS_MAX).copied().cloned().collect();
+        let RenderedEvents { data, loaded_members } =
+            shards.query(RenderEvents { events, bytes_max }).await?;
+        self.unrendered.drain(..data.len().min(self.unrendered.len()));
+        self.rendered.extend(data);
+        Ok(loaded_members.min(LOADED_MEMBERS_MAX))
+    }
+}
+
+/// Renders the first of `events`, and those that follow it while they are in the same shard and the
+/// batch has room.
+#[derive(Serialize, Deserialize)]
+pub(super) struct RenderEvents {
+    events: Vec<FeedEvent>,
+    bytes_max: usize,
+}
+
+/// The output of [`RenderEvents`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct RenderedEvents {
+    /// The `data` of each event, as a JSON object.
+    data: Vec<String>,
+    loaded_members: usize,
+}
+
+impl Query for RenderEvents {
+    const NAME: &'static str = "render_events";
+    const IS_BACKGROUND: bool = true;
+    type Output = RenderedEvents;
+
+    fn slot(&self) -> u16 {
+        self.events.first().map_or(0, |event| event.subject.slot())
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<RenderedEvents, QueryError> {
+        let mut renderer = Renderer::new(shard, &self.events);
+        let (slots, mut data, mut bytes) = (shard.slots(), Vec::new(), 0);
+        for event in self.events.iter().take_while(|event| slots.contains(&event.subject.slot())) {
+            let rendered = renderer.data(event)?;
+            bytes += rendered.len();
+            data.push(rendered);
+            if bytes >= self.bytes_max.min(BATCH_BYTES_MAX)
+                || renderer.loaded_members >= LOADED_MEMBERS_MAX
+            {
+                break;
+            }
+        }
+        Ok(RenderedEvents { data, loaded_members: renderer.loaded_members })
+    }
+}
+
+/// What the events of a conversation need of its state.
+struct LoadedConversation {
+    kind: ConversationKind,
+    is_channel: bool,
+    /// The messages up to this one have expired, or are about to because their group was deleted.
+    expired: Seq,
+    has_changes: bool,
+}
+
+struct Renderer<'a> {
+    reader: &'a ShardReader,
+    conversations: BTreeMap<ConversationId, Option<LoadedConversation>>,
+    /// The statuses of each sender's messages.
+    statuses: BTreeMap<(ConversationId, UserId), DeliveryStatuses>,
+    loaded_members: usize,
+    /// The last new message of each conversation in the batch.
+    last_created: BTreeMap<ConversationId, Seq>,
+    read_ahead: BTreeMap<CanonicalId, (Message, Option<MessagePatch>)>,
+    read_ahead_bytes: usize,
+}
+
+impl<'a> Renderer<'a> {
+    fn new(reader: &'a ShardReader, events: &[FeedEvent]) -> Self {
+        let created = events.iter().filter_map(|event| match event {
+            FeedEvent { kind: EventType::MessageCreated, subject: EventSubject::Message(id) } => {
+                Some((id.conversation, id.seq))
+            }
+            _ => None,
+        });
+        let mut last_created = BTreeMap::new();
+        last_created.extend(created);
+        Self {
+            reader,
+            conversations: BTreeMap::new(),
+            statuses: BTreeMap::new(),
+            loaded_members: 0,
+            last_created,
+            read_ahead: BTreeMap::new(),
+            read_ahead_bytes: 0,
+        }
+    }
+
+    /// Returns the `data` of an event as a JSON object.
+    fn data(&mut self, event: &FeedEvent) -> Result<String, StoreError> {
+        Ok(match &event.subject {
+            EventSubject::Message(id) => self.message(*id, event.kind)?,
+            EventSubject::Reaction(id, user) => with_field(
+                self.message(*id, event.kind)?,
+                "userId",
+                &json!(user.as_str()).to_string(),
+            ),
+            EventSubject::Member(id, user) => {
+                let mut data = json!({ "conversationId": id.to_string(), "userId": user.as_str() });
+                if let Some(ConversationKind::Group { group, .. }) = self.kind(*id)? {
+                    data["groupId"] = json!(group.as_str());
+                }
+                data.to_string()
+            }
+            EventSubject::Conversation(id) => self.conversation(*id)?,
+            EventSubject::User(user) => self.user(user)?,
+            EventSubject::Report(number, message, reporter) => json!({
+                "id": number.to_string(),
+                "reporterId": reporter.as_str(),
+                "canonicalId": message.to_string(),
+                "reason": self.reader.report_reason(*number)?.unwrap_or_default(),
+            })
+            .to_string(),
+        })
+    }
+
+    fn conversation(&mut self, id: ConversationId) -> Result<String, StoreError> {
+        let is_channel = self.load(id)?.is_some_and(|state| state.is_channel);
+        let mut data = match self.kind(id)? {
+            Some(ConversationKind::Direct { low, high }) => {
+                json!({ "kind": "direct", "members": [low.as_str(), high.as_str()] })
+            }
+            Some(ConversationKind::Group { group, name, .. }) => {
+                let kind = if is_channel { "channel" } else { "group" };
+                json!({ "kind": kind, "groupId": group.as_str(), "name": name })
+            }
+            None => json!({}),
+        };
+        data["conversationId"] = json!(id.to_string());
+        Ok(match self.reader.group_custom(id)? {
+            Some(custom) => with_field(data.to_string(), "custom", &Custom::from(&custom)),
+            None => data.to_string(),
+        })
+    }
+
+    fn user(&self, id: &UserId) -> Result<String, StoreError> {
+        let Some(account) = self.reader.user(id)? else {
+            return Ok(json!({ "userId": id.as_str() }).to_string());
+        };
+        let user = api_types::admin_users::User::new(id, account);
+        Ok(serde_json::to_string(&user).expect("a user is serializable"))
+    }
+
+    /// Returns the message entity, or only its ids if the message has expired.
+    fn message(&mut self, id: CanonicalId, kind: EventType) -> Result<String, StoreError> {
+        let state = self.load(id.conversation)?.map(|state| (state.expired, state.has_changes));
+        let found = match state {
+            Some((expired, has_changes)) if id.seq > expired => {
+                self.read_message(id, kind, has_changes)?
+            }
+            _ => None,
+        };
+        let status = found.as_ref().map(|(message, _)| self.status_of(message)).transpose()?;
+        let (Some((message, patch)), Some(status), Some(state)) =
+            (found, status, self.load(id.conversation)?)
+        else {
+            let data = json!({
+                "conversationId": id.conversation.to_string(),
+                "sequence": id.seq.0,
+                "canonicalId": id.to_string(),
+                "messageText": "",
+                "deleted": true,
+            });
+            return Ok(data.to_string());
+        };
+        let view = MessageView {
+            message: &message,
+            patch: patch.as_ref(),
+            to: Destination::for_sender(&state.kind, &message.sender),
+            status,
+        };
+        Ok(spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None }))
+    }
+
+    fn status_of(&mut self, message: &Message) -> Result<DeliveryStatus, StoreError> {
+        let statuses = match self.statuses.entry((message.conversation, message.sender.clone())) {
+            btree_map::Entry::Occupied(loaded) => loaded.into_mut(),
+            btree_map::Entry::Vacant(vacant) => {
+                let view = self.reader.view(message.conversation, &[&message.sender])?;
+                let with_receipts = view.as_ref().filter(|view| !view.head.is_channel());
+                self.loaded_members += with_receipts.map_or(0, |view| view.member_count());
+                vacant.insert(DeliveryStatuses::new(view))
+            }
+        };
+        Ok(statuses.status_of(message))
+    }
+
+    /// Reads a message with its patch and, for a new one, those that follow it in the batch.
+    fn read_message(
+        &mut self,
+        id: CanonicalId,
+        kind: EventType,
+        has_changes: bool,
+    ) -> Result<Option<(Message, Option<MessagePatch>)>, StoreError> {
+        let CanonicalId { conversation, seq } = id;
+        if !self.read_ahead.contains_key(&id) {
+            let may_read_ahead =
+                kind == EventType::MessageCreated && self.read_ahead_bytes < READ_AHEAD_BYTES_MAX;
+            let last = self.last_created.get(&conversation).filter(|_| may_read_ahead);
+            let last = last.map_or(seq, |last| Seq(seq.0 + READ_AHEAD_MAX - 1).min(*last).max(seq));
+            let (after, limit) = (Seq(seq.0.saturating_sub(1)), READ_AHEAD_MAX as usize);
+            let messages = self.reader.messages(
+                conversation,
+                MessageRange { before: Some(last.next()), ..MessageRange::after(after, limit) },
+            )?;
+            let mut patches = match has_changes {
+                true => self.reader.patches(conversation, seq, last)?,
+                false => BTreeMap::new(),
+            };
+            for message in messages {
+                self.read_ahead_bytes += message.body.byte_len();
+                let patch = patches.remove(&message.seq);
+                self.read_ahead_bytes += patch.as_ref().map_or(0, MessagePatch::byte_len);
+                self.read_ahead.insert(message.canonical_id(), (message, patch));
+            }
+        }
+        Ok(self.read_ahead.remove(&id).inspect(|(message, patch)| {
+            self.read_ahead_bytes -=
+                message.body.byte_len() + patch.as_ref().map_or(0, MessagePatch::byte_len);
+        }))
+    }
+
+    fn kind(&mut self, id: ConversationId) -> Result<Option<&ConversationKind>, StoreError> {
+        Ok(self.load(id)?.map(|state| &state.kind))
+    }
+
+    fn load(&mut self, id: ConversationId) -> Result<Option<&LoadedConversation>, StoreError> {
+        let vacant = match self.conversations.entry(id) {
+            btree_map::Entry::Occupied(loaded) => return Ok(loaded.into_mut().as_ref()),
+            btree_map::Entry::Vacant(vacant) => vacant,
+        };
+        let loaded = self.reader.head(id)?.map(|head| LoadedConversation {
+            expired: if head.deleted { Seq(u64::MAX) } else { head.expired },
+            has_changes: head.last_change > ChangeNumber(0),
+            is_channel: head.is_channel(),
+            kind: head.kind,
+        });
+        Ok(vacant.insert(loaded).as_ref())
+    }
+}
+
+/// Adds a field to the text of a JSON object that has at least one. The object is not parsed, so
+/// custom data stays unchanged.
+fn with_field(mut object: String, name: &str, json: &str) -> String {
+    object.pop();
+    format!("{object},\"{name}\":{json}}}")
+}

@@ -1,0 +1,59 @@
+//! Push notifications for offline users: Web Push, APNs, FCM and webhooks.
+//!
+//! The leader of a user's shard sends that user's notifications. It works from replicated state
+//! alone: each conversation's last seq, the user's furthest cursor, and how far each registration
+//! has been notified. If a message from another user stays undelivered for the grace period and the
+//! user is offline, the leader commits a numbered notification (`Notify`), sends it, and records
+//! that it was accepted (`MarkPushed`). A crash or leader change in between resends it under the
+//! same number, so delivery is at least once and a number always refers to the same notification.
+//! There is no write per message.
+//!
+//! A connection in the background counts neither as online nor, when it confirms a message, as a
+//! delivery: only a cursor's foreground position is read here.
+//!
+//! The leader reads conversations with queries. It learns of new messages from the events of its
+//! own replicas ([`hints`]) and by polling the other shards ([`remote_messages`]).
+//!
+//! A channel has no cursors, so its read marker takes their place, and a member who is online when
+//! they are checked is not checked again. Only the jobs that [`channels`] schedules notify of posts.
+//! They have their own limit, so a large channel does not delay other notifications.
+//!
+//! A user is checked when an event concerns them or a timer of theirs is due, and never
+//! periodically. See [`work_queue`](shard::work_queue) for restarts, leader changes and the
+//! bound on memory. Notifications carry no message content, and pushing never delays a message.
+
+use shard::read::query::QueryServer;
+
+mod bearer;
+mod channels;
+mod dead_letters;
+mod hints;
+mod host_limit;
+mod job;
+mod pending;
+mod pusher;
+mod remote_messages;
+mod schedule;
+mod sender;
+mod services;
+mod vapid;
+mod web_push;
+mod webhook;
+
+pub use dead_letters::{DeadLetterId, LISTED_MAX, find_recipient, list_dead_letters};
+pub use hints::PushHints;
+pub use pusher::{Pusher, PusherDeps};
+pub use services::{ApnsClient, FcmClient, PushServices};
+pub use vapid::{VapidKeySource, ensure_vapid_key};
+pub use web_push::is_valid_public_key;
+pub use webhook::format_webhook_secret;
+
+/// Answers the queries of other nodes' pushers, and those for dead letters.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<remote_messages::FindRecipients>();
+    server.register::<channels::FindMembersBehind>();
+    server.register::<pending::FindPending>();
+    server.register::<pending::CheckNotification>();
+    server.register::<dead_letters::ListDeadLetters>();
+    server.register::<DeadLetterId>();
+}

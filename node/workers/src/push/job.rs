@@ -1,0 +1,345 @@
+//! The push job for one user: commits notifications for pending messages, sends the outstanding
+//! ones, and records which were accepted.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::UserCommand;
+use chat::limits::REASON_BYTES_MAX;
+use chat::{
+    AccountState, ConversationId, Outcome, PushCommand, PushId, PushRegistration, PushTarget,
+    UserId,
+};
+use futures::future::join_all;
+use proto::row::Account;
+use proto::{Problem, ProblemCode};
+use runtime::backoff;
+use tokio::time::Instant;
+
+use super::pending::{CheckNotification, PendingBatch, PendingScan};
+use super::pusher::JobContext;
+use super::schedule::{NextRun, RetryState, UserRetries};
+use super::sender::{PushDelivery, PushResult};
+
+/// A job starts no further request after this long, so that slow servers do not occupy its slot.
+/// Requests in flight have their own timeout.
+pub(super) const JOB_DURATION_MAX: Duration = Duration::from_secs(10);
+/// Delay before checking an online user with pending messages again. Their devices will probably
+/// acknowledge them by then.
+const ONLINE_RECHECK_DELAY: Duration = Duration::from_secs(5);
+/// Delay before the next job after a command could not be committed.
+const COMMIT_FAILURE_DELAY: Duration = Duration::from_secs(1);
+/// Delay before the next job after a shard could not be read.
+const READ_FAILURE_DELAY: Duration = Duration::from_secs(2);
+/// Attempts to propose a command before it is left to the next job.
+const PROPOSE_ATTEMPTS_MAX: usize = 4;
+/// Delay between those attempts. Together they span about one failover.
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(300);
+
+/// The result of a [`PushJob`].
+pub(super) struct JobResult {
+    pub(super) user: UserId,
+    pub(super) retries: UserRetries,
+    /// The follow-up jobs to schedule: at most one per registration, and one for the grace period.
+    /// Unless an event follows, nothing else checks the user again.
+    pub(super) next: Vec<NextRun>,
+    /// The channels with pending posts, each of which needs a job of its own.
+    pub(super) channels: Vec<ConversationId>,
+}
+
+/// One round of push work for one user.
+pub(super) struct PushJob {
+    pub(super) context: Arc<JobContext>,
+    pub(super) user: UserId,
+    pub(super) grace_elapsed: bool,
+    /// If set, the job notifies only of this channel's posts; otherwise only of other messages.
+    /// Follow-up jobs are always of the second kind, and find the posts that are left.
+    pub(super) channel: Option<ConversationId>,
+    pub(super) retries: UserRetries,
+}
+
+/// The result for one registration: its id, its retry state and its follow-up job.
+type DeliveryResult = (PushId, Option<RetryState>, Option<NextRun>);
+
+impl PushJob {
+    /// Runs the job. Failed deliveries and reads are rescheduled.
+    pub(super) async fn run(self) -> JobResult {
+        let mut channels = Vec::new();
+        match self.process(&mut channels).await {
+            Ok((retries, next)) => JobResult { user: self.user, retries, next, channels },
+            Err(problem) => {
+                tracing::debug!(?problem, "cannot read a user's push state; will retry");
+                let next = self.run_after(READ_FAILURE_DELAY, false).into_iter().collect();
+                JobResult { user: self.user, retries: self.retries, next, channels }
+            }
+        }
+    }
+
+    async fn process(
+        &self,
+        channels: &mut Vec<ConversationId>,
+    ) -> Result<(UserRetries, Vec<NextRun>), Problem> {
+        let (shards, mut next) = (&self.context.shards, Vec::new());
+        let mut pushes = shards.push_registrations(&self.user).await?;
+        // Lifting a suspension causes another job.
+        let is_suspended = |account: Account| account.state == AccountState::Suspended;
+        if pushes.is_empty() || shards.user(&self.user).await?.is_some_and(is_suspended) {
+            return Ok((UserRetries::new(), next));
+        }
+        if !self.is_leader() {
+            // By then the pusher knows it too, and leaves the user to a scan.
+            next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
+            return Ok((UserRetries::new(), next));
+        }
+        let mut scan = PendingScan::new(shards, &self.user, &pushes, self.channel).await?;
+        let mut batches = Vec::new();
+        if scan.has_pending().await {
+            if !self.grace_elapsed {
+                next.extend(self.run_after(self.context.settings.grace_period(), true));
+            } else if !self.context.presence.is_in_foreground(&self.user).await {
+                batches = scan.take_batches().await;
+            } else if self.channel.is_none() {
+                // No device acknowledges a post, so a member would be checked until they read it.
+                next.extend(self.run_after(ONLINE_RECHECK_DELAY, true));
+            }
+        }
+        channels.append(&mut scan.skipped_channels);
+        if scan.has_skipped_shard {
+            next.extend(self.run_after(READ_FAILURE_DELAY, false));
+        }
+        if !batches.is_empty() {
+            if !self.commit_notifications(batches, &pushes).await? {
+                next.extend(self.run_after(COMMIT_FAILURE_DELAY, false));
+            }
+            pushes = shards.push_registrations(&self.user).await?;
+        }
+        let outstanding = pushes.iter().filter(|(_, push)| push.outstanding() > 0);
+        let deadline = Instant::now() + JOB_DURATION_MAX;
+        let deliveries = outstanding.map(|(id, push)| self.deliver(*id, push, deadline));
+        let mut retries = UserRetries::new();
+        for (push, retry, next_run) in join_all(deliveries).await {
+            retries.extend(retry.map(|retry| (push, retry)));
+            next.extend(next_run);
+        }
+        Ok((retries, next))
+    }
+
+    /// Commits notifications for the pending messages, or removes a registration whose session has
+    /// lapsed. Returns whether all commands were applied.
+    async fn commit_notifications(
+        &self,
+        batches: Vec<PendingBatch>,
+        pushes: &BTreeMap<PushId, PushRegistration>,
+    ) -> Result<bool, Problem> {
+        let mut commands = Vec::new();
+        for PendingBatch { push, after, items } in batches {
+            let command = match self.has_lapsed(&pushes[&push]).await? {
+                true => PushCommand::Remove,
+                false => PushCommand::Notify { after, items },
+            };
+            commands.push(self.propose(push, command));
+        }
+        Ok(join_all(commands).await.into_iter().all(|applied| applied))
+    }
+
+    /// Returns whether the registration's device has been offline for so long that it must log in
+    /// again. Registering counts as activity.
+    async fn has_lapsed(&self, push: &PushRegistration) -> Result<bool, Problem> {
+        let JobContext { shards, clock, cluster, .. } = &*self.context;
+        let seen = shards
+            .user(&self.user)
+            .await?
+            .and_then(|user| user.devices_last_seen.get(&push.device).copied());
+        let since = seen.unwrap_or_default().max(push.created_at);
+        let idle_time = Duration::from_millis(clock.now().0.saturating_sub(since.0));
+        Ok(idle_time > cluster.settings().session_idle_timeout())
+    }
+
+    /// Sends a registration's outstanding notifications in order. Stops at the first that must be
+    /// retried, at `deadline`, or when the host is at its request limit.
+    async fn deliver(
+        &self,
+        id: PushId,
+        push: &PushRegistration,
+        deadline: Instant,
+    ) -> DeliveryResult {
+        let mut progress = DeliveryProgress { recorded: push.done, accepted: push.done };
+        let mut retry = self.retries.get(&id).copied();
+        for (number, notification) in push.notifications.range(push.done + 1..) {
+            let earlier = retry.filter(|retry| retry.number == *number);
+            if let Some(waiting) = earlier.filter(|earlier| earlier.due > Instant::now()) {
+                return self.postpone(id, &mut progress, earlier, waiting.due).await;
+            }
+            if !self.is_leader() || Instant::now() >= deadline {
+                break;
+            }
+            let _permit = match self.context.host_limiter.try_acquire(&push.target) {
+                Ok(permit) => permit,
+                Err(at) => return self.postpone(id, &mut progress, earlier, at).await,
+            };
+            let delivery = PushDelivery {
+                user: &self.user,
+                push: id,
+                registration: push,
+                number: *number,
+                notification: *notification,
+            };
+            let Ok(result) = self.send_unless_obsolete(&delivery).await else {
+                let at = Instant::now() + READ_FAILURE_DELAY;
+                return self.postpone(id, &mut progress, earlier, at).await;
+            };
+            match result {
+                PushResult::Accepted => progress.accepted = *number,
+                PushResult::Gone => {
+                    tracing::info!(push = %id, "push target no longer exists; removing its registration");
+                    let removed = self.propose(id, PushCommand::Remove).await;
+                    return (id, None, self.next_or_retry(removed, None));
+                }
+                PushResult::Failed(reason, retry_after) => {
+                    let attempts = earlier.map_or(0, |earlier| earlier.attempts) + 1;
+                    if !self.should_give_up(attempts, &delivery) {
+                        let next = self.next_retry_state(*number, attempts, retry_after);
+                        return self.postpone(id, &mut progress, Some(next), next.due).await;
+                    }
+                    let recorded = self.record_progress(id, &mut progress).await;
+                    if !recorded || !self.give_up(&delivery, attempts, &reason).await {
+                        return (id, None, self.run_after(COMMIT_FAILURE_DELAY, false));
+                    }
+                    progress = DeliveryProgress { recorded: *number, accepted: *number };
+                    retry = None;
+                }
+            }
+        }
+        let recorded = self.record_progress(id, &mut progress).await;
+        // Messages that arrived meanwhile get their own grace period.
+        let next = self.run_after(self.context.settings.grace_period(), true);
+        (id, None, self.next_or_retry(recorded, next))
+    }
+
+    /// Records a registration's progress, and leaves its other notifications to a job at `at`.
+    async fn postpone(
+        &self,
+        id: PushId,
+        progress: &mut DeliveryProgress,
+        retry: Option<RetryState>,
+        at: Instant,
+    ) -> DeliveryResult {
+        let recorded = self.record_progress(id, progress).await;
+        (id, retry, self.next_or_retry(recorded, Some(NextRun { at, grace_elapsed: false })))
+    }
+
+    /// If the conversation's shard is unavailable, sends the notification with an unread count of 1.
+    /// Fails without an attempt on a storage error.
+    async fn send_unless_obsolete(
+        &self,
+        delivery: &PushDelivery<'_>,
+    ) -> Result<PushResult, Problem> {
+        // Webhook receivers track notification numbers and get every one. A device needs no alert
+        // for a message that it already has.
+        let is_webhook = matches!(delivery.registration.target, PushTarget::Webhook { .. });
+        let query = CheckNotification {
+            user: self.user.clone(),
+            conversation: delivery.notification.conversation,
+            while_pending: (!is_webhook).then_some(delivery.notification.seq),
+        };
+        let unread = match self.context.shards.query(query).await {
+            // Notifications are sent in order, so waiting would delay those of other shards.
+            Err(problem) if problem.code == ProblemCode::Unavailable => Some(1),
+            checked => checked?,
+        };
+        let Some(unread) = unread else { return Ok(PushResult::Accepted) };
+        Ok(self.context.sender.send(delivery, unread).await)
+    }
+
+    fn next_retry_state(
+        &self,
+        number: u64,
+        attempts: u32,
+        retry_after: Option<Duration>,
+    ) -> RetryState {
+        let JobContext { settings, entropy, .. } = &*self.context;
+        let delay_range_ms = settings.retry_min_ms..=settings.retry_max_ms;
+        let delay = backoff::delay(delay_range_ms, attempts, retry_after, &**entropy);
+        RetryState { number, attempts, due: Instant::now() + delay }
+    }
+
+    /// Returns whether the notification has had too many attempts or is too old. A leader change
+    /// resets the attempt count, but not the age.
+    fn should_give_up(&self, attempts: u32, delivery: &PushDelivery<'_>) -> bool {
+        let settings = &self.context.settings;
+        let age = self.context.clock.now().0.saturating_sub(delivery.notification.at.0);
+        attempts >= settings.attempts_max || age >= settings.give_up_after_ms
+    }
+
+    async fn give_up(&self, delivery: &PushDelivery<'_>, attempts: u32, reason: &str) -> bool {
+        let reason: String = truncate_reason(reason).to_owned();
+        tracing::warn!(push = %delivery.push, number = delivery.number, %reason, "giving up on push notification; it becomes a dead letter");
+        let kind = delivery.registration.target.kind();
+        metrics::counter!("synod_push_dead_letters_total", "kind" => kind).increment(1);
+        let (number, attempts) = (delivery.number, u64::from(attempts));
+        let command = PushCommand::GiveUp { number, attempts, reason };
+        self.propose(delivery.push, command).await
+    }
+
+    /// Commits how far the notifications were accepted. If this returns `false`, they will be sent
+    /// again.
+    async fn record_progress(&self, id: PushId, progress: &mut DeliveryProgress) -> bool {
+        if progress.accepted == progress.recorded {
+            return true;
+        }
+        let command =
+            PushCommand::MarkPushed { after: progress.recorded, up_to: progress.accepted };
+        progress.recorded = progress.accepted;
+        self.propose(id, command).await
+    }
+
+    /// Proposes a command with retries and returns whether it was applied. Retrying is safe because
+    /// each command names the state that it expects.
+    async fn propose(&self, push: PushId, command: PushCommand) -> bool {
+        let command = UserCommand::Push { push, command };
+        let command = proto::encode_user_command(&self.user, &command);
+        for _ in 0..PROPOSE_ATTEMPTS_MAX {
+            match self.context.shards.router().submit(self.user.slot(), command.clone()).await {
+                Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => return true,
+                Ok(outcome) => {
+                    tracing::debug!(%push, ?outcome, "push command refused; the registration has changed");
+                    return false;
+                }
+                Err(error) => {
+                    tracing::debug!(%push, %error, "cannot propose push command; retrying")
+                }
+            }
+            tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
+        }
+        false
+    }
+
+    fn is_leader(&self) -> bool {
+        self.context.cluster.is_leader(self.user.slot())
+    }
+
+    fn run_after(&self, after: Duration, grace_elapsed: bool) -> Option<NextRun> {
+        Some(NextRun { at: Instant::now() + after, grace_elapsed })
+    }
+
+    fn next_or_retry(&self, recorded: bool, next: Option<NextRun>) -> Option<NextRun> {
+        if recorded { next } else { self.run_after(COMMIT_FAILURE_DELAY, false) }
+    }
+}
+
+/// A registration's progress within one job, as notification numbers: `accepted` by the target, and
+/// `recorded` in the log.
+struct DeliveryProgress {
+    recorded: u64,
+    accepted: u64,
+}
+
+/// Truncates a reason to its stored length, at a character boundary.
+fn truncate_reason(reason: &str) -> &str {
+    let mut end = reason.len().min(REASON_BYTES_MAX);
+    while !reason.is_char_boundary(end) {
+        end -= 1;
+    }
+    &reason[..end]
+}

@@ -1,0 +1,405 @@
+//! The push task. It schedules jobs from hints and from scans, and runs a bounded number of them
+//! concurrently, at most one per user.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{SLOTS, UserId};
+use delivery::presence::Presence;
+use runtime::clock::{Clock, Entropy};
+use runtime::config::PushConfig;
+use runtime::outgoing::OutgoingHttp;
+use runtime::pool::yield_periodically;
+use shard::meta::cluster_view::ClusterView;
+use shard::read::query::Shards;
+use shard::work_queue::{DueQueue, LeaderSlots};
+use tokio::task::{JoinError, JoinSet, yield_now};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::channels::{ChannelQueue, MemberCheck, NewPosts};
+use super::hints::PushHints;
+use super::host_limit::HostLimiter;
+use super::job::{JobResult, PushJob};
+use super::remote_messages::{RemoteHints, RemoteMessages};
+use super::schedule::{NextRun, Timer, UserRetries};
+use super::sender::PushSender;
+use super::services::PushServices;
+use super::vapid::VapidKeySource;
+
+/// Maximum number of concurrent jobs for due timers. A job mostly waits for external servers.
+pub(super) const JOBS_MAX: usize = 512;
+/// Maximum number of concurrent jobs for users that a scan found. With separate limits, neither kind
+/// starves the other. One slow host can occupy only half of them.
+const SCAN_JOBS_MAX: usize = JOBS_MAX / 2;
+/// Maximum number of concurrent jobs for channels. It leaves a part of each host's request limit to
+/// other notifications.
+const CHANNEL_JOBS_MAX: usize = 96;
+/// A walk starts no job while this many of them run, which leaves the rest for mentions.
+const WALK_JOBS_MAX: usize = 64;
+/// Delay before the scan that replaces a walk or check which did not fit, so that the queue can drain.
+const CHANNEL_OVERFLOW_DELAY: Duration = Duration::from_secs(60);
+/// How often the pusher collects its hints. The messages of a conversation that arrive between two
+/// ticks cost one pass over its members.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of timers, at about 200 bytes each.
+const TIMERS_MAX: usize = 100_000;
+/// Maximum number of users with retry state. Users beyond it are retried earlier than their backoff
+/// allows.
+const RETRY_USERS_MAX: usize = 100_000;
+
+/// The dependencies of a [`Pusher`].
+pub struct PusherDeps {
+    /// Hints from shard events.
+    pub hints: PushHints,
+    /// The cluster's settings, placement and leaders.
+    pub cluster: ClusterView,
+    /// Reads the shards and routes commands to their leaders.
+    pub shards: Shards,
+    /// Whether a user is connected to any node.
+    pub presence: Presence,
+    /// Sends requests to push services and webhooks.
+    pub http: Arc<dyn OutgoingHttp>,
+    /// Wall time.
+    pub clock: Arc<dyn Clock>,
+    /// Randomness.
+    pub entropy: Arc<dyn Entropy>,
+    /// The cluster's VAPID key for Web Push.
+    pub key: VapidKeySource,
+    /// The APNs and FCM clients.
+    pub services: Arc<PushServices>,
+    /// The `push` section of the node's config.
+    pub settings: PushConfig,
+}
+
+/// The state shared by all push jobs.
+pub(super) struct JobContext {
+    pub(super) cluster: ClusterView,
+    pub(super) shards: Shards,
+    pub(super) presence: Presence,
+    pub(super) sender: PushSender,
+    pub(super) host_limiter: HostLimiter,
+    pub(super) clock: Arc<dyn Clock>,
+    pub(super) entropy: Arc<dyn Entropy>,
+    pub(super) settings: PushConfig,
+}
+
+/// The per-node task that sends push notifications.
+pub struct Pusher {
+    hints: PushHints,
+    remote: RemoteMessages,
+    context: Arc<JobContext>,
+    cluster: ClusterView,
+    /// The slots that this node led at the last tick.
+    leader_slots: LeaderSlots,
+    timers: DueQueue<Timer, Instant>,
+    retries: BTreeMap<UserId, UserRetries>,
+    /// The slots in which a user with a registration was seen. Any other slot has none, or awaits a
+    /// scan.
+    registered_slots: BTreeSet<u16>,
+    /// The unchecked users of the slot that is being scanned.
+    scanned: Vec<UserId>,
+    jobs: JoinSet<JobResult>,
+    scan_jobs: JoinSet<JobResult>,
+    channels: ChannelQueue,
+    channel_jobs: JoinSet<JobResult>,
+    /// The users with a running job, and the job that runs right after it.
+    running: HashMap<UserId, DeferredJob>,
+}
+
+/// The job that became due for a user while another was running. If several did, the variant
+/// listed last wins.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum DeferredJob {
+    /// No job became due.
+    None,
+    /// A job that starts a grace period if it finds pending messages.
+    BeforeGracePeriod,
+    /// A job that may push pending messages at once.
+    AfterGracePeriod,
+}
+
+impl Pusher {
+    /// Creates a pusher, which does nothing until it is run.
+    pub fn new(deps: PusherDeps) -> Self {
+        let PusherDeps { hints, cluster, shards, presence, http, clock, entropy, .. } = deps;
+        let sender = PushSender {
+            http,
+            clock: Arc::clone(&clock),
+            entropy: Arc::clone(&entropy),
+            key: deps.key,
+            services: deps.services,
+            contact: deps.settings.contact.clone(),
+        };
+        let channels = ChannelQueue::new(deps.settings.grace_period());
+        let context = JobContext {
+            cluster: cluster.clone(),
+            shards: shards.clone(),
+            presence,
+            sender,
+            host_limiter: HostLimiter::default(),
+            clock,
+            entropy,
+            settings: deps.settings,
+        };
+        Self {
+            hints,
+            remote: RemoteMessages::new(shards),
+            context: Arc::new(context),
+            cluster,
+            leader_slots: LeaderSlots::default(),
+            timers: DueQueue::new("push", TIMERS_MAX, Instant::now()),
+            retries: BTreeMap::new(),
+            registered_slots: BTreeSet::new(),
+            scanned: Vec::new(),
+            jobs: JoinSet::new(),
+            scan_jobs: JoinSet::new(),
+            channels,
+            channel_jobs: JoinSet::new(),
+            running: HashMap::new(),
+        }
+    }
+
+    /// Sends push notifications until `stop` is cancelled.
+    pub async fn run(mut self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.event_loop()).await;
+        self.jobs.shutdown().await;
+        self.scan_jobs.shutdown().await;
+        self.channel_jobs.shutdown().await;
+        self.channels.shutdown().await;
+        self.remote.shutdown().await;
+    }
+
+    async fn event_loop(&mut self) {
+        let mut ticks = interval(TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            self.start_due_jobs();
+            self.start_due_checks();
+            self.scan_step();
+            let can_walk = self.channel_jobs.len() < WALK_JOBS_MAX;
+            let due = self.timers.next_at().filter(|_| self.jobs.len() < JOBS_MAX);
+            let can_scan = self.scan_jobs.len() < SCAN_JOBS_MAX
+                && (!self.scanned.is_empty() || self.timers.is_scanning());
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => {
+                    self.tick().await;
+                    // Leaves time for the other branches after a long tick.
+                    ticks.reset();
+                }
+                Some(result) = self.jobs.join_next() => self.handle_job_result(result),
+                Some(result) = self.scan_jobs.join_next() => self.handle_job_result(result),
+                Some(result) = self.channel_jobs.join_next() => self.handle_job_result(result),
+                Some(hints) = self.remote.next_hints() => self.handle_remote_hints(hints),
+                () = sleep_until_due(due) => {}
+                Some(member) = self.channels.next_walked_member(), if can_walk => {
+                    self.start_channel_job(member);
+                }
+                () = yield_now(), if can_scan => {}
+            }
+        }
+    }
+
+    /// Reads the leadership, and starts the grace period of every hinted user. Reads no rows.
+    async fn tick(&mut self) {
+        self.leader_slots = self.cluster.leader_slots();
+        self.start_due_jobs();
+        metrics::gauge!("synod_push_backlog").set(self.backlog() as f64);
+        let now = Instant::now();
+        let grace = NextRun { at: now + self.context.settings.grace_period(), grace_elapsed: true };
+        for user in self.timers.take_dirty(&self.hints.users, now) {
+            self.mark_registered(user.slot());
+            self.handle_hint(&user, grace);
+        }
+        let messages = self.hints.take_messages();
+        if messages.overflows > 0 {
+            self.timers.count_overflows(messages.overflows);
+            self.timers.request_scan(0..SLOTS, now);
+        }
+        self.handle_posts(messages.posts);
+        self.channels.start_due_walks(&self.context.shards);
+        let mut count = 0;
+        for recipients in messages.conversations.into_values() {
+            for user in recipients.iter() {
+                self.handle_hint(user, grace);
+                yield_periodically(count).await;
+                count += 1;
+            }
+        }
+        let mut user_slots = self.leader_slots.0.clone();
+        user_slots.retain(|slots| self.registered_slots.range(slots.clone()).next().is_some());
+        if self.remote.tick(&user_slots) {
+            self.timers.request_scan(0..SLOTS, now);
+        }
+        self.timers.start_scan(now, &self.leader_slots);
+    }
+
+    fn handle_remote_hints(&mut self, RemoteHints { users, posts, scan }: RemoteHints) {
+        let now = Instant::now();
+        let grace = NextRun { at: now + self.context.settings.grace_period(), grace_elapsed: true };
+        users.iter().for_each(|user| self.handle_hint(user, grace));
+        self.timers.request_scan(scan.into_iter().flatten(), now);
+        self.handle_posts(posts);
+    }
+
+    fn handle_posts(&mut self, NewPosts { channels, mentions }: NewPosts) {
+        let count = channels.len();
+        let accepted = channels.into_iter().filter(|id| self.channels.request_walk(*id)).count();
+        if accepted < count {
+            self.timers.count_overflows((count - accepted) as u64);
+            self.timers.request_scan(0..SLOTS, Instant::now() + CHANNEL_OVERFLOW_DELAY);
+        }
+        mentions.into_iter().for_each(|check| self.request_check(check));
+    }
+
+    fn request_check(&mut self, check: MemberCheck) {
+        let slot = check.user.slot();
+        if !self.channels.request_check(check) {
+            self.timers.count_overflows(1);
+            self.timers.request_scan([slot], Instant::now() + CHANNEL_OVERFLOW_DELAY);
+        }
+    }
+
+    /// Returns how many checks are known to be due and have not started.
+    fn backlog(&self) -> usize {
+        self.timers.due_count(Instant::now()) + self.scanned.len()
+    }
+
+    fn mark_registered(&mut self, slot: u16) {
+        self.registered_slots.insert(slot);
+        self.hints.record_messages();
+    }
+
+    fn handle_hint(&mut self, user: &UserId, grace: NextRun) {
+        if self.check_here_or_defer(user.slot()) {
+            self.set_timer(user.clone(), grace);
+        }
+    }
+
+    /// Returns whether a user in `slot` may have a registration and is led by this node. One who is
+    /// led by another node is left to a scan, in case this node becomes the leader.
+    fn check_here_or_defer(&mut self, slot: u16) -> bool {
+        let (is_registered, is_led) =
+            (self.registered_slots.contains(&slot), self.leader_slots.contains(slot));
+        if is_registered && !is_led {
+            self.timers.request_scan([slot], Instant::now());
+        }
+        is_registered && is_led
+    }
+
+    /// Schedules a job, unless the same timer is already set to an earlier time.
+    fn set_timer(&mut self, user: UserId, NextRun { at, grace_elapsed }: NextRun) {
+        self.timers.insert(Timer { user, grace_elapsed }, at);
+    }
+
+    fn handle_job_result(&mut self, result: Result<JobResult, JoinError>) {
+        let JobResult { user, retries, next, channels } =
+            result.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        let deferred = self.running.remove(&user).filter(|job| *job != DeferredJob::None);
+        let deferred = deferred.map(|job| NextRun {
+            at: Instant::now(),
+            grace_elapsed: job == DeferredJob::AfterGracePeriod,
+        });
+        for next in next.into_iter().chain(deferred) {
+            self.set_timer(user.clone(), next);
+        }
+        for channel in channels {
+            // Otherwise each notification's follow-up job would lead to the next notification.
+            if !self.channels.has_waiting_walk(channel) {
+                self.request_check(MemberCheck { user: user.clone(), channel });
+            }
+        }
+        if retries.is_empty() {
+            return;
+        }
+        if self.retries.len() >= RETRY_USERS_MAX {
+            // Makes room by dropping any entry, such as that of a user whom another node now serves.
+            self.timers.count_overflows(1);
+            self.retries.pop_first();
+        }
+        self.retries.insert(user, retries);
+    }
+
+    /// Returns the job for `timer`, or defers it if the user has one running.
+    fn prepare_job(&mut self, Timer { user, grace_elapsed }: Timer) -> Option<PushJob> {
+        if let Some(deferred) = self.running.get_mut(&user) {
+            let job = match grace_elapsed {
+                true => DeferredJob::AfterGracePeriod,
+                false => DeferredJob::BeforeGracePeriod,
+            };
+            *deferred = job.max(*deferred);
+            return None;
+        }
+        self.running.insert(user.clone(), DeferredJob::None);
+        let retries = self.retries.remove(&user).unwrap_or_default();
+        Some(PushJob {
+            context: Arc::clone(&self.context),
+            user,
+            grace_elapsed,
+            channel: None,
+            retries,
+        })
+    }
+
+    fn start_due_jobs(&mut self) {
+        let now = Instant::now();
+        while self.jobs.len() < JOBS_MAX
+            && let Some(timer) = self.timers.pop_due(now, &self.leader_slots)
+        {
+            if let Some(job) = self.prepare_job(timer) {
+                self.jobs.spawn(job.run());
+            }
+        }
+    }
+
+    fn start_due_checks(&mut self) {
+        let now = Instant::now();
+        while self.channel_jobs.len() < CHANNEL_JOBS_MAX
+            && let Some(check) = self.channels.pop_due_check(now)
+        {
+            self.start_channel_job(check);
+        }
+    }
+
+    /// Starts the job for one member of a channel, or postpones it if the user has one running.
+    fn start_channel_job(&mut self, check: MemberCheck) {
+        if self.running.contains_key(&check.user) {
+            self.request_check(check);
+        } else if self.check_here_or_defer(check.user.slot())
+            && let Some(job) = self.prepare_job(Timer { user: check.user, grace_elapsed: true })
+        {
+            self.channel_jobs.spawn(PushJob { channel: Some(check.channel), ..job }.run());
+        }
+    }
+
+    /// Starts a job for the next user that the scan has found, reading at most one slot for it.
+    fn scan_step(&mut self) {
+        if self.scanned.is_empty() {
+            let (shards, now) = (&self.context.shards, Instant::now());
+            self.scanned =
+                self.timers.scan_next_slot(shards, now, |shard, slot| shard.push_users(slot));
+            if let Some(slot) = self.scanned.first().map(UserId::slot) {
+                self.mark_registered(slot);
+            }
+        }
+        if self.scan_jobs.len() < SCAN_JOBS_MAX
+            && let Some(user) = self.scanned.pop()
+            && let Some(job) = self.prepare_job(Timer { user, grace_elapsed: false })
+        {
+            self.scan_jobs.spawn(job.run());
+        }
+    }
+}
+
+/// Sleeps until `due`, or forever if it is `None`.
+async fn sleep_until_due(due: Option<Instant>) {
+    match due {
+        Some(due) => sleep_until(due).await,
+        None => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,274 @@
+//! Tells the pusher about new messages in the shards that this node does not hold.
+//!
+//! While the node leads users with registrations, it asks a replica of each such shard once a second
+//! which of those users are behind on messages after a position in the shard's event feed. The feed
+//! is replicated, so a position is valid on every replica. Of a channel, the answer names only the
+//! channel and the mentioned users.
+//!
+//! Invariant: a position moves past a message only together with a hint for each recipient who is
+//! behind, or with a scan of their slots. The scan starts after the response, so it reads state that
+//! is at least as recent. A restart, a split, a move, a trimmed feed and a new leadership all cause
+//! such a scan; a failed request changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use chat::{CanonicalId, EventSubject, EventType, FeedEvent, SLOTS, Seq, UserId};
+use proto::Problem;
+use raft::GroupId;
+use serde::{Deserialize, Serialize};
+use shard::read::history::{Direction, MessageRange};
+use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
+use shard::state::ShardReader;
+use store::StoreError;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::channels::NewPosts;
+
+/// How often each remote shard is asked.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A poll is linearizable if no read of the shard has been for this long, so that a replica that is
+/// cut off from its leader does not hide messages for longer.
+const BARRIER_INTERVAL: Duration = Duration::from_secs(10);
+/// Most feed rows that one poll reads.
+const FEED_ROWS_MAX: usize = 1024;
+/// A poll ends once it has read this many members and mentions, which also bounds the response.
+const MEMBERS_READ_MAX: usize = 8192;
+/// Most new messages of a conversation that are read to find out whether one user sent them all.
+const SENDERS_READ_MAX: usize = 16;
+
+/// How far one shard's messages have been reported.
+#[derive(Clone, Serialize, Deserialize)]
+struct Position {
+    group: GroupId,
+    /// The shard's slots. If they change, later events may refer to another shard's rows.
+    shard_slots: Range<u16>,
+    /// The slots of the users who were reported.
+    user_slots: Vec<Range<u16>>,
+    /// The number of the last event.
+    event: u64,
+}
+
+/// What the pusher must check after a poll.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct RemoteHints {
+    /// Users who have not received a new message.
+    pub(super) users: BTreeSet<UserId>,
+    pub(super) posts: NewPosts,
+    /// Slots whose users may have messages that were not reported.
+    pub(super) scan: Vec<Range<u16>>,
+}
+
+/// Finds the users in `user_slots` who have not received a message that was stored after `after`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FindRecipients {
+    slot: u16,
+    user_slots: Vec<Range<u16>>,
+    after: Option<Position>,
+}
+
+/// The output of [`FindRecipients`].
+#[derive(Serialize, Deserialize)]
+pub(super) struct RecipientPage {
+    hints: RemoteHints,
+    position: Position,
+    has_more: bool,
+}
+
+impl Query for FindRecipients {
+    const NAME: &'static str = "find_push_recipients";
+    const IS_BACKGROUND: bool = true;
+    type Output = RecipientPage;
+
+    fn slot(&self) -> u16 {
+        self.slot
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<RecipientPage, QueryError> {
+        let feed = shard.feed(shard.group(), self.slot)?;
+        let (group, end) = (feed.group, feed.bounds.last);
+        let user_slots = self.user_slots.clone();
+        let mut position = Position { group, shard_slots: feed.slots, user_slots, event: end };
+        let after = self.after.as_ref().filter(|after| {
+            after.group == group && after.shard_slots == position.shard_slots && after.event <= end
+        });
+        let events = match after {
+            Some(after) => shard.feed_events(group, after.event, end, FEED_ROWS_MAX)?,
+            None => None,
+        };
+        let mut hints = RemoteHints { scan: self.user_slots.clone(), ..RemoteHints::default() };
+        let (Some(after), Some(events)) = (after, events) else {
+            return Ok(RecipientPage { hints, position, has_more: false });
+        };
+        hints.scan.retain(|new| {
+            !after.user_slots.iter().any(|old| old.start <= new.start && new.end <= old.end)
+        });
+        position.event = after.event;
+        let (mut conversations, mut members_read) = (BTreeSet::new(), 0);
+        for (_, FeedEvent { kind, subject }) in events {
+            if members_read >= MEMBERS_READ_MAX {
+                break;
+            }
+            position.event += 1;
+            let (EventType::MessageCreated, EventSubject::Message(id)) = (kind, subject) else {
+                continue;
+            };
+            if conversations.contains(&id.conversation) {
+                continue;
+            }
+            if shard.head(id.conversation)?.is_some_and(|head| head.is_channel()) {
+                hints.posts.channels.insert(id.conversation);
+                for post in shard.messages(id.conversation, MessageRange::single(id.seq))? {
+                    members_read += post.body.mentions.len();
+                    hints.posts.insert(&post);
+                }
+            } else {
+                conversations.insert(id.conversation);
+                members_read += self.add_recipients(shard, id, &mut hints.users)?;
+            }
+        }
+        Ok(RecipientPage { hints, has_more: position.event < end, position })
+    }
+}
+
+impl FindRecipients {
+    /// Adds the members who may need a notification of `first` or of a later message in its
+    /// conversation. Returns how many members it has read.
+    fn add_recipients(
+        &self,
+        replica: &ShardReader,
+        first: CanonicalId,
+        users: &mut BTreeSet<UserId>,
+    ) -> Result<usize, StoreError> {
+        let members = replica.members(first.conversation)?;
+        let is_wanted = |slot: u16| self.user_slots.iter().any(|slots| slots.contains(&slot));
+        let mut behind: Vec<&UserId> = members.keys().collect();
+        behind.retain(|user| is_wanted(user.slot()) && !users.contains(*user));
+        if !behind.is_empty()
+            && let Some(view) = replica.view(first.conversation, &behind)?
+        {
+            behind.retain(|user| view.user_progress(user).foreground < view.head.last_seq);
+        }
+        if !behind.is_empty() {
+            let sender = only_sender(replica, first)?;
+            users.extend(behind.into_iter().filter(|user| Some(*user) != sender.as_ref()).cloned());
+        }
+        Ok(members.len())
+    }
+}
+
+/// Returns the user who sent all messages from `first` on, if there is one and they are few.
+fn only_sender(replica: &ShardReader, first: CanonicalId) -> Result<Option<UserId>, StoreError> {
+    let range = MessageRange {
+        after: Seq(first.seq.0.saturating_sub(1)),
+        before: None,
+        limit: SENDERS_READ_MAX,
+        direction: Direction::OldestFirst,
+    };
+    let messages = replica.messages(first.conversation, range)?;
+    let sender = messages.first().map(|message| &message.sender).filter(|sender| {
+        messages.len() < SENDERS_READ_MAX && messages.iter().all(|it| it.sender == **sender)
+    });
+    Ok(sender.cloned())
+}
+
+#[derive(Default)]
+struct RemoteShard {
+    position: Option<Position>,
+    is_polling: bool,
+}
+
+/// Polls the shards that this node does not hold, each independently of the others.
+pub(super) struct RemoteMessages {
+    shards: Shards,
+    /// The remote shards by their first slot.
+    remote: BTreeMap<u16, RemoteShard>,
+    polls: JoinSet<(u16, Result<RecipientPage, Problem>)>,
+    next_poll_at: Instant,
+}
+
+impl RemoteMessages {
+    pub(super) fn new(shards: Shards) -> Self {
+        let (remote, polls) = (BTreeMap::new(), JoinSet::new());
+        Self { shards, remote, polls, next_poll_at: Instant::now() }
+    }
+
+    /// Starts the polls that are due, for the users in `user_slots`. Returns whether a remote shard
+    /// has become local. Any user may then have a message that neither a poll nor an event reported.
+    pub(super) fn tick(&mut self, user_slots: &[Range<u16>]) -> bool {
+        if Instant::now() < self.next_poll_at {
+            return false;
+        }
+        self.next_poll_at = Instant::now() + POLL_INTERVAL;
+        let (slots, count_before) = (self.remote_first_slots(), self.remote.len());
+        self.remote.retain(|slot, _| slots.contains(slot));
+        let has_become_local = self.remote.len() < count_before;
+        for slot in slots {
+            let shard = self.remote.entry(slot).or_default();
+            if user_slots.is_empty() {
+                shard.position = None;
+            } else if !shard.is_polling {
+                self.start_poll(slot, user_slots.to_vec());
+            }
+        }
+        has_become_local
+    }
+
+    /// Waits for the next poll to end. Returns `None` if there is none. Cancel safe.
+    pub(super) async fn next_hints(&mut self) -> Option<RemoteHints> {
+        let joined = self.polls.join_next().await?;
+        let (slot, result) =
+            joined.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        let Some(shard) = self.remote.get_mut(&slot) else { return Some(RemoteHints::default()) };
+        shard.is_polling = false;
+        match result {
+            Ok(RecipientPage { hints, position, has_more }) => {
+                let user_slots = position.user_slots.clone();
+                shard.position = Some(position);
+                if has_more {
+                    self.start_poll(slot, user_slots);
+                }
+                Some(hints)
+            }
+            Err(problem) => {
+                tracing::debug!(slot, ?problem, "cannot ask a shard for new messages; will retry");
+                Some(RemoteHints::default())
+            }
+        }
+    }
+
+    pub(super) async fn shutdown(&mut self) {
+        self.polls.shutdown().await;
+    }
+
+    fn start_poll(&mut self, slot: u16, user_slots: Vec<Range<u16>>) {
+        let shard = self.remote.entry(slot).or_default();
+        shard.is_polling = true;
+        let query = FindRecipients { slot, user_slots, after: shard.position.clone() };
+        let recency = match self.shards.router().is_fresh_within(slot, BARRIER_INTERVAL) {
+            true => Recency::Monotonic,
+            false => Recency::Linearizable,
+        };
+        let shards = self.shards.clone();
+        self.polls.spawn(async move { (slot, shards.query_with(recency, query).await) });
+    }
+
+    /// Returns the first slot of each shard that this node does not serve.
+    fn remote_first_slots(&self) -> BTreeSet<u16> {
+        let held = self.shards.all_local();
+        let (mut remote, mut slot) = (BTreeSet::new(), 0);
+        while slot < SLOTS {
+            let local = held.iter().map(LocalShard::slots).find(|slots| slots.contains(&slot));
+            slot = match local {
+                Some(slots) => slots.end,
+                None => {
+                    remote.insert(slot);
+                    self.shards.router().shard_end(slot)
+                }
+            };
+        }
+        remote
+    }
+}

@@ -1,0 +1,175 @@
+//! Request builders for the Apple Push Notification service (APNs) and Firebase Cloud Messaging
+//! (FCM).
+//!
+//! Neither receives message content. APNs requires HTTP/2, which the HTTP client negotiates.
+
+use bytes::Bytes;
+use chat::{PushNotification, Timestamp};
+use ring::signature::RsaKeyPair;
+use runtime::config::{ApnsConfig, FcmConfig};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use transport::outgoing::{Request, Response};
+
+use super::bearer::{BearerToken, JwtSigner, pem_to_der};
+use super::vapid;
+
+/// How long the services store a notification for an offline device.
+const TTL_SECONDS: u64 = 24 * 3600;
+/// Lifetime of an FCM token, which is the maximum that Google accepts.
+const FCM_TOKEN_LIFETIME_SECONDS: u64 = 3600;
+
+/// The mobile push services configured on this node.
+#[derive(Default)]
+pub struct PushServices {
+    /// Apple's push service, if it is configured.
+    pub apns: Option<ApnsClient>,
+    /// Google's push service, if it is configured.
+    pub fcm: Option<FcmClient>,
+}
+
+/// Builds requests for APNs.
+pub struct ApnsClient {
+    bearer: BearerToken,
+    topic: String,
+    url: String,
+}
+
+impl ApnsClient {
+    /// Creates a client from the contents of a `.p8` key file.
+    ///
+    /// # Errors
+    /// A description of the problem, if the key is invalid.
+    pub fn new(config: &ApnsConfig, pem: &str) -> Result<Self, String> {
+        let pair = pem_to_der(pem).and_then(|der| vapid::parse_key_pair(&der));
+        let pair =
+            pair.ok_or("push.apns.key: expected a P-256 private key in PKCS#8 PEM format")?;
+        let header = json!({ "alg": "ES256", "kid": config.key_id });
+        let team = config.team.clone();
+        let claims = move |now: u64| json!({ "iss": team, "iat": now });
+        let bearer = BearerToken::new(JwtSigner::P256(pair), header, claims);
+        Ok(Self { bearer, topic: config.topic.clone(), url: config.url.clone() })
+    }
+
+    pub(super) fn build_request(
+        &self,
+        token: &str,
+        (notification, payload): (&PushNotification, Value),
+        now: Timestamp,
+    ) -> Option<Request> {
+        let mut body = payload;
+        // The app localizes the alert text. `mutable-content` lets it fetch the message before
+        // showing the alert.
+        body["aps"] = json!({ "alert": { "loc-key": "NEW_MESSAGE" }, "mutable-content": 1 });
+        let headers = vec![
+            ("authorization", self.bearer.authorization(now)?),
+            ("content-type", "application/json".to_owned()),
+            ("apns-topic", self.topic.clone()),
+            ("apns-push-type", "alert".to_owned()),
+            ("apns-expiration", (now.0 / 1000 + TTL_SECONDS).to_string()),
+            ("apns-collapse-id", notification.conversation.to_string()),
+        ];
+        let url = format!("{}/3/device/{token}", self.url);
+        Some(Request { url, headers, body: Bytes::from(body.to_string()) })
+    }
+
+    /// Returns whether the response says that the device token is no longer valid.
+    pub(super) fn is_gone(response: &Response) -> bool {
+        let reason = || proto::json::from_slice::<Value>(&response.body).unwrap_or_default();
+        response.status == 410 || response.status == 400 && reason()["reason"] == "BadDeviceToken"
+    }
+}
+
+/// Builds requests for the FCM HTTP v1 API.
+pub struct FcmClient {
+    bearer: BearerToken,
+    project: String,
+    url: String,
+}
+
+/// The fields that are needed from a Google service account file.
+#[derive(Deserialize)]
+struct ServiceAccount {
+    project_id: String,
+    client_email: String,
+    private_key_id: String,
+    private_key: String,
+}
+
+impl FcmClient {
+    /// Creates a client from the contents of a service account file.
+    ///
+    /// # Errors
+    /// A description of the problem, if the file is invalid.
+    pub fn new(config: &FcmConfig, file: &str) -> Result<Self, String> {
+        let account: ServiceAccount =
+            proto::json::from_str(file).map_err(|error| format!("push.fcm.account: {error}"))?;
+        let pair =
+            pem_to_der(&account.private_key).and_then(|der| RsaKeyPair::from_pkcs8(&der).ok());
+        let pair =
+            pair.ok_or("push.fcm.account: expected an RSA private key in PKCS#8 PEM format")?;
+        let header = json!({ "alg": "RS256", "typ": "JWT", "kid": account.private_key_id });
+        let (email, audience) = (account.client_email, format!("{}/", config.url));
+        let claims = move |now: u64| {
+            let expires_at = now + FCM_TOKEN_LIFETIME_SECONDS;
+            json!({ "iss": email, "sub": email, "aud": audience, "iat": now, "exp": expires_at })
+        };
+        let bearer = BearerToken::new(JwtSigner::Rsa(pair), header, claims);
+        Ok(Self { bearer, project: account.project_id, url: config.url.clone() })
+    }
+
+    pub(super) fn build_request(
+        &self,
+        token: &str,
+        (notification, payload): (&PushNotification, Value),
+        now: Timestamp,
+    ) -> Option<Request> {
+        // FCM accepts only string values in `data`.
+        let fields = payload.as_object().into_iter().flatten();
+        let data: serde_json::Map<String, Value> =
+            fields.map(|(name, value)| (name.clone(), json!(value_to_string(value)))).collect();
+        let android = json!({
+            "priority": "HIGH",
+            "ttl": format!("{TTL_SECONDS}s"),
+            "collapse_key": notification.conversation.to_string(),
+        });
+        let body = json!({ "message": { "token": token, "data": data, "android": android } });
+        let headers = vec![
+            ("authorization", self.bearer.authorization(now)?),
+            ("content-type", "application/json".to_owned()),
+        ];
+        let url = format!("{}/v1/projects/{}/messages:send", self.url, self.project);
+        Some(Request { url, headers, body: Bytes::from(body.to_string()) })
+    }
+
+    /// Returns whether the response says that the device token is no longer valid.
+    pub(super) fn is_gone(response: &Response) -> bool {
+        let contains =
+            |needle: &[u8]| response.body.windows(needle.len()).any(|part| part == needle);
+        response.status == 404 && contains(b"UNREGISTERED")
+    }
+}
+
+fn value_to_string(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn response(status: u16, body: &'static str) -> Response {
+        Response { status, retry_after: None, body: Bytes::from_static(body.as_bytes()) }
+    }
+
+    #[test]
+    fn only_device_token_errors_end_a_registration() {
+        assert!(ApnsClient::is_gone(&response(410, r#"{"reason":"Unregistered"}"#)));
+        assert!(ApnsClient::is_gone(&response(400, r#"{"reason":"BadDeviceToken"}"#)));
+        assert!(!ApnsClient::is_gone(&response(400, r#"{"reason":"BadTopic"}"#)));
+        assert!(!ApnsClient::is_gone(&response(404, r#"{"reason":"BadPath"}"#)));
+        let unregistered = r#"{"error":{"details":[{"errorCode":"UNREGISTERED"}]}}"#;
+        assert!(FcmClient::is_gone(&response(404, unregistered)));
+        assert!(!FcmClient::is_gone(&response(404, r#"{"error":{"status":"NOT_FOUND"}}"#)));
+    }
+}

@@ -1,0 +1,208 @@
+//! The check of one conversation: erases its expired messages and finds when the next is due.
+//! It also deletes the member rows of a deleted channel.
+
+use chat::limits::{CHANNEL_BATCH_MAX, EXPIRE_MAX};
+use chat::{
+    ChangeMessage, CleanupCommand, Command, ConversationId, DeviceId, MessageOp, Outcome,
+    Retention, RetentionSpan, Seq, Timestamp, UserId,
+};
+use shard::read::history::{Direction, MessageRange};
+use shard::read::query::{LocalShard, Shards};
+use store::StoreError;
+use tokio::sync::Semaphore;
+
+/// Maximum number of commands for one conversation per check, after which others get their turn.
+const COMMANDS_PER_CHECK_MAX: usize = 64;
+/// Maximum number of messages that the commands in flight erase, which is all the work that a chat
+/// message can queue behind. There is no other limit on the rate of expiry.
+const MESSAGES_IN_FLIGHT_MAX: usize = 2 * EXPIRE_MAX as usize;
+/// Delay in milliseconds before rechecking a conversation whose command failed. It is about one
+/// failover.
+const RETRY_DELAY_MS: u64 = 2000;
+/// The device under which the worker's deletions are deduplicated, so that a sender cannot block
+/// one by using its change id first.
+const EXPIRY_DEVICE: DeviceId = DeviceId(u64::MAX);
+
+/// The result of a check.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct CheckResult {
+    /// When to check again. `None` if no message can expire, until an event says otherwise.
+    pub(super) next: Option<Timestamp>,
+    /// When the oldest expired message that the check found had been due.
+    pub(super) overdue_since: Option<Timestamp>,
+}
+
+/// Erases expired messages through the Raft log.
+pub struct RetentionChecker {
+    pub(super) shards: Shards,
+    in_flight: Semaphore,
+}
+
+impl RetentionChecker {
+    /// Creates a checker for all conversations.
+    pub fn new(shards: Shards) -> Self {
+        Self { shards, in_flight: Semaphore::new(MESSAGES_IN_FLIGHT_MAX) }
+    }
+
+    /// Erases the messages of one conversation that had expired by `now`. If this node does not hold
+    /// its shard now, the check is due again soon.
+    pub(super) async fn check(
+        &self,
+        id: ConversationId,
+        now: Timestamp,
+        cluster_retention: Option<Retention>,
+    ) -> CheckResult {
+        let result = match self.shards.local_shard(id.slot()) {
+            Some(shard) => self.check_in(&shard, id, now, cluster_retention).await,
+            None => Err(StoreError::NotLocal { slot: id.slot() }),
+        };
+        result.unwrap_or_else(|error| {
+            if matches!(error, StoreError::NotLocal { .. }) {
+                return CheckResult { next: Some(retry_time(now)), overdue_since: None };
+            }
+            // Logging is enough: the shard's state machine uses the same tables and stops the
+            // process at its next write.
+            tracing::error!(%error, "cannot read expired messages from the local replica");
+            CheckResult::default()
+        })
+    }
+
+    async fn check_in(
+        &self,
+        shard: &LocalShard,
+        id: ConversationId,
+        now: Timestamp,
+        cluster_retention: Option<Retention>,
+    ) -> Result<CheckResult, StoreError> {
+        let retry_at = Some(retry_time(now));
+        let (mut overdue_since, mut purged_up_to) = (None, None);
+        for _ in 0..COMMANDS_PER_CHECK_MAX {
+            let Some(head) = shard.head(id)? else { return Ok(CheckResult::default()) };
+            if head.has_members_to_purge() {
+                purged_up_to = self.purge_members(shard, id, purged_up_to).await?;
+                if purged_up_to.is_none() {
+                    return Ok(CheckResult { next: retry_at, overdue_since });
+                }
+                continue;
+            }
+            let mut next = None;
+            if let Some(retention) = head.prefix_retention(cluster_retention) {
+                let oldest = Self::message_times(shard, id, head.expired, 1)?.pop();
+                next = oldest.map(|(_, at)| retention.expires_at(at));
+                if next.is_some_and(|due| due <= now) {
+                    overdue_since = overdue_since.or(next);
+                    let mut expired =
+                        Self::message_times(shard, id, head.expired, EXPIRE_MAX as usize)?;
+                    expired.retain(|(_, at)| retention.has_expired(*at, now));
+                    let Some(&(up_to, _)) = expired.last() else { continue };
+                    let expire = Command::Expire { up_to, cluster_retention };
+                    if !self.propose(id, &expire, expired.len() as u32).await {
+                        return Ok(CheckResult { next: retry_at, overdue_since });
+                    }
+                    continue;
+                }
+            }
+            for span in head.retention_spans {
+                let (due, succeeded) =
+                    self.expire_span(shard, id, span, head.last_seq, now).await?;
+                // One batch of deletions per check, so that other conversations get their turn.
+                if due.is_some_and(|due| due <= now) {
+                    let next = if succeeded { Some(now) } else { retry_at };
+                    return Ok(CheckResult { next, overdue_since: overdue_since.or(due) });
+                }
+                next = next.into_iter().chain(due).min();
+            }
+            return Ok(CheckResult { next, overdue_since });
+        }
+        Ok(CheckResult { next: Some(now), overdue_since })
+    }
+
+    /// Deletes the next member rows of a deleted channel. Starting `after` the last batch avoids
+    /// scanning its tombstones. Returns the last user, or `None` if nothing is known to be deleted.
+    async fn purge_members(
+        &self,
+        shard: &LocalShard,
+        id: ConversationId,
+        after: Option<UserId>,
+    ) -> Result<Option<UserId>, StoreError> {
+        let rows = shard.channel_member_rows(id, after.as_ref(), CHANNEL_BATCH_MAX)?;
+        let Some((last, _)) = rows.last().cloned() else { return Ok(None) };
+        let members = rows.into_iter().map(|(user, _)| user).collect();
+        let purge = Command::Cleanup(CleanupCommand::PurgeMembers { members });
+        Ok(self.propose(id, &purge, EXPIRE_MAX as u32).await.then_some(last))
+    }
+
+    /// Deletes the first expired messages of `span` on behalf of their senders. Returns when the
+    /// oldest of its messages was or is due, and whether all commands succeeded. Messages after
+    /// `last_seq` are left alone, because the period may have changed since the head was read.
+    async fn expire_span(
+        &self,
+        shard: &LocalShard,
+        id: ConversationId,
+        span: RetentionSpan,
+        last_seq: Seq,
+        now: Timestamp,
+    ) -> Result<(Option<Timestamp>, bool), StoreError> {
+        let range = MessageRange {
+            after: span.after,
+            before: Some(span.up_to.unwrap_or(last_seq).next()),
+            limit: COMMANDS_PER_CHECK_MAX,
+            direction: Direction::OldestFirst,
+        };
+        let mut messages = shard.messages(id, range)?;
+        let due = messages.first().map(|message| span.retention.expires_at(message.at));
+        messages.retain(|message| span.retention.has_expired(message.at, now));
+        let Some(up_to) = messages.last().map(|message| message.seq) else {
+            return Ok((due, true));
+        };
+        // Handshakes stay, because a device that was offline needs all of them.
+        messages.retain(chat::Message::has_content);
+        for message in messages {
+            let delete = Command::Change(ChangeMessage {
+                by: message.sender,
+                device: EXPIRY_DEVICE,
+                change_id: message.seq.0.to_string().parse().expect("a number is a valid id"),
+                seq: message.seq,
+                op: MessageOp::Delete,
+            });
+            if !self.propose(id, &delete, 1).await {
+                return Ok((due, false));
+            }
+        }
+        Ok((due, self.propose(id, &Command::MarkExpired { up_to }, 1).await))
+    }
+
+    /// Returns the seq and timestamp of the first `limit` messages after `after`.
+    fn message_times(
+        shard: &LocalShard,
+        id: ConversationId,
+        after: Seq,
+        limit: usize,
+    ) -> Result<Vec<(Seq, Timestamp)>, StoreError> {
+        let span = MessageRange { after, before: None, limit, direction: Direction::OldestFirst };
+        let messages = shard.messages(id, span)?;
+        Ok(messages.into_iter().map(|message| (message.seq, message.at)).collect())
+    }
+
+    /// Proposes an idempotent command that erases up to `messages` messages, and returns whether it
+    /// has taken effect.
+    async fn propose(&self, id: ConversationId, command: &Command, messages: u32) -> bool {
+        let _permits = self.in_flight.acquire_many(messages).await;
+        let command = proto::encode_conversation_command(id, command);
+        match self.shards.router().submit(id.slot(), command).await {
+            Ok(Outcome::Accepted(_) | Outcome::Duplicate(_)) => true,
+            Ok(outcome) => {
+                tracing::debug!(%id, ?outcome, "retention command was not accepted");
+                false
+            }
+            Err(error) => {
+                tracing::debug!(%id, %error, "cannot propose expire command; will retry");
+                false
+            }
+        }
+    }
+}
+
+fn retry_time(now: Timestamp) -> Timestamp {
+    Timestamp(now.0.saturating_add(RETRY_DELAY_MS))
+}

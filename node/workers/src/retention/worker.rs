@@ -1,0 +1,194 @@
+//! The task that checks conversations in the order in which their messages expire.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{ConversationId, Retention, SLOTS, Timestamp};
+use futures::stream::{FuturesUnordered, StreamExt as _};
+use runtime::clock::Clock;
+use runtime::pool::yield_periodically;
+use shard::meta::cluster_view::ClusterView;
+use shard::work_queue::{DueQueue, LeaderSlots};
+use store::StoreError;
+use tokio::task::yield_now;
+use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio_util::sync::CancellationToken;
+
+use super::check::{CheckResult, RetentionChecker};
+use super::hints::RetentionHints;
+
+/// How often the worker reads the clock and its hints. The messages of a conversation that expire
+/// between two ticks share a command.
+const TICK_INTERVAL: Duration = Duration::from_millis(500);
+/// Maximum number of conversations in the queue, at about 150 bytes each.
+const QUEUED_MAX: usize = 1 << 18;
+/// Maximum number of concurrent checks of due conversations, and likewise of those found by a scan.
+/// With separate limits, neither kind starves the other.
+const CHECKS_MAX: usize = 64;
+/// How long the lag that a check found is reported. It spans the retry after a failed command.
+const LAG_WINDOW: Duration = Duration::from_secs(3);
+
+/// The per-node task that erases expired messages.
+pub struct RetentionWorker {
+    /// The queue of work that shard events fill.
+    pub hints: RetentionHints,
+    /// Expires the messages of one conversation.
+    pub checker: RetentionChecker,
+    /// The cluster's settings, placement and leaders.
+    pub cluster: ClusterView,
+    /// Wall time.
+    pub clock: Arc<dyn Clock>,
+}
+
+/// What the worker has to check, as of its last tick. Due times are wall times, so they stay correct
+/// when the clock is stepped forward.
+struct Schedule {
+    now: Timestamp,
+    leader_slots: LeaderSlots,
+    cluster_retention: Option<Retention>,
+    queue: DueQueue<ConversationId, Timestamp>,
+    /// The unchecked conversations of the slot that is being scanned.
+    scanned: Vec<ConversationId>,
+    /// The conversations being checked, each with whether it became due again meanwhile.
+    running: BTreeMap<ConversationId, bool>,
+    /// The greatest lag that a recent check found, in milliseconds, and when it did.
+    recent_lag: (u64, Instant),
+}
+
+impl Schedule {
+    fn new(capacity: usize, now: Timestamp) -> Self {
+        Self {
+            now,
+            leader_slots: LeaderSlots::default(),
+            cluster_retention: None,
+            queue: DueQueue::new("retention", capacity, now),
+            scanned: Vec::new(),
+            running: BTreeMap::new(),
+            recent_lag: (0, Instant::now()),
+        }
+    }
+
+    /// Returns whether a check of `id` may start. If one is running, another follows it.
+    fn start_check(&mut self, id: ConversationId) -> bool {
+        !*self.running.entry(id).and_modify(|again| *again = true).or_insert(false)
+    }
+
+    fn finish_check(&mut self, id: ConversationId, result: &CheckResult) {
+        let again = self.running.remove(&id) == Some(true);
+        if let Some(at) = if again { Some(self.now) } else { result.next } {
+            self.queue.insert(id, at);
+        }
+        let lag = self.age_ms(result.overdue_since);
+        if lag >= self.recent_lag_ms() {
+            self.recent_lag = (lag, Instant::now());
+        }
+    }
+
+    /// Returns how overdue the most overdue known expiry is.
+    fn lag(&self) -> Duration {
+        Duration::from_millis(self.age_ms(self.queue.next_at()).max(self.recent_lag_ms()))
+    }
+
+    fn recent_lag_ms(&self) -> u64 {
+        let (lag, found_at) = self.recent_lag;
+        if found_at.elapsed() < LAG_WINDOW { lag } else { 0 }
+    }
+
+    fn age_ms(&self, time: Option<Timestamp>) -> u64 {
+        time.map_or(0, |time| self.now.0.saturating_sub(time.0))
+    }
+}
+
+impl RetentionWorker {
+    /// Erases expired messages until `stop` is cancelled.
+    pub async fn run(self, stop: CancellationToken) {
+        stop.run_until_cancelled(self.run_checks(QUEUED_MAX)).await;
+    }
+
+    async fn run_checks(&self, capacity: usize) {
+        let mut ticks = interval(TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut schedule = Schedule::new(capacity, self.clock.now());
+        let (mut due_checks, mut scan_checks) = (FuturesUnordered::new(), FuturesUnordered::new());
+        for iteration in 0.. {
+            // A check that proposes nothing never waits.
+            yield_periodically(iteration).await;
+            let (now, cluster_retention) = (schedule.now, schedule.cluster_retention);
+            while due_checks.len() < CHECKS_MAX
+                && let Some(id) = schedule.queue.pop_due(now, &schedule.leader_slots)
+            {
+                if schedule.start_check(id) {
+                    due_checks.push(self.check(id, now, cluster_retention));
+                }
+            }
+            if scan_checks.len() < CHECKS_MAX
+                && let Some(id) = self.scan_step(&mut schedule)
+                && schedule.start_check(id)
+            {
+                scan_checks.push(self.check(id, now, cluster_retention));
+            }
+            let can_scan = scan_checks.len() < CHECKS_MAX
+                && (!schedule.scanned.is_empty() || schedule.queue.is_scanning());
+            tokio::select! {
+                biased;
+                _ = ticks.tick() => self.tick(&mut schedule),
+                // Before the scan, which may have a finished check ready in every iteration.
+                Some((id, result)) = due_checks.next() => schedule.finish_check(id, &result),
+                Some((id, result)) = scan_checks.next() => schedule.finish_check(id, &result),
+                () = yield_now(), if can_scan => {}
+            }
+        }
+    }
+
+    /// Reads the clock, the settings, the leadership and the hints. Reads no rows.
+    fn tick(&self, schedule: &mut Schedule) {
+        // Before the clock is read, so that only what the last tick left undone counts.
+        metrics::gauge!("synod_retention_lag_seconds").set(schedule.lag().as_secs_f64());
+        let (now, seconds) =
+            (self.clock.now(), self.cluster.settings().message_retention.as_secs());
+        let cluster_retention = (seconds > 0).then_some(Retention(seconds));
+        // After the clock was stepped back, work that was due at once lies in the future.
+        if now < schedule.now || cluster_retention != schedule.cluster_retention {
+            schedule.queue.request_scan(0..SLOTS, now);
+        }
+        (schedule.now, schedule.cluster_retention) = (now, cluster_retention);
+        schedule.leader_slots = self.cluster.leader_slots();
+        for id in schedule.queue.take_dirty(&self.hints.0, now) {
+            schedule.queue.insert(id, now);
+        }
+        schedule.queue.start_scan(now, &schedule.leader_slots);
+    }
+
+    /// Returns the next conversation that the scan has found, reading at most one slot for it.
+    fn scan_step(&self, schedule: &mut Schedule) -> Option<ConversationId> {
+        if schedule.scanned.is_empty() {
+            let (shards, has_cluster_period) =
+                (&self.checker.shards, schedule.cluster_retention.is_some());
+            schedule.scanned =
+                schedule.queue.scan_next_slot(shards, schedule.now, |shard, slot| {
+                    match has_cluster_period {
+                        // Left to a later scan, in case this node leads the shard again.
+                        _ if !schedule.leader_slots.contains(slot) => {
+                            Err(StoreError::NotLocal { slot })
+                        }
+                        true => shard.conversations_in_slot(slot),
+                        false => shard.conversations_with_retention(slot),
+                    }
+                });
+        }
+        schedule.scanned.pop()
+    }
+
+    async fn check(
+        &self,
+        id: ConversationId,
+        now: Timestamp,
+        cluster_retention: Option<Retention>,
+    ) -> (ConversationId, CheckResult) {
+        (id, self.checker.check(id, now, cluster_retention).await)
+    }
+}
+
+#[cfg(test)]
+mod tests;
