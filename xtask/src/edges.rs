@@ -66,7 +66,7 @@ const RESTRICTED_LIBRARIES: [(&str, &[&str]); 15] = [
     ("reqwest", &["transport", "tests"]),
     ("hyper", &["transport"]),
     // These use its router or HTTP types; the server stays in `transport`.
-    ("axum", &["transport", "runtime", "control", "workers", "api", "operator"]),
+    ("axum", &["transport", "runtime", "control", "workers", "api", "operator", "node"]),
 ];
 
 /// The deterministic, IO-free crates, and the only dependencies that they may have outside tests.

@@ -52,7 +52,9 @@ impl MembershipController {
             let config = config_watch.borrow_and_update().clone();
             let meta_group = self.raft.group(GroupId::META);
             let is_leader = meta_group.is_some_and(|group| group.status().is_leader);
-            match config.filter(|config| is_leader && can_auto_raise(config)) {
+            match config
+                .filter(|config| is_leader && can_auto_raise(config, SupportedLevels::local().max))
+            {
                 Some(config) => self.try_raise_level(&config, &mut timer, grace).await,
                 None => timer = GraceTimer::default(),
             }
@@ -87,8 +89,8 @@ impl MembershipController {
 
 /// Returns whether automatic upgrades are enabled and this build supports a higher level than the
 /// cluster's.
-fn can_auto_raise(config: &ClusterConfig) -> bool {
-    config.settings.upgrade_automatic && config.level() < SupportedLevels::local().max
+fn can_auto_raise(config: &ClusterConfig, supported: FeatureLevel) -> bool {
+    config.settings.upgrade_automatic && config.level() < supported
 }
 
 #[cfg(test)]
@@ -144,9 +146,9 @@ mod tests {
         let first = r#"{"cluster":"c","epoch":1,"nodes":{},"voters":[1],"settings":{},"keys":[],
             "shards":{}}"#;
         let mut config: ClusterConfig = serde_json::from_str(first).expect("a cluster");
-        assert!(can_auto_raise(&config));
+        assert!(can_auto_raise(&config, FeatureLevel(2)));
         config.settings.change(Setting::UpgradeAutomatic(false));
-        assert!(!can_auto_raise(&config));
+        assert!(!can_auto_raise(&config, FeatureLevel(2)));
     }
 
     #[test]

@@ -295,13 +295,14 @@ async fn events_whose_subjects_are_in_an_unreachable_shard_are_not_skipped() {
 async fn old_events_are_trimmed_and_only_cursors_before_them_expire() {
     let (node, feed) = TestFeed::start();
     let mut start = feed.end().await.expect("available");
-    (0..10).for_each(|n| node.run_in(GROUP, 1000, &[send(&format!("m{n}"))]));
+    // More rows than one command trims.
+    (0..300).for_each(|n| node.run_in(GROUP, 1000, &[send(&format!("m{n}"))]));
     let idle = feed.end().await.expect("available");
     node.run_in(GROUP, 95_000, &[send("recent")]);
     let clock = Arc::new(ManualClock::at(100_000));
     tokio::spawn(FeedTrimmer { feed: feed.clone(), cluster: ClusterView::for_test(), clock }.run());
     tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(read_all(&feed, start.clone(), 99).await.len(), 12, "a week by default");
+    assert_eq!(read_all(&feed, start.clone(), 99).await.len(), 302, "a week by default");
     node.config.lock().settings.change(Setting::EventRetention(Duration::from_secs(10)));
     tokio::time::sleep(Duration::from_secs(60)).await;
     let refused = page(&feed, &mut start, LARGE).await.expect_err("trimmed");

@@ -25,7 +25,8 @@ struct TestGroup {
 impl TestGroup {
     fn new(size: usize, wants_counts: bool) -> Self {
         let (fake, state) = fake_delivery_node();
-        let identity = |n| Identity { user: user(&format!("m{n:04}")), device: DeviceId(n as u64) };
+        let identity =
+            |n| Identity { user: user(&format!("m{n:04}")), device: DeviceId(n as u64 + 1) };
         let group = GroupId::parse("team").expect("valid");
         let id = ConversationId::group(&group);
         let (owner, members) = (identity(0).user, (1..size).map(|n| identity(n).user).collect());
