@@ -83,6 +83,34 @@ fn account_that_floods_is_slowed_and_others_are_served() {
     });
 }
 
+#[test]
+fn floods_of_valid_messages_and_of_forged_tokens_leave_others_served() {
+    with_target(async |target| {
+        let mut bystander = Bystander::new(target).await;
+        let victim = target.user("victim").await;
+        let spam = async |number: usize| {
+            let token = target.user(&format!("spammer{number}")).await;
+            let send = |id: usize| {
+                client_frame::Frame::Send(Send {
+                    to: Some(send::To::Receiver("victim".to_owned())),
+                    message_id: id.to_string(),
+                    body: Some(MessageBody { text: "spam".to_owned(), ..MessageBody::default() }),
+                    ..Send::default()
+                })
+            };
+            target.connect(TransportKind::Quic, &token).await.exchange((0..200).map(send)).await;
+        };
+        bystander.beside(join_all((0..8).map(spam))).await;
+
+        let (claims, _) = victim.rsplit_once('.').expect("a JWT");
+        let forged = format!("{claims}.{}", "A".repeat(86));
+        let request = |_| target.request("GET /v1/blocks", &forged, b"");
+        for response in bystander.beside(join_all((0..200).map(request))).await {
+            assert!([401, 429].contains(&response.status), "{}", response.body);
+        }
+    });
+}
+
 async fn large_pages_are_cut_and_paced(bystander: &mut Bystander<'_>, mallory: &str, victim: &str) {
     // More than a scan reads, so that the unread count must come from the counters.
     const MESSAGES: usize = 70;
