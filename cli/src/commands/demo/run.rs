@@ -297,6 +297,9 @@ impl DemoRun<'_> {
         self.log(format_args!("{nodes} nodes are ready after {ms} ms; Ctrl-C ends the demo"));
         let settings = self.dir.non_default_settings().join(", ");
         instructions.push(format!("production defaults, except: {settings}"));
+        if cfg!(debug_assertions) {
+            instructions.push("this build is not optimised: benchmarks need --release".to_owned());
+        }
         instructions.iter().for_each(|line| self.log(line));
         let mut dashboard = self.dashboard.lock();
         dashboard.ready_after = Some(ready_after);
