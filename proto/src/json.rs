@@ -118,6 +118,20 @@ fn is_value<T: 'static>() -> bool {
     is_value
 }
 
+/// Removes the keys that `serde_json` reserves, at any depth, and returns how many there were. The
+/// result is safe to pass to a library whose types contain a [`Value`].
+pub fn remove_reserved_keys(value: &mut Value) -> usize {
+    match value {
+        Value::Array(items) => items.iter_mut().map(remove_reserved_keys).sum(),
+        Value::Object(fields) => {
+            let count = fields.len();
+            fields.retain(|key, _| !key.starts_with("$serde_json::private::"));
+            count - fields.len() + fields.values_mut().map(remove_reserved_keys).sum::<usize>()
+        }
+        _ => 0,
+    }
+}
+
 /// Serializes the JSON document `text`. A serializer that writes text copies it unchanged.
 ///
 /// # Errors

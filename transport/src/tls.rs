@@ -243,7 +243,8 @@ pub(crate) fn browser_config(
 }
 
 /// Returns the crypto provider used throughout the process.
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+#[expect(deprecated, reason = "ring has no post-quantum key exchange, which SECURITY.md says")]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 

@@ -40,7 +40,7 @@ impl TlsDialer {
             let certificate = certificate.map_err(|error| format!("{error:?}"))?;
             roots.add(certificate).map_err(|error| error.to_string())?;
         }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = transport::tls::provider();
         let config = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?

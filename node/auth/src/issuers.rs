@@ -26,8 +26,8 @@ use tokio_util::sync::CancellationToken;
 
 use self::keys::IssuerKey;
 use self::source::KeySource;
-use super::display_name;
 use super::tokens::{CLOCK_SKEW_MAX, Identity, TokenError};
+use super::{display_name, jwt};
 
 pub use self::source::{KeyFetcher, NoKeyFetcher};
 
@@ -222,7 +222,7 @@ impl TrustedIssuer {
     }
 
     fn verify(&self, now: Timestamp, token: &str) -> Result<ExternalToken, TokenError> {
-        let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
+        let header = jwt::decode_header(token).map_err(|_| TokenError::Malformed)?;
         let keys = self.keys.read().clone().ok_or(TokenError::NoIssuerKeys)?;
         let matches_kid = |key: &&IssuerKey| match (&header.kid, &key.id) {
             (Some(wanted), Some(id)) => wanted == id,
@@ -230,8 +230,8 @@ impl TrustedIssuer {
         };
         let mut last_error = TokenError::UnknownKey;
         for key in keys.iter().filter(|key| key.algorithm == header.alg).filter(matches_kid) {
-            match jsonwebtoken::decode::<Claims>(token, &key.key, &validation(key)) {
-                Ok(decoded) => return self.validate_claims(now, decoded.claims),
+            match jwt::decode::<Claims>(token, &key.key, &validation(key)) {
+                Ok(claims) => return self.validate_claims(now, claims),
                 Err(_) => last_error = TokenError::BadSignature,
             }
         }

@@ -36,6 +36,7 @@ pub mod api_keys;
 pub mod authenticator;
 pub mod display_name;
 pub mod issuers;
+mod jwt;
 pub mod passwords;
 pub mod problems;
 pub mod rate_limits;

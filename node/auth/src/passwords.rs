@@ -11,8 +11,9 @@ use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
-use argon2::{Algorithm, Argon2, Params, Version};
+use argon2::{
+    Algorithm, Argon2, Params, PasswordHash, PasswordHasher as _, PasswordVerifier as _, Version,
+};
 use icu_normalizer::ComposingNormalizerBorrowed;
 use icu_properties::CodePointMapData;
 use icu_properties::props::GeneralCategory;
@@ -193,8 +194,7 @@ impl PasswordService {
 
 impl HashQueue {
     fn hash(&self, password: &str, salt: [u8; 16]) -> String {
-        let salt = SaltString::encode_b64(&salt).expect("16 bytes are a valid salt");
-        let hash = self.argon.hash_password(password.as_bytes(), &salt);
+        let hash = self.argon.hash_password_with_salt(password.as_bytes(), &salt);
         hash.expect("password and salt are within Argon2's limits").to_string()
     }
 

@@ -19,7 +19,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::{Digest, Timestamp, UserId};
 use cluster_config::TOKEN_KEYS_MAX;
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Validation};
 use lru::LruCache;
 use parking_lot::Mutex;
 use ring::hmac;
@@ -27,6 +27,8 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use runtime::clock::Entropy;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
+
+use crate::jwt;
 
 pub use self::asset_link::LinkClaims;
 pub use self::invitation::{INVITATION_TTL_SECONDS_MAX, Invitation};
@@ -144,14 +146,12 @@ impl KeySet {
         if let Some(known) = self.verified.lock().get(hash.as_ref()) {
             return Ok(known.clone());
         }
-        let header = jsonwebtoken::decode_header(token).map_err(|_| TokenError::Malformed)?;
+        let header = jwt::decode_header(token).map_err(|_| TokenError::Malformed)?;
         if header.alg != Algorithm::EdDSA {
             return Err(TokenError::Malformed);
         }
         let key = self.verifying_key(&header.kid.ok_or(TokenError::Malformed)?)?;
-        let claims = jsonwebtoken::decode::<Claims>(token, key, &validation())
-            .map_err(from_jwt_error)?
-            .claims;
+        let claims = jwt::decode::<Claims>(token, key, &validation()).map_err(from_jwt_error)?;
         let user = UserId::parse(&claims.sub).map_err(|_| TokenError::Malformed)?;
         let device = claims.device.parse().map_err(|_| TokenError::Malformed)?;
         let decoded = (Identity { user, device }, claims.exp);
@@ -276,8 +276,7 @@ impl TokenService {
             iat: issued,
             exp: expires,
         };
-        let header = Header { kid: Some(id.to_owned()), ..Header::new(Algorithm::EdDSA) };
-        let token = jsonwebtoken::encode(&header, &claims, key).map_err(|_| TokenError::NoKey)?;
+        let token = jwt::encode(id, &claims, key).map_err(|_| TokenError::NoKey)?;
         Ok(AccessToken { token, expires_at: Timestamp(expires * 1000) })
     }
 

@@ -40,11 +40,9 @@ pub use bootstrap::{NewCluster, init_cluster};
 pub use certificates::{ca_validity, initial_validity, renew_if_due};
 pub use enrollment::{JoinOutcome, join};
 pub use renewal::{CertificateRenewer, TlsEndpoints, TlsFileError, load_peer_identity};
-pub use signing::key_file;
-#[cfg(any(test, feature = "testing"))]
-pub use signing::sign_request;
-pub use signing::verify_request;
-pub use signing::{NodeSignedClaim, request_token, sign_claim};
+pub use signing::{
+    NodeSignedClaim, key_file, request_token, sign_claim, sign_request, verify_request,
+};
 pub use token::{JOIN_TOKEN_TTL, JoinToken};
 
 const SCHEMA: &str = "synod/identity/v1";

@@ -72,7 +72,7 @@ pub fn client_config(
 ) -> rustls::ClientConfig {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca_pem).expect("PEM")).expect("a CA certificate");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = transport::tls::provider();
     let builder = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider supports the default versions")
@@ -98,7 +98,7 @@ pub fn client_config(
 pub fn acceptor(node_dir: &Path, protocols: &[&str]) -> TlsAcceptor {
     let chain = CertificateDer::pem_file_iter(node_dir.join("client.pem")).expect("a file");
     let key = PrivateKeyDer::from_pem_file(node_dir.join("client.key")).expect("a key");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = transport::tls::provider();
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("the provider supports TLS 1.3")

@@ -51,7 +51,7 @@ impl PeerIdentity {
     /// Builds the TLS configurations for the listening and the dialing side.
     pub(super) fn tls_configs(&self) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
         let invalid = |e: &dyn std::fmt::Display| Error::Identity(e.to_string());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::tls::provider();
         let mut roots = RootCertStore::empty();
         for certificate in &self.ca {
             roots.add(certificate.clone()).map_err(|e| invalid(&e))?;

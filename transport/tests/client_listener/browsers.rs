@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use quinn::{Connection, RecvStream, SendStream, crypto::rustls::QuicClientConfig};
-use rustls::crypto::ring;
 use transport::{CloseReason, DialError, TransportError, client_listener::Limits, dial};
 use web_transport_proto::{
     ConnectRequest, ConnectResponse, Settings, error_from_http3, http::StatusCode,
@@ -15,7 +14,7 @@ use super::support::{EchoServer, frames, start, start_with_limits, wait_for};
 
 /// Opens an HTTP/3 connection without sending anything on it.
 async fn raw_h3_connection(server: &EchoServer) -> (quinn::Endpoint, Connection) {
-    let mut config = rustls::ClientConfig::builder_with_provider(ring::default_provider().into())
+    let mut config = rustls::ClientConfig::builder_with_provider(transport::tls::provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .unwrap()
         .dangerous()

@@ -260,7 +260,7 @@ async fn write_lost_on_a_pooled_connection_has_unknown_outcome() {
     let issued = ca.issue_server_certificate(&[]).unwrap();
     let chain = CertificateDer::pem_slice_iter(issued.certificate_pem.as_bytes());
     let key = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = transport::tls::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -166,7 +166,7 @@ pub(crate) fn frames<const N: usize>(frames: [&'static str; N]) -> VecDeque<Byte
 pub(crate) async fn raw_tls_stream(server: &EchoServer, alpn: &[&str]) -> TlsStream<TcpStream> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(server.ca_pem.as_bytes()).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = transport::tls::provider();
     let mut config = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

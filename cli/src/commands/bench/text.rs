@@ -6,7 +6,7 @@
 
 use std::sync::LazyLock;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::random::seeded_rng;
 

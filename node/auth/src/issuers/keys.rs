@@ -5,8 +5,10 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, JwkSet};
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve};
 use jsonwebtoken::{Algorithm, DecodingKey};
+
+use crate::jwt;
 
 /// Most keys per issuer. A token without a `kid` is tried against all of them.
 pub(super) const KEYS_MAX: usize = 16;
@@ -45,8 +47,7 @@ pub(super) fn parse(text: &str) -> Result<Vec<IssuerKey>, String> {
 }
 
 fn parse_jwks(text: &str) -> Result<Vec<IssuerKey>, String> {
-    let set: JwkSet =
-        proto::json::from_str(text).map_err(|error| format!("invalid JWK set: {error}"))?;
+    let set = jwt::parse_key_set(text).map_err(|error| format!("invalid JWK set: {error}"))?;
     let mut keys = Vec::new();
     for jwk in set.keys {
         let algorithm = match &jwk.algorithm {

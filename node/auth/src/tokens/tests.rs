@@ -76,9 +76,9 @@ fn algorithm_confusion_attack_is_rejected() {
     let tokens = tokens(&[seed("k1", 1)]);
     // The classic attack: use the public key as an HMAC secret.
     let pair = Ed25519KeyPair::from_seed_unchecked(&[1; 32]).expect("any seed is a valid key");
-    let header = Header { kid: Some("k1".to_owned()), ..Header::new(Algorithm::HS256) };
-    let secret = EncodingKey::from_secret(pair.public_key().as_ref());
-    let confused = jsonwebtoken::encode(&header, &claims(), &secret).expect("it encodes");
+    let secret = hmac::Key::new(hmac::HMAC_SHA256, pair.public_key().as_ref());
+    let unsigned = forged(&json!({ "alg": "HS256", "kid": "k1" }), &claims(), None);
+    let confused = format!("{unsigned}{}", encode_mac(&secret, unsigned.trim_end_matches('.')));
     assert_eq!(tokens.verify(NOW, &confused), Err(TokenError::Malformed));
 }
 

@@ -8,9 +8,9 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use chat::Timestamp;
-use jsonwebtoken::{Algorithm, crypto};
 
 use super::{TokenError, TokenService};
+use crate::jwt;
 
 /// Longest token that is parsed. The longest ids need fewer than 900 characters.
 const TOKEN_BYTES_MAX: usize = 1024;
@@ -26,8 +26,7 @@ impl TokenService {
         let keys = self.keys.current();
         let (id, key) = keys.signing_key(now)?;
         let payload = format!("{id} {fields}");
-        let signature =
-            crypto::sign(format!("{domain}{payload}").as_bytes(), key, Algorithm::EdDSA);
+        let signature = jwt::sign(&format!("{domain}{payload}"), key);
         let signature = signature.map_err(|_| TokenError::NoKey)?;
         Ok(format!("{}.{signature}", URL_SAFE_NO_PAD.encode(payload)))
     }
@@ -43,10 +42,9 @@ impl TokenService {
         let (id, fields) = payload.split_once(' ').ok_or(TokenError::Malformed)?;
         let keys = self.keys.current();
         let key = keys.verifying_key(id)?;
-        let signed = format!("{domain}{payload}");
-        match crypto::verify(signature, signed.as_bytes(), key, Algorithm::EdDSA) {
-            Ok(true) => Ok(fields.to_owned()),
-            Ok(false) | Err(_) => Err(TokenError::BadSignature),
+        match jwt::verify(signature, &format!("{domain}{payload}"), key) {
+            true => Ok(fields.to_owned()),
+            false => Err(TokenError::BadSignature),
         }
     }
 }

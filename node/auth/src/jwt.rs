@@ -1,0 +1,164 @@
+//! The calls into `jsonwebtoken` that sign, verify or parse, with `ring` as their cryptography.
+//!
+//! The library keeps unknown members of a token's header and of a JWK as `serde_json::Value`, which
+//! is not safe for outside input (see [`proto::json`]). Both are checked here first.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
+use jsonwebtoken::errors::{ErrorKind, Result};
+use jsonwebtoken::jwk::JwkSet;
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use ring::signature::{ECDSA_P256_SHA256_FIXED, ED25519, Ed25519KeyPair, UnparsedPublicKey};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Returns the header of `token`, without verifying its signature.
+pub(crate) fn decode_header(token: &str) -> Result<Header> {
+    check_header(token)?;
+    jsonwebtoken::decode_header(token)
+}
+
+/// Verifies `token` and returns its claims.
+pub(crate) fn decode<T: DeserializeOwned>(
+    token: &str,
+    key: &DecodingKey,
+    validation: &Validation,
+) -> Result<T> {
+    check_header(token)?;
+    use_ring();
+    Ok(jsonwebtoken::decode(token, key, validation)?.claims)
+}
+
+/// Returns a token with these claims, signed with the Ed25519 key `key_id`.
+pub(crate) fn encode(key_id: &str, claims: &impl Serialize, key: &EncodingKey) -> Result<String> {
+    use_ring();
+    let header = Header { kid: Some(key_id.to_owned()), ..Header::new(Algorithm::EdDSA) };
+    jsonwebtoken::encode(&header, claims, key)
+}
+
+/// Returns the Ed25519 signature of `text`, in base64url.
+pub(crate) fn sign(text: &str, key: &EncodingKey) -> Result<String> {
+    use_ring();
+    jsonwebtoken::crypto::sign(text.as_bytes(), key, Algorithm::EdDSA)
+}
+
+/// Returns whether `signature` is what [`sign`] returns for `text` and this key's private half.
+pub(crate) fn verify(signature: &str, text: &str, key: &DecodingKey) -> bool {
+    use_ring();
+    jsonwebtoken::crypto::verify(signature, text.as_bytes(), key, Algorithm::EdDSA).unwrap_or(false)
+}
+
+/// Parses a JWK set (RFC 7517).
+pub(crate) fn parse_key_set(text: &str) -> serde_json::Result<JwkSet> {
+    let mut set = proto::json::from_str(text)?;
+    proto::json::remove_reserved_keys(&mut set);
+    proto::json::from_value(set)
+}
+
+/// Refuses a header with a key that `serde_json` reserves. Removing it would break the signature.
+fn check_header(token: &str) -> Result<()> {
+    // The library splits the token from the right, and then cannot decode a header with a dot in it.
+    let header = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default())?;
+    match proto::json::remove_reserved_keys(&mut proto::json::from_slice(&header)?) {
+        0 => Ok(()),
+        _ => Err(ErrorKind::InvalidToken.into()),
+    }
+}
+
+/// The library's own providers would add a second implementation of the same algorithms.
+fn use_ring() {
+    static RING: CryptoProvider = CryptoProvider {
+        signer_factory: signer,
+        verifier_factory: verifier,
+        key_utils: KeyUtils::new_unimplemented(),
+    };
+    // Fails if a provider is installed already.
+    let _ = RING.install_default();
+}
+
+fn signer(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn JwtSigner>> {
+    if *algorithm != Algorithm::EdDSA {
+        return Err(ErrorKind::InvalidAlgorithm.into());
+    }
+    let pair = Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.as_bytes());
+    Ok(Box::new(Signer(pair.map_err(|_| ErrorKind::InvalidEddsaKey)?)))
+}
+
+fn verifier(algorithm: &Algorithm, key: &DecodingKey) -> Result<Box<dyn JwtVerifier>> {
+    let bytes = key.try_get_as_bytes()?.to_vec();
+    let key = match algorithm {
+        Algorithm::EdDSA => UnparsedPublicKey::new(&ED25519, bytes),
+        Algorithm::ES256 => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, bytes),
+        _ => return Err(ErrorKind::InvalidAlgorithm.into()),
+    };
+    Ok(Box::new(Verifier { algorithm: *algorithm, key }))
+}
+
+struct Signer(Ed25519KeyPair);
+
+impl signature::Signer<Vec<u8>> for Signer {
+    fn try_sign(&self, message: &[u8]) -> signature::Result<Vec<u8>> {
+        Ok(self.0.sign(message).as_ref().to_vec())
+    }
+}
+
+impl JwtSigner for Signer {
+    fn algorithm(&self) -> Algorithm {
+        Algorithm::EdDSA
+    }
+}
+
+struct Verifier {
+    algorithm: Algorithm,
+    key: UnparsedPublicKey<Vec<u8>>,
+}
+
+impl signature::Verifier<Vec<u8>> for Verifier {
+    fn verify(&self, message: &[u8], signature: &Vec<u8>) -> signature::Result<()> {
+        self.key.verify(message, signature).map_err(|_| signature::Error::new())
+    }
+}
+
+impl JwtVerifier for Verifier {
+    fn algorithm(&self) -> Algorithm {
+        self.algorithm
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Overflows the stack of a parser that gives the key a meaning.
+    fn nested(key: &str) -> String {
+        (0..110).fold("1".to_owned(), |inner, _| {
+            let inner = inner.replace('\\', "\\u005c").replace('"', "\\u0022");
+            format!(r#"{}{{"{key}":"{inner}"}}{}"#, "[".repeat(120), "]".repeat(120))
+        })
+    }
+
+    const KEYS: [&str; 2] =
+        ["$serde_json::private::RawValue", "\\u0024serde_json::private::RawValue"];
+
+    #[test]
+    fn json_inside_a_string_of_a_header_is_never_parsed() {
+        let (key, validation) =
+            (DecodingKey::from_ed_der(&[1; 32]), Validation::new(Algorithm::EdDSA));
+        for nested in KEYS.map(nested) {
+            let header = URL_SAFE_NO_PAD.encode(format!(r#"{{"alg":"EdDSA","x":{nested}}}"#));
+            for token in [format!("{header}.e30.AA"), format!("e30.{header}.e30.AA")] {
+                assert!(decode_header(&token).is_err());
+                assert!(decode::<()>(&token, &key, &validation).is_err());
+            }
+        }
+    }
+
+    #[test]
+    fn json_inside_a_string_of_a_key_set_is_never_parsed() {
+        for nested in KEYS.map(nested) {
+            let set = parse_key_set(&format!(r#"{{"keys":[{{"kty":"future","x":{nested}}}]}}"#));
+            assert_eq!(set.expect("an unknown kind of key is valid").keys.len(), 1);
+        }
+    }
+}
