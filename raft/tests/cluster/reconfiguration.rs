@@ -207,6 +207,11 @@ async fn new_leader_completes_an_interrupted_membership_change() {
         FIVE_NODES.into_iter().filter(|id| *id != old).collect::<Vec<_>>(),
         WriteHistory::default(),
     );
+    // Adding a learner commits without it, and the leader promotes only learners that have answered.
+    eventually("the leader knows the progress of every replica", || async {
+        cluster.group(old, GROUP).replication_lag().len() == FIVE_NODES.len()
+    })
+    .await;
     let workload = Workload::start(&cluster, 100);
     // The leader reaches only one follower, so the change is appended but cannot commit.
     let connected = others[0];
