@@ -63,15 +63,3 @@ fn round_trip_outcome(bencher: divan::Bencher<'_, '_>) {
         proto::decode_outcome(&proto::encode_outcome(&outcome)).expect("encoded outcome decodes")
     });
 }
-
-#[divan::bench]
-fn parse_json_message(bencher: divan::Bencher<'_, '_>) {
-    let text = format!(
-        r#"{{"connection_id":"c","payload":[{{"senderId":"alice","receiverId":"bob","messageId":"m1",
-        "timestamp":"9:47PM 12-1-2023","attachment":false,"attachmentURI":"","messageText":"{}"}}]}}"#,
-        "x".repeat(300)
-    );
-    bencher.bench(|| {
-        proto::spec_json::parse(&text).expect("the example from the specification parses")
-    });
-}

@@ -168,7 +168,7 @@ pub fn raw_field(object: &[u8], name: &str) -> Option<String> {
 }
 
 /// Returns the text of each item of a JSON array, or nothing if `array` is not one.
-pub(crate) fn raw_items(array: &str) -> Vec<&str> {
+pub fn raw_items(array: &str) -> Vec<&str> {
     let items: Vec<&RawValue> = serde_json::from_str(array).unwrap_or_default();
     items.into_iter().map(RawValue::get).collect()
 }

@@ -30,7 +30,8 @@ pub mod peer;
 pub mod problem;
 pub mod row;
 pub mod rows;
-pub mod spec_json;
+mod status;
+pub mod time;
 mod unreadable;
 mod wire;
 
@@ -45,3 +46,4 @@ pub use outcome::{
     CommandResponse, decode_command_response, decode_outcome, encode_moved, encode_outcome,
 };
 pub use problem::{Problem, ProblemCode};
+pub use status::DeliveryStatus;

@@ -2,7 +2,7 @@
 
 use api_types::cluster::CreateApiKeyRequest;
 use chat::Timestamp;
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 use serde_json::json;
 
 use crate::admin::{admin_client, print_response};

@@ -11,7 +11,7 @@ use api_types::cluster::{
 };
 use chat::Timestamp;
 use client::{AdminClient, RestError};
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 use serde::Serialize;
 
 use crate::admin::{admin_client, join_ids, print_response};

@@ -6,7 +6,7 @@ use api_types::cluster::{ClaimRequest, OpenedClaim};
 use chat::Timestamp;
 use client::AdminClient;
 use node::{SystemClock, SystemEntropy, identity};
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 use serde::Serialize;
 use serde_json::json;
 

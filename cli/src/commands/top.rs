@@ -15,7 +15,7 @@ use crossterm::{
 };
 use futures::future::join_all;
 use node::{Clock as _, SystemClock};
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep_until};
 

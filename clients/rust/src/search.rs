@@ -12,7 +12,7 @@ use icu_properties::props::{
     BinaryProperty as _, DefaultIgnorableCodePoint, EnumeratedProperty as _, LineBreak,
 };
 use proto::frames;
-use proto::spec_json::parse_rfc3339;
+use proto::time::parse_rfc3339;
 
 use crate::{Client, Recipient, RequestError, timeline};
 

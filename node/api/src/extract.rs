@@ -5,13 +5,13 @@
 
 use std::error::Error as _;
 
+use api_types::frames::whole_number;
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
 use axum::http::request::Parts as RequestParts;
 use bytes::Bytes;
 use chat::{GroupId, UserId};
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use proto::spec_json::whole_number;
 use proto::{Problem, ProblemCode};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};

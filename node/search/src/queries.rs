@@ -2,7 +2,7 @@
 //! hit of the index is a match.
 
 use chat::{ConversationId, ConversationKind, Message, MessagePatch, Seq, UserId};
-use proto::spec_json::DeliveryStatus;
+use proto::DeliveryStatus;
 use serde::{Deserialize, Serialize};
 use shard::read::history::batch::{Batch, KeyRead};
 use shard::read::history::{self, DeliveryStatuses, MessageRange, visible_from};

@@ -59,6 +59,13 @@ pub struct Attachment {
     pub size: u64,
 }
 
+impl From<&chat::Attachment> for Attachment {
+    fn from(file: &chat::Attachment) -> Self {
+        let (name, media_type) = (file.name.clone(), file.media_type.clone());
+        Self { uri: format!("/v1.0/asset/{}", file.asset), name, media_type, size: file.size }
+    }
+}
+
 /// The headers of a conditional or partial download.
 #[derive(Debug, Clone, IntoParams)]
 #[into_params(parameter_in = Header)]

@@ -132,7 +132,61 @@ pub struct Change {
     pub promoted: Option<Name>,
     /// For kind `retention`; null if messages are kept forever.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub retention: Option<Retention>,
+    #[schema(value_type = Option<Retention>)]
+    pub retention: Option<Option<Retention>>,
+}
+
+impl From<&chat::Change> for Change {
+    fn from(change: &chat::Change) -> Self {
+        use chat::ChangeKind as Kind;
+
+        let (conversation, seq) = (change.conversation, change.kind.seq());
+        let of = |kind| Self {
+            conversation_id: conversation.into(),
+            change: change.number.0,
+            kind,
+            by: (&change.by).into(),
+            timestamp: change.at.into(),
+            sequence: seq.map(|seq| seq.0),
+            canonical_id: seq.map(|seq| chat::CanonicalId { conversation, seq }.into()),
+            message_text: None,
+            reaction: None,
+            name: None,
+            user_id: None,
+            role: None,
+            members: None,
+            promoted: None,
+            retention: None,
+        };
+        match &change.kind {
+            Kind::Edited { text, .. } => {
+                Self { message_text: text.clone(), ..of(ChangeKind::Edited) }
+            }
+            Kind::Deleted { .. } => of(ChangeKind::Deleted),
+            Kind::Reacted { reaction, .. } => {
+                Self { reaction: Some(reaction.clone()), ..of(ChangeKind::Reacted) }
+            }
+            Kind::Renamed { name } => Self { name: Some(name.clone()), ..of(ChangeKind::Renamed) },
+            Kind::RoleSet { member, role } => Self {
+                user_id: Some(member.into()),
+                role: Some((*role).into()),
+                ..of(ChangeKind::Role)
+            },
+            Kind::Added { members } => Self {
+                members: Some(members.iter().map(Name::from).collect()),
+                ..of(ChangeKind::Added)
+            },
+            Kind::Removed { member, promoted } => Self {
+                user_id: Some(member.into()),
+                promoted: promoted.as_ref().map(Name::from),
+                ..of(ChangeKind::Removed)
+            },
+            Kind::RetentionSet { retention } => Self {
+                retention: Some(retention.map(Retention::from)),
+                ..of(ChangeKind::Retention)
+            },
+        }
+    }
 }
 
 /// Where a page of changes starts.

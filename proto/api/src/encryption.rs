@@ -1,5 +1,8 @@
 //! End-to-end encryption with MLS (RFC 9420).
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chat::{EncryptedPayload, MlsContent};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -22,6 +25,25 @@ pub struct EncryptedContent {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub silent: Option<bool>,
+}
+
+impl From<&EncryptedPayload> for EncryptedContent {
+    fn from(payload: &EncryptedPayload) -> Self {
+        let encode = |bytes: &[u8]| Base64(STANDARD.encode(bytes));
+        let (message, handshake) = match &payload.content {
+            MlsContent::Message(message) => (Some(encode(message)), None),
+            MlsContent::Handshake(handshake) => {
+                let handshake = Handshake {
+                    commit: encode(&handshake.commit),
+                    welcome: encode(&handshake.welcome),
+                    group_info: encode(&handshake.group_info),
+                    change: handshake.change.0,
+                };
+                (None, Some(handshake))
+            }
+        };
+        Self { epoch: payload.epoch.0, message, handshake, silent: payload.silent.then_some(true) }
+    }
 }
 
 /// A key change.

@@ -4,7 +4,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
-use crate::scalars::DateTime;
+use crate::admin_users::User;
+use crate::conversations::ConversationKind;
+use crate::messages::Message;
+use crate::scalars::{CanonicalId, ConversationId, Custom, DateTime, Name};
 
 const _: () = assert!(chat::WEBHOOKS_MAX == 16);
 
@@ -55,6 +58,63 @@ pub struct Event {
     /// True if `data` has only ids and metadata, because the webhook did not accept the whole event.
     #[serde(rename = "contentOmitted", default, skip_serializing_if = "std::ops::Not::not")]
     pub content_omitted: bool,
+}
+
+/// The `data` of an event, as a node writes it. `docs/reference/events.md` describes the fields.
+#[derive(Debug, Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+#[expect(missing_docs, reason = "the fields are named as in the other entities")]
+pub enum EventData {
+    /// A message. For a reaction, `user_id` is the user who set or removed it.
+    Message {
+        #[serde(flatten)]
+        message: EventMessage,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        user_id: Option<Name>,
+    },
+    /// A user who joined or left.
+    Member {
+        conversation_id: ConversationId,
+        user_id: Name,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        group_id: Option<Name>,
+    },
+    /// A direct conversation.
+    Direct { conversation_id: ConversationId, kind: ConversationKind, members: [Name; 2] },
+    /// A chat group or a channel.
+    Group {
+        conversation_id: ConversationId,
+        kind: ConversationKind,
+        group_id: Name,
+        name: String,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        custom: Option<Custom>,
+    },
+    /// A conversation that is gone.
+    UnknownConversation { conversation_id: ConversationId },
+    /// An account.
+    User(Box<User>),
+    /// An account that is gone.
+    UnknownUser { user_id: Name },
+    /// A report of a message.
+    Report { id: String, reporter_id: Name, canonical_id: CanonicalId, reason: String },
+}
+
+/// The message of an event.
+#[derive(Debug, Serialize)]
+#[serde(untagged, rename_all_fields = "camelCase")]
+#[expect(missing_docs, reason = "the fields are named as in a message")]
+pub enum EventMessage {
+    /// The message as it reads now.
+    Stored(Box<Message>),
+    /// The ids of a message that has expired, with an empty text and `deleted`.
+    Expired {
+        conversation_id: ConversationId,
+        sequence: u64,
+        canonical_id: CanonicalId,
+        message_text: &'static str,
+        deleted: bool,
+    },
 }
 
 /// A page of the event feed.

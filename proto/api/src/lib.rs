@@ -1,6 +1,8 @@
-//! Requests, query parameters and responses of the HTTP APIs, shared by the node and its clients.
+//! Requests, query parameters and responses of the HTTP APIs, and the JSON frames of `/chat`, shared by
+//! the node and its clients.
 //!
-//! The doc comments of these types become the descriptions in the OpenAPI document.
+//! The node serializes these types, and their doc comments become the descriptions in the OpenAPI and
+//! AsyncAPI documents.
 
 pub mod accounts;
 pub mod admin_users;
@@ -11,6 +13,8 @@ pub mod conversations;
 pub mod encryption;
 pub mod erasure;
 pub mod events;
+pub mod export;
+pub mod frames;
 pub mod groups;
 pub mod hooks;
 pub mod key_backup;

@@ -1,6 +1,7 @@
-//! Messages, their history and search. The node writes messages with `proto::spec_json`, which the
-//! real-time protocol uses too.
+//! Messages, their history and search.
 
+use chat::MessagePatch;
+use proto::{DeliveryStatus, Destination};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -121,6 +122,73 @@ pub struct Message {
     pub read_by: Option<Vec<Name>>,
 }
 
+impl Message {
+    /// Returns `message` as it reads with `patch` applied, without `trail` and lists of receipts.
+    pub fn new(
+        message: &chat::Message,
+        patch: Option<&MessagePatch>,
+        to: Destination<'_>,
+        status: DeliveryStatus,
+    ) -> Self {
+        let (body, conversation) = (&message.body, message.conversation);
+        let (receiver_id, group_id) = destination_ids(to);
+        let server_timestamp = DateTime::from(message.at);
+        let id_of = |seq| chat::CanonicalId { conversation, seq }.into();
+        let edited = patch.filter(|patch| !patch.edits.is_empty());
+        let reactions = patch.map(|patch| &patch.reactions).filter(|all| !all.is_empty());
+        let reaction = |(user, reaction): (&chat::UserId, &chat::Reaction)| Reaction {
+            user_id: user.into(),
+            reaction: reaction.text.clone(),
+        };
+        Self {
+            sender_id: (&message.sender).into(),
+            receiver_id,
+            group_id,
+            message_id: message.message_id.as_str().to_owned(),
+            timestamp: match body.client_timestamp.is_empty() {
+                true => server_timestamp.0.clone(),
+                false => body.client_timestamp.clone(),
+            },
+            server_timestamp,
+            attachment: body.attachment,
+            attachment_uri: body.attachment_uris.clone(),
+            attachments: body.attachments.iter().map(Attachment::from).collect(),
+            message_text: patch.and_then(|patch| patch.text.as_ref()).unwrap_or(&body.text).clone(),
+            custom: body.custom.as_ref().map(Custom::from),
+            system: body.system.then_some(true),
+            sealed: body.encrypted.as_deref().map(EncryptedContent::from),
+            received_server: true,
+            delivered: status.delivered,
+            read: status.read,
+            conversation_id: conversation.into(),
+            sequence: message.seq.0,
+            canonical_id: id_of(message.seq),
+            order_number: message.order.0,
+            reply_to: body.reply_to.map(id_of),
+            thread_id: body.thread.map(id_of),
+            mentions: (!body.mentions.is_empty())
+                .then(|| body.mentions.iter().map(Name::from).collect()),
+            edited: edited.map(|_| true),
+            edited_at: edited.map(|patch| patch.edited_at.into()),
+            deleted: patch.is_some_and(|patch| patch.deleted.is_some()).then_some(true),
+            reactions: reactions.map(|all| all.iter().map(reaction).collect()),
+            trail: None,
+            delivered_count: status.counts.map(|(delivered, _)| delivered),
+            read_count: status.counts.map(|(_, read)| read),
+            delivered_to: None,
+            read_by: None,
+        }
+    }
+}
+
+/// Returns the values of `receiverId` and `groupId`.
+pub(crate) fn destination_ids(to: Destination<'_>) -> (Option<Name>, Option<Name>) {
+    match to {
+        Destination::Receiver(user) => (Some(Name(user.to_owned())), None),
+        Destination::Group(group) => (None, Some(Name(group.to_owned()))),
+    }
+}
+
 /// A user's reaction to a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
@@ -164,10 +232,12 @@ pub struct HistoryPage {
     pub messages: Vec<MessageBatch>,
     /// The `after_id` of the next page; null at the end.
     #[serde(rename = "next_after_id", skip_serializing_if = "Option::is_none")]
-    pub next_after_id: Option<CanonicalId>,
+    #[schema(value_type = Option<CanonicalId>)]
+    pub next_after_id: Option<Option<CanonicalId>>,
     /// The `before_id` of the previous page; null at the start.
     #[serde(rename = "next_before_id", skip_serializing_if = "Option::is_none")]
-    pub next_before_id: Option<CanonicalId>,
+    #[schema(value_type = Option<CanonicalId>)]
+    pub next_before_id: Option<Option<CanonicalId>>,
     /// Messages up to this sequence have expired; absent if none has.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, nullable = false)]

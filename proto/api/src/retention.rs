@@ -4,12 +4,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use chat::limits::RETENTION_SECONDS_MAX;
-use proto::spec_json::DAY_SECONDS;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{AnyOfBuilder, ObjectBuilder, Schema, SchemaType, Type};
 
 use crate::scalars::ConversationId;
 
+/// The number of seconds in a day.
+pub const DAY_SECONDS: u64 = 24 * 3600;
 /// Longest retention in days.
 pub const RETENTION_DAYS_MAX: u64 = RETENTION_SECONDS_MAX / DAY_SECONDS;
 

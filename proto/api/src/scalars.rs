@@ -132,7 +132,7 @@ pub struct DateTime(pub String);
 
 impl From<chat::Timestamp> for DateTime {
     fn from(at: chat::Timestamp) -> Self {
-        Self(proto::spec_json::rfc3339(at))
+        Self(proto::time::rfc3339(at))
     }
 }
 

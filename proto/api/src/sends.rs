@@ -1,10 +1,13 @@
-//! Sending messages over HTTP. The node reads [`OutgoingMessage`] and writes [`SentMessage`] with
-//! `proto::spec_json`, as it does on a connection.
+//! Sending messages over HTTP. The node reads [`OutgoingMessage`] with the parser of
+//! [`frames`](crate::frames), as it does on a connection.
 
+use chat::{OrderNumber, Timestamp};
+use proto::{DeliveryStatus, Destination};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::conversations::SequenceRange;
+use crate::messages::destination_ids;
 use crate::scalars::{CanonicalId, ConversationId, Custom, DateTime, Name};
 
 /// A message to send.
@@ -123,6 +126,46 @@ pub struct SentMessage {
     pub canonical_id: CanonicalId,
     /// The position among this device's messages in the conversation.
     pub order_number: u64,
+}
+
+/// The ids by which a sender knows a message. Every answer about it repeats them.
+#[derive(Debug, Clone, Copy)]
+pub struct MessageEcho<'a> {
+    /// The sender's user id.
+    pub sender: &'a str,
+    /// The destination.
+    pub to: Destination<'a>,
+    /// The client-chosen message id.
+    pub message_id: &'a str,
+}
+
+impl SentMessage {
+    /// Returns the acknowledgement of the message that was stored as `id` at the time `at`.
+    pub fn new(
+        echo: MessageEcho<'_>,
+        id: chat::CanonicalId,
+        order: OrderNumber,
+        at: Timestamp,
+        status: DeliveryStatus,
+    ) -> Self {
+        let (receiver_id, group_id) = destination_ids(echo.to);
+        Self {
+            sender_id: Name(echo.sender.to_owned()),
+            receiver_id,
+            group_id,
+            message_id: echo.message_id.to_owned(),
+            timestamp: at.into(),
+            received_server: true,
+            delivered: status.delivered,
+            read: status.read,
+            delivered_count: status.counts.map(|(delivered, _)| delivered),
+            read_count: status.counts.map(|(_, read)| read),
+            conversation_id: id.conversation.into(),
+            sequence: id.seq.0,
+            canonical_id: id.into(),
+            order_number: order.0,
+        }
+    }
 }
 
 /// The text so far of a message that is still being written.

@@ -1,7 +1,7 @@
-//! Encodes a problem for HTTP, for the JSON protocol and for the binary protocol.
+//! Encodes a problem for HTTP and for the binary protocol.
 
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
 use super::{Problem, ProblemCode};
 use crate::frames;
@@ -13,33 +13,24 @@ impl Problem {
     /// Returns the RFC 9457 body: `type`, `title`, `status`, `detail`, `code`, `retryable`, and any
     /// optional fields that are set.
     pub fn to_json(&self) -> Bytes {
-        let mut body = self.common_fields();
-        body.insert("type".into(), self.code.uri().into());
-        body.insert("title".into(), self.code.title().into());
-        body.insert("status".into(), self.code.status().into());
-        Bytes::from(Value::Object(body).to_string())
-    }
-
-    /// Returns the `error` object for a payload item of the JSON protocol.
-    pub fn to_error_object(&self) -> Value {
-        Value::Object(self.common_fields())
-    }
-
-    fn common_fields(&self) -> Map<String, Value> {
-        let mut fields = Map::new();
-        fields.insert("code".into(), self.code.as_str().into());
-        fields.insert("detail".into(), self.detail.as_str().into());
-        fields.insert("retryable".into(), self.code.retryable().into());
+        let mut body = json!({
+            "type": self.code.uri(),
+            "title": self.code.title(),
+            "status": self.code.status(),
+            "code": self.code.as_str(),
+            "detail": self.detail,
+            "retryable": self.code.retryable(),
+        });
         if let Some(after) = self.retry_after_ms() {
-            fields.insert("retry_after_ms".into(), after.into());
+            body["retry_after_ms"] = after.into();
         }
         if let Some(expected) = self.expected {
-            fields.insert("expected".into(), expected.into());
+            body["expected"] = expected.into();
         }
         if let Some(field) = &self.field {
-            fields.insert("field".into(), json!(field));
+            body["field"] = json!(field);
         }
-        fields
+        Bytes::from(body.to_string())
     }
 }
 
@@ -72,6 +63,8 @@ impl frames::Problem {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::Value;
+
     use std::time::Duration;
 
     use super::*;
@@ -93,7 +86,8 @@ mod tests {
     fn overloaded_and_rate_limited_always_have_a_retry_delay() {
         for code in [ProblemCode::Overloaded, ProblemCode::RateLimited] {
             for problem in [Problem::new(code, "why"), Problem::from_code(code)] {
-                assert_eq!(problem.to_error_object()["retry_after_ms"], 1000, "{code}");
+                let body: Value = serde_json::from_slice(&problem.to_json()).expect("JSON");
+                assert_eq!(body["retry_after_ms"], 1000, "{code}");
                 assert_eq!(frames::Problem::from(&problem).retry_after_ms, 1000, "{code}");
             }
         }

@@ -409,7 +409,7 @@ async fn wait_for_presence(
 
 /// Converts an RFC 3339 timestamp to seconds since the Unix epoch.
 fn parse_unix_seconds(text: &Value) -> u64 {
-    let timestamp = proto::spec_json::parse_rfc3339(text.as_str().expect("a timestamp"));
+    let timestamp = proto::time::parse_rfc3339(text.as_str().expect("a timestamp"));
     timestamp.expect("RFC 3339").0 / 1000
 }
 

@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 use node::{Clock as _, SystemClock};
-use proto::spec_json::parse_rfc3339;
+use proto::time::parse_rfc3339;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};

@@ -4,7 +4,7 @@
 use chat::{CanonicalId, Seq, UserId};
 use client::{Client, EncryptionStatus, KeyBackupState, KeyBackupStatus, Recipient, RecoveryKey};
 use proto::frames::Message;
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 
 use crate::commands::encryption::{self, backup_failure};
 use crate::exit::{Exit, Failure, call_failure, request_failure};

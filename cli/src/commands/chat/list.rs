@@ -3,7 +3,7 @@
 use api_types::conversations::{Conversation, ConversationPage};
 use chat::UserId;
 use client::{Client, RequestError, store::StoredConversation};
-use proto::{frame::SendTarget, frames::Message, spec_json::parse_rfc3339};
+use proto::{frame::SendTarget, frames::Message, time::parse_rfc3339};
 
 use super::{LOOKUP_TIMEOUT, transcript};
 use crate::exit::{CommandResult, Exit, request_failure};
@@ -170,7 +170,7 @@ mod tests {
 
     /// Parses a page of conversations, filling in the fields that the test leaves out.
     fn page(conversations: Value) -> ConversationPage {
-        let overlay = |mut base: Value, fields: &Value| {
+        let with_fields = |mut base: Value, fields: &Value| {
             for (name, value) in fields.as_object().expect("an object") {
                 base[name] = value.clone();
             }
@@ -187,9 +187,9 @@ mod tests {
             "expiredUpTo": 0,
         });
         let complete = |fields: &Value| {
-            let mut item = overlay(conversation.clone(), fields);
+            let mut item = with_fields(conversation.clone(), fields);
             if let Some(last) = fields.get("lastMessage") {
-                item["lastMessage"] = overlay(message.clone(), last);
+                item["lastMessage"] = with_fields(message.clone(), last);
             }
             serde_json::from_value(item).expect("a conversation")
         };

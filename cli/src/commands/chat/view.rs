@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use chat::{Seq, Timestamp};
 use client::Recipient;
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 use ratatui::{Frame, style::Style};
 
 use super::{

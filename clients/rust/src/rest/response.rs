@@ -122,7 +122,7 @@ pub(super) fn parse_invitation(body: &[u8]) -> Result<String, RestError> {
 /// Parses an RFC 3339 string, or a number of milliseconds since the Unix epoch.
 fn parse_timestamp(AnyValue(value): &AnyValue) -> Option<Timestamp> {
     match value {
-        Value::String(text) => proto::spec_json::parse_rfc3339(text),
+        Value::String(text) => proto::time::parse_rfc3339(text),
         Value::Number(number) => number.as_u64().map(Timestamp),
         _ => None,
     }

@@ -6,8 +6,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use api_types::admin_users::User;
-use api_types::groups::{GroupKind, Role};
-use api_types::key_backup::KeyBackup;
+use api_types::conversations::ConversationKind as Kind;
+use api_types::export::ExportLine;
+use api_types::groups::Role;
+use api_types::messages::Message;
 use api_types::scalars;
 use axum::body::Body;
 use axum::extract::State;
@@ -16,10 +18,8 @@ use axum::response::{IntoResponse, Response};
 use chat::{Asset, AssetId, ConversationId, ConversationKind, ConversationView, UserId};
 use futures::channel::mpsc;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
-use proto::spec_json::{self, MessageDetail, MessageView};
 use proto::{Destination, Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use shard::read::history::batch::{KeyRead, read_keys};
 use shard::read::history::{self, DeliveryStatuses, Participation, SentMessages};
 use shard::read::query::Recency;
@@ -60,7 +60,7 @@ pub(crate) async fn export_user(
     let user = parse_user_id("userId", &user)?;
     let account = state.require_account(&user).await?;
     state.audit(&backend, format!("export user {user}")).await?;
-    let profile = serde_json::to_string(&User::new(&user, account)).expect("a user serializes");
+    let profile = ExportLine::Profile(Box::new(User::new(&user, account)));
     let (chunks, received) = mpsc::channel(0);
     let writer = stream::once(async move {
         let mut export = Export { state, user, chunks };
@@ -79,8 +79,8 @@ struct Export {
 }
 
 impl Export {
-    async fn write_all(&mut self, profile: &str) -> Result<(), Problem> {
-        self.write(line("profile", profile)).await?;
+    async fn write_all(&mut self, profile: &ExportLine) -> Result<(), Problem> {
+        self.write(line(profile)).await?;
         let (state, user) = (Arc::clone(&self.state), self.user.clone());
         let mut ids = pin!(history::conversations_ever_joined(&state.shards, &user));
         while let Some(id) = ids.try_next().await? {
@@ -93,26 +93,25 @@ impl Export {
             self.write_files(ids).await?;
         }
         if let Some(backup) = read_backup(&state, &user).await? {
-            let backup = json!(KeyBackup::from(backup)).to_string();
-            self.write(line("keyBackup", &backup)).await?;
+            self.write(line(&ExportLine::KeyBackup(backup.into()))).await?;
         }
-        self.write("{\"type\":\"end\"}\n".to_owned()).await
+        self.write(line(&ExportLine::End)).await
     }
 
     async fn write_files(&mut self, ids: &[AssetId]) -> Result<(), Problem> {
         let assets = read_keys(&self.state.shards, Recency::Linearizable, &ReadAssets, ids).await?;
         for (id, asset) in ids.iter().zip(assets) {
             let Some(asset) = asset else { continue };
-            let file = json!({
-                "assetId": id.to_string(),
-                "uri": format!("/v1.0/asset/{id}"),
-                "name": asset.name,
-                "mediaType": asset.media_type,
-                "size": asset.size,
-                "sha256": hex::encode(asset.sha256.0),
-                "createdAt": scalars::DateTime::from(asset.created_at),
-            });
-            self.write(line("file", &file.to_string())).await?;
+            let file = ExportLine::File {
+                asset_id: (*id).into(),
+                uri: format!("/v1.0/asset/{id}"),
+                name: asset.name,
+                media_type: asset.media_type,
+                size: asset.size,
+                sha256: hex::encode(asset.sha256.0),
+                created_at: asset.created_at.into(),
+            };
+            self.write(line(&file)).await?;
         }
         Ok(())
     }
@@ -122,22 +121,17 @@ impl Export {
         id: ConversationId,
         participation: Participation,
     ) -> Result<(), Problem> {
-        let membership = membership(id, &participation.view, &self.user).to_string();
-        self.write(line("membership", &membership)).await?;
+        self.write(line(&membership(id, &participation.view, &self.user))).await?;
         let mut messages = SentMessages::new(id, &participation, &self.user);
         let kind = participation.view.head.kind.clone();
         let statuses = DeliveryStatuses::new(Some(participation.view));
         while let Some(page) = messages.next_page(&self.state.shards).await? {
             let mut lines = String::new();
             for message in &page.messages {
-                let view = MessageView {
-                    message,
-                    patch: page.patches.get(&message.seq),
-                    to: Destination::for_sender(&kind, &message.sender),
-                    status: statuses.status_of(message),
-                };
-                let detail = MessageDetail { view, trail: None, receipts: None };
-                lines += &line("message", &spec_json::message_detail(&detail));
+                let to = Destination::for_sender(&kind, &message.sender);
+                let patch = page.patches.get(&message.seq);
+                let message = Message::new(message, patch, to, statuses.status_of(message));
+                lines += &line(&ExportLine::Message(Box::new(message)));
             }
             self.write(lines).await?;
         }
@@ -170,26 +164,25 @@ impl KeyRead for ReadAssets {
     }
 }
 
-fn membership(id: ConversationId, view: &ConversationView, user: &UserId) -> Value {
+fn membership(id: ConversationId, view: &ConversationView, user: &UserId) -> ExportLine {
     let role = view.members.get(user).map(|(member, _)| Role::from(member.role));
-    let mut membership = match &view.head.kind {
+    let conversation_id = id.into();
+    match &view.head.kind {
         ConversationKind::Direct { low, high } => {
-            let peer = if user == low { high } else { low };
-            json!({ "kind": "direct", "userId": peer.as_str() })
+            let user_id = if user == low { high } else { low }.into();
+            ExportLine::Direct { conversation_id, kind: Kind::Direct, user_id, role }
         }
-        ConversationKind::Group { group, name, .. } => {
+        ConversationKind::Group { group, name, .. } => ExportLine::Group {
+            conversation_id,
+            kind: if view.head.is_channel() { Kind::Channel } else { Kind::Group },
+            group_id: group.into(),
             // The name may have been changed since the user left.
-            let name = role.is_some().then_some(name);
-            json!({ "kind": GroupKind::from(&view.head), "groupId": group.as_str(), "name": name })
-        }
-    };
-    membership["conversationId"] = id.to_string().into();
-    membership["role"] = json!(role);
-    membership
+            name: role.is_some().then(|| name.clone()),
+            role,
+        },
+    }
 }
 
-/// Puts `type` before the fields of `object`, which is a non-empty JSON object. It works on the text
-/// to leave `custom` data unchanged.
-fn line(kind: &str, object: &str) -> String {
-    format!("{{\"type\":\"{kind}\",{}\n", &object[1..])
+fn line(line: &ExportLine) -> String {
+    serde_json::to_string(line).expect("an export serializes") + "\n"
 }

@@ -1,14 +1,16 @@
 //! Generates the AsyncAPI 3.0 document of the `/chat` protocol. JSON frames are described in full;
 //! binary frames only by reference to their protobuf schema.
 
-mod frames;
-
+use api_types::frames::{client, server};
 use proto::ProblemCode;
 use serde_json::{Map, Value, json};
 use utoipa::ToSchema;
 use utoipa::openapi::{RefOr, Schema};
 
 use super::{bound_integers, code_names, for_each_object};
+
+// Schema attributes accept only literals.
+const _: () = assert!(delivery::presence::WATCHED_MAX == 500);
 
 /// Description of one type of JSON frame.
 struct FrameSpec {
@@ -29,29 +31,29 @@ impl FrameSpec {
 /// Frames that a client sends.
 fn client_frames() -> Vec<FrameSpec> {
     vec![
-        FrameSpec::of::<frames::HelloFrame>("hello"),
-        FrameSpec::of::<frames::PayloadFrame>("payload"),
-        FrameSpec::of::<frames::ChangeRequestsFrame>("changeRequests"),
-        FrameSpec::of::<frames::SetTypingFrame>("setTyping"),
-        FrameSpec::of::<frames::WatchFrame>("watch"),
+        FrameSpec::of::<client::HelloFrame>("hello"),
+        FrameSpec::of::<client::PayloadFrame>("payload"),
+        FrameSpec::of::<client::ChangeRequestsFrame>("changeRequests"),
+        FrameSpec::of::<client::SetTypingFrame>("setTyping"),
+        FrameSpec::of::<client::WatchFrame>("watch"),
     ]
 }
 
 /// Frames that a node sends.
 fn server_frames() -> Vec<FrameSpec> {
     vec![
-        FrameSpec::of::<frames::ConnectedFrame>("connected"),
-        FrameSpec::of::<frames::ResumeFrame>("resume"),
-        FrameSpec::of::<frames::MissedFrame>("missed"),
-        FrameSpec::of::<frames::ItemsFrame>("items"),
-        FrameSpec::of::<frames::ChangesFrame>("changes"),
-        FrameSpec::of::<frames::TypingFrame>("typing"),
-        FrameSpec::of::<frames::PartialFrame>("partial"),
-        FrameSpec::of::<frames::ReadFrame>("read"),
-        FrameSpec::of::<frames::ChannelsFrame>("channels"),
-        FrameSpec::of::<frames::PresenceFrame>("presence"),
-        FrameSpec::of::<frames::ErrorFrame>("error"),
-        FrameSpec::of::<frames::GoAwayFrame>("goAway"),
+        FrameSpec::of::<server::ConnectedFrame>("connected"),
+        FrameSpec::of::<server::ResumeFrame>("resume"),
+        FrameSpec::of::<server::MissedFrame>("missed"),
+        FrameSpec::of::<server::ItemsFrame>("items"),
+        FrameSpec::of::<server::ChangesFrame>("changes"),
+        FrameSpec::of::<server::TypingFrame>("typing"),
+        FrameSpec::of::<server::PartialFrame>("partial"),
+        FrameSpec::of::<server::ReadFrame>("read"),
+        FrameSpec::of::<server::ChannelsFrame>("channels"),
+        FrameSpec::of::<server::PresenceFrame>("presence"),
+        FrameSpec::of::<server::ErrorFrame>("error"),
+        FrameSpec::of::<server::GoAwayFrame>("goAway"),
     ]
 }
 

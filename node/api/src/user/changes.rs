@@ -11,13 +11,10 @@ use api_types::scalars;
 use auth::tokens::Identity;
 use axum::Json;
 use axum::extract::State;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
 use chat::{
     CanonicalId, ChangeMessage, ChangeNumber, Command, ConversationId, MessageId, MessageOp,
     Outcome,
 };
-use proto::spec_json;
 use session::send::Proposal;
 
 use super::messages::{parse_consistency, parse_limit};
@@ -214,15 +211,15 @@ pub(crate) async fn list(
     ApiQuery(limit): ApiQuery<LimitQuery>,
     ApiQuery(cursor): ApiQuery<ChangeCursorQuery>,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
-) -> Result<Response, ApiError> {
+) -> Result<Json<ChangePage>, ApiError> {
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
     let limit = parse_limit(&limit)? as usize;
     let after = ChangeNumber(cursor.after.unwrap_or(0));
     let consistency = parse_consistency(&consistency);
     let (changes, next) =
         state.history.changes(&caller.user, id, (after, limit), consistency).await?;
-    let text = spec_json::changes_page(&changes, next);
-    Ok(([(header::CONTENT_TYPE, "application/json")], text).into_response())
+    let changes = changes.iter().map(Into::into).collect();
+    Ok(Json(ChangePage { changes, next_after: next.map(|number| number.0) }))
 }
 
 impl ApiState {

@@ -7,13 +7,12 @@ use api_types::reads::{ConsistencyQuery, LimitQuery};
 use axum::Json;
 use axum::extract::State;
 use chat::{ConversationKind, ListTarget, Timestamp, UserId};
-use proto::spec_json::MessageView;
 use proto::{Destination, Problem};
 use shard::read::conversation_lists::{ConversationSummary, LastMessage, ListEntry, SortKey};
 use shard::read::history::Consistency;
 use shard::read::query::Recency;
 
-use super::messages::{message_response, parse_consistency, parse_limit};
+use super::messages::{parse_consistency, parse_limit};
 use crate::ApiState;
 use crate::caller::Caller;
 use crate::extract::{ApiQuery, invalid_field};
@@ -98,7 +97,7 @@ fn list_entry(user: &UserId, summary: ConversationSummary, muted: bool) -> api::
     let is_group = kind != api::ConversationKind::Direct;
     let last_message = last_message.map(|LastMessage { message, patch, status }| {
         let to = Destination::for_sender(&head.kind, &message.sender);
-        message_response(MessageView { message: &message, patch: patch.as_ref(), to, status })
+        api_types::messages::Message::new(&message, patch.as_ref(), to, status)
     });
     let unreadable = view.watermarks().unreadable(user);
     api::Conversation {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use api_types::groups::{
     self, AcceptInvitationRequest, CreateInvitationRequest, GroupIds, InvitationPreview,
 };
+use api_types::retention::DAY_SECONDS;
 use api_types::scalars;
 use auth::tokens::{INVITATION_TTL_SECONDS_MAX as TTL_SECONDS_MAX, Invitation, TokenError};
 use axum::Json;
@@ -19,7 +20,6 @@ use chat::{
     ChangeNumber, Command, ConversationHead, ConversationId, ConversationKind, InvitationId,
     PrefetchedRows, Role, Timestamp, UserId,
 };
-use proto::spec_json::DAY_SECONDS;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::Consistency;

@@ -3,16 +3,14 @@
 
 use std::sync::Arc;
 
-use api_types::messages::{self, HistoryCursorQuery, HistoryPage};
+use api_types::messages::{self, HistoryCursorQuery, HistoryPage, MessageBatch};
 use api_types::reads::{ConsistencyQuery, LimitQuery, ReadConsistency};
 use api_types::scalars;
+use axum::Json;
 use axum::extract::State;
-use axum::http::header;
-use axum::response::{IntoResponse, Response};
 use chat::{
     CanonicalId, Change, ChangeNumber, ConversationView, Message, MessagePatch, Seq, UserId,
 };
-use proto::spec_json::{self, MessageDetail, MessageView, NextPage};
 use proto::{Destination, Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::scan::PAGE_BYTES_MAX;
@@ -69,7 +67,7 @@ pub(crate) async fn list(
     ApiQuery(cursor): ApiQuery<HistoryCursorQuery>,
     ApiQuery(limit): ApiQuery<LimitQuery>,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
-) -> Result<Response, ApiError> {
+) -> Result<Json<HistoryPage>, ApiError> {
     let target = HistoryScope::Name(extract::parse_user_id("userId", &name)?);
     history_response(&state, &caller.user, target, (&cursor, &limit, &consistency)).await
 }
@@ -105,7 +103,7 @@ pub(crate) async fn list_by_conversation(
     ApiQuery(cursor): ApiQuery<HistoryCursorQuery>,
     ApiQuery(limit): ApiQuery<LimitQuery>,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
-) -> Result<Response, ApiError> {
+) -> Result<Json<HistoryPage>, ApiError> {
     let id = id.parse().map_err(|error| invalid_field("conversationId", error))?;
     let target = HistoryScope::Conversation(id);
     history_response(&state, &caller.user, target, (&cursor, &limit, &consistency)).await
@@ -116,7 +114,7 @@ async fn history_response(
     user: &UserId,
     target: HistoryScope,
     (cursor, limit, consistency): (&HistoryCursorQuery, &LimitQuery, &ConsistencyQuery),
-) -> Result<Response, ApiError> {
+) -> Result<Json<HistoryPage>, ApiError> {
     let query = HistoryQuery {
         target,
         position: parse_position(cursor)?,
@@ -125,20 +123,27 @@ async fn history_response(
         bytes_max: PAGE_BYTES_MAX,
     };
     let (page, statuses) = state.history.page_with_statuses(user, &query).await?;
-    let paging = match query.position {
-        PagePosition::After(_) => NextPage::After(page.next_after()),
-        PagePosition::Before(_) => NextPage::Before(page.next_before()),
-        PagePosition::Around(_) => NextPage::Around(page.next_before(), page.next_after()),
-    };
-    let items = page.kind.iter().flat_map(|kind| {
-        page.messages.iter().map(|message| MessageView {
-            message,
-            patch: page.patches.get(&message.seq),
-            to: Destination::for_sender(kind, &message.sender),
-            status: statuses.status_of(message),
+    let entities = page.kind.iter().flat_map(|kind| {
+        page.messages.iter().map(|message| {
+            let (patch, status) = (page.patches.get(&message.seq), statuses.status_of(message));
+            messages::Message::new(
+                message,
+                patch,
+                Destination::for_sender(kind, &message.sender),
+                status,
+            )
         })
     });
-    Ok(json_response(spec_json::history_page(items, paging, page.expired)))
+    let payload: Vec<_> = entities.collect();
+    // A page has the cursor of each direction in which it was requested.
+    let has_after = !matches!(query.position, PagePosition::Before(_));
+    let has_before = !matches!(query.position, PagePosition::After(_));
+    Ok(Json(HistoryPage {
+        messages: Vec::from_iter((!payload.is_empty()).then_some(MessageBatch { payload })),
+        next_after_id: has_after.then(|| page.next_after().map(Into::into)),
+        next_before_id: has_before.then(|| page.next_before().map(Into::into)),
+        expired_up_to: (page.expired > Seq(0)).then_some(page.expired.0),
+    }))
 }
 
 /// Get a message and its delivery status.
@@ -162,20 +167,22 @@ pub(crate) async fn show(
     Caller(caller): Caller,
     PathParam(id): PathParam,
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
-) -> Result<Response, ApiError> {
+) -> Result<Json<messages::Message>, ApiError> {
     let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
     let StoredMessage { message, patch, conversation, trail } =
         state.read_message(&caller.user, id, parse_consistency(&consistency)).await?;
     let to = Destination::for_sender(&conversation.head.kind, &message.sender);
     let lists_receipts = matches!(to, Destination::Group(_)) && !conversation.head.is_channel();
-    let receipts = lists_receipts.then(|| {
-        let delivered_to = without_sender(conversation.delivered_to(message.seq), &message);
-        (delivered_to, without_sender(conversation.read_by(message.seq), &message))
-    });
+    let others = |users: Vec<&UserId>| {
+        users.into_iter().filter(|user| **user != message.sender).map(Into::into).collect()
+    };
     let status = DeliveryStatuses::new(Some(conversation.clone())).status_of(&message);
-    let view = MessageView { message: &message, patch: patch.as_ref(), to, status };
-    let detail = MessageDetail { view, trail: Some(&trail), receipts };
-    Ok(json_response(spec_json::message_detail(&detail)))
+    Ok(Json(messages::Message {
+        trail: Some(trail.iter().map(Into::into).collect()),
+        delivered_to: lists_receipts.then(|| others(conversation.delivered_to(message.seq))),
+        read_by: lists_receipts.then(|| others(conversation.read_by(message.seq))),
+        ..messages::Message::new(&message, patch.as_ref(), to, status)
+    }))
 }
 
 impl ApiState {
@@ -238,23 +245,6 @@ impl Query for ReadMessage {
         }
         Ok(StoredMessage { message, patch, conversation, trail })
     }
-}
-
-/// Converts a message for use inside a typed response. It goes through `spec_json` so that a
-/// message looks the same everywhere.
-pub(crate) fn message_response(view: MessageView<'_>) -> messages::Message {
-    let text = spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None });
-    let message = proto::json::from_str(&text).expect("`spec_json` writes messages as documented");
-    // Parsing has sorted its keys.
-    messages::Message { custom: view.message.body.custom.as_ref().map(Into::into), ..message }
-}
-
-fn without_sender<'a>(users: Vec<&'a UserId>, message: &Message) -> Vec<&'a UserId> {
-    users.into_iter().filter(|user| **user != message.sender).collect()
-}
-
-pub(crate) fn json_response(text: String) -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], text).into_response()
 }
 
 fn parse_position(cursor: &HistoryCursorQuery) -> Result<PagePosition, Problem> {

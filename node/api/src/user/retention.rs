@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use api_types::retention::DAY_SECONDS;
 use api_types::retention::{RETENTION_DAYS_MAX, RetentionSetting, SetRetentionRequest};
 use api_types::scalars;
 use auth::tokens::Identity;
@@ -11,7 +12,6 @@ use axum::extract::State;
 use chat::limits::RETENTION_SECONDS_MAX;
 use chat::{Command, ConversationId, Retention};
 use proto::Problem;
-use proto::spec_json::DAY_SECONDS;
 
 use crate::ApiState;
 use crate::caller::Caller;

@@ -12,13 +12,12 @@ use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
 use chat::{CanonicalId, ConversationId, Timestamp, UserId};
-use proto::spec_json::MessageView;
 use proto::{Destination, Problem, ProblemCode};
 use search::{SearchCoordinator, SearchHit, SearchMatch, SearchQuery, SearchRequest};
 use shard::read::history::Consistency;
 use shard::read::query::Recency;
 
-use super::messages::{message_response, parse_consistency, parse_limit};
+use super::messages::{parse_consistency, parse_limit};
 use crate::ApiState;
 use crate::caller::Caller;
 use crate::extract::{ApiQuery, PathParam, invalid_field};
@@ -58,8 +57,8 @@ pub(crate) async fn search_all(
         barrier.map_err(|error| problems::from_route(&error))?;
     }
     let _permit = search.local.admit(&caller.user)?;
-    let links = state.shards.links(&caller.user).await?;
-    let conversations = links.into_iter().map(|(id, _)| id).collect();
+    let entries = state.shards.links(&caller.user).await?;
+    let conversations = entries.into_iter().map(|(id, _)| id).collect();
     state.search_page(&caller.user, conversations, recency, request).await
 }
 
@@ -169,5 +168,5 @@ impl ApiState {
 fn match_response(found: &SearchMatch) -> Message {
     let SearchMatch { kind, message, patch, status } = found;
     let to = Destination::for_sender(kind, &message.sender);
-    message_response(MessageView { message, patch: patch.as_ref(), to, status: *status })
+    api_types::messages::Message::new(message, patch.as_ref(), to, *status)
 }

@@ -3,22 +3,23 @@
 
 use std::sync::Arc;
 
+use api_types::frames::{self, Recipient};
 use api_types::scalars;
-use api_types::sends::{MarkReadRequest, OutgoingMessage, PartialMessageRequest, SentMessage};
+use api_types::sends::{
+    MarkReadRequest, MessageEcho, OutgoingMessage, PartialMessageRequest, SentMessage,
+};
 use auth::rate_limits::SendPermits;
 use auth::tokens::Identity;
-use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::response::Response;
+use axum::{Extension, Json};
 use chat::limits::TEXT_BYTES_MAX;
 use chat::{
     CanonicalId, Command, ConversationId, ConversationKind, MessageId, Outcome, Seq,
     UnreadableRanges, UserId,
 };
 use delivery::fanout::PartialMessage;
-use proto::spec_json::{self, DeliveryStatus, MessageEcho, Recipient};
-use proto::{Problem, ProblemCode};
+use proto::{DeliveryStatus, Problem, ProblemCode};
 use runtime::cost::Payer;
 use session::send::{
     Permission, Proposal, ProposalError, SubmittedMessage, acknowledged_status,
@@ -27,7 +28,6 @@ use session::send::{
 use shard::routing::router::CommandOrder;
 use tokio::time::Instant;
 
-use super::messages::json_response;
 use crate::ApiState;
 use crate::caller::Caller;
 use crate::extract::{self, ApiJson, JsonObject, PathParam, invalid_field};
@@ -74,9 +74,9 @@ pub(crate) async fn send(
     Caller(caller): Caller,
     Extension(payer): Extension<Payer>,
     body: JsonObject,
-) -> Result<(StatusCode, Response), ApiError> {
+) -> Result<(StatusCode, Json<SentMessage>), ApiError> {
     let received_at = Instant::now();
-    let item = spec_json::parse_message_item(body.into_fields());
+    let item = frames::parse_message_item(body.into_fields());
     let item = item.map_err(|error| Problem::from(&error))?;
     let (to, message_id) = (item.to.clone(), item.message_id.clone());
     let proposal = SubmittedMessage::from_item(0, item).into_proposal(&caller)?;
@@ -105,7 +105,7 @@ pub(crate) async fn send(
     };
     let (sender, message_id) = (caller.user.as_str(), message_id.as_str());
     let echo = MessageEcho { sender, to: to.destination(), message_id };
-    Ok((code, json_response(spec_json::stored_item(echo, id, commit.order, commit.at, status))))
+    Ok((code, Json(SentMessage::new(echo, id, commit.order, commit.at, status))))
 }
 
 /// Stream the text of an unfinished message.

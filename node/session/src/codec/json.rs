@@ -13,16 +13,19 @@ mod statuses;
 
 use std::collections::BTreeMap;
 
+use api_types::frames::server::{
+    self, Batch, ChannelHead, ChannelsFrame, ConnectedFrame, ErrorFrame, GoAwayFrame, ItemsFrame,
+    MissedFrame, PartialFrame, PresenceFrame, ReadFrame, ResumeFrame, ServerItem, TypingFrame,
+};
+use api_types::frames::{self, InboundFrame, InvalidItem, JsonError, PayloadItem, Recipient};
+use api_types::sends::{MessageEcho, SentMessage};
 use bytes::Bytes;
 use chat::{
     CanonicalId, ChangeNumber, ConversationId, ConversationKind, Message, MessagePatch, Seq,
 };
 use delivery::fanout::{PartialMessage, SharedMessage};
-use proto::spec_json::{
-    self, InboundFrame, InvalidItem, JsonError, MessageEcho, PayloadBuilder, PayloadItem, Recipient,
-};
-use proto::{Destination, Problem};
-use serde_json::json;
+use proto::{DeliveryStatus, Destination, Problem};
+use serde::Serialize;
 use shard::read::history::DeliveryStatuses;
 use shard::state::Audience;
 use tokio::time::Instant;
@@ -34,12 +37,8 @@ use super::{BATCH_BYTES_MAX, FrameBuffer, check_watch_limit};
 use crate::protocol::{ChannelStart, ClientRequest, SendAck, SessionOutput};
 use crate::send::SubmittedMessage;
 
-/// The closing bytes of a payload frame.
-const PAYLOAD_SUFFIX: &[u8] = b"]}";
-
 /// The current status of acknowledged messages, or why it could not be read.
-pub(crate) type AckStatuses =
-    BTreeMap<(ConversationId, Seq), Result<spec_json::DeliveryStatus, Problem>>;
+pub(crate) type AckStatuses = BTreeMap<(ConversationId, Seq), Result<DeliveryStatus, Problem>>;
 
 /// Stored messages with their patches and statuses.
 type Page<'a> = (&'a [Message], &'a BTreeMap<Seq, MessagePatch>, &'a DeliveryStatuses);
@@ -49,12 +48,10 @@ pub(crate) struct JsonCodec {
     connection_id: String,
     /// The authenticated user, who is the default sender of a message.
     user: String,
-    /// The bytes of a payload frame before its first item.
-    payload_prefix: Vec<u8>,
     /// The unfinished frame of live messages.
-    live: Vec<u8>,
+    live: Option<Batch<ServerItem>>,
     /// The unfinished frame of catch-up messages.
-    backlog: Option<PayloadBuilder>,
+    backlog: Option<Batch<ServerItem>>,
     responses: ResponseBatcher,
     /// Frames of responses that wait for [`JsonCodec::encode_acks`].
     awaiting_status: Vec<Vec<ReadyResponse>>,
@@ -69,7 +66,7 @@ impl JsonCodec {
     pub(super) fn decode(&mut self, frame: &[u8], requests: &mut Vec<ClientRequest>) {
         let inbound = std::str::from_utf8(frame)
             .map_err(|_| Problem::new(proto::ProblemCode::InvalidRequest, "not UTF-8"))
-            .and_then(|text| spec_json::parse(text).map_err(|invalid| json_problem(&invalid)));
+            .and_then(|text| frames::parse(text).map_err(|invalid| json_problem(&invalid)));
         match inbound {
             Ok(inbound) => self.decode_inbound(inbound, requests),
             Err(problem) => {
@@ -161,14 +158,10 @@ impl JsonCodec {
             SessionOutput::Status(updates) => return self.queue_status(updates),
             _ => self.flush_messages(out),
         }
+        let id = &self.connection_id;
         match output {
             SessionOutput::Welcome { connection_id, identity, resume, reset } => {
-                let empty = PayloadBuilder::new(&connection_id).finish().into_bytes();
-                let payload_prefix = empty
-                    .strip_suffix(PAYLOAD_SUFFIX)
-                    .expect("a payload frame ends with the payload suffix");
-                self.payload_prefix = payload_prefix.to_vec();
-                out.push(spec_json::connected_frame(&connection_id, &resume, reset).into());
+                push_frame(&ConnectedFrame::new(&connection_id, &resume, reset), out);
                 self.connection_id = connection_id;
                 identity.user.as_str().clone_into(&mut self.user);
             }
@@ -183,17 +176,13 @@ impl JsonCodec {
                 self.encode_changes_confirmed(tag, result.err(), out);
             }
             SessionOutput::Typing(typing) => {
-                let (id, user) = (typing.conversation, &typing.user);
-                out.push(
-                    spec_json::typing_frame(&self.connection_id, id, user, typing.is_typing).into(),
-                );
+                let frame =
+                    TypingFrame::new(id, typing.conversation, &typing.user, typing.is_typing);
+                push_frame(&frame, out);
             }
             SessionOutput::Partial(partial) => {
                 let PartialMessage { conversation, user, message_id, text } = &*partial;
-                let id = &self.connection_id;
-                out.push(
-                    spec_json::partial_frame(id, *conversation, user, message_id, text).into(),
-                );
+                push_frame(&PartialFrame::new(id, *conversation, user, message_id, text), out);
             }
             SessionOutput::SendResult { tag, conversation, result, .. } => {
                 let id = result.map(|ack| {
@@ -204,29 +193,24 @@ impl JsonCodec {
             }
             SessionOutput::Presence(updates) => {
                 let items =
-                    updates.iter().map(|(user, presence)| (user, changes::presence_item(presence)));
-                out.push(spec_json::presence_frame(&self.connection_id, items).into());
+                    updates.iter().map(|(user, update)| changes::presence_item(user, update));
+                push_frame(&PresenceFrame::new(id, items.collect()), out);
             }
             SessionOutput::Confirmed { tag, result, .. } => {
                 self.encode_confirmed(tag, result.err(), out)
             }
             SessionOutput::ReadElsewhere { conversation, seq } => {
-                out.push(self.read_elsewhere_frame(conversation, seq).into());
+                push_frame(&ReadFrame::new(id, conversation, seq), out);
             }
-            SessionOutput::ChannelHeads(heads) => out.push(self.channels_frame(&heads).into()),
-            SessionOutput::Failed(problem) => {
-                let frame = json!({
-                    "connection_id": self.connection_id,
-                    "payload": [],
-                    "error": problem.to_error_object(),
-                });
-                out.push(frame.to_string().into());
+            SessionOutput::ChannelHeads(heads) => {
+                push_frame(&ChannelsFrame::new(id, heads.iter().map(channel_head).collect()), out);
             }
+            SessionOutput::Failed(problem) => push_frame(&ErrorFrame::new(id, &problem), out),
             SessionOutput::Resume { token, reset } => {
-                out.push(spec_json::connected_frame(&self.connection_id, &token, reset).into());
+                push_frame(&ResumeFrame(ConnectedFrame::new(id, &token, reset)), out);
             }
             SessionOutput::GoAway { addresses, resume } => {
-                out.push(self.go_away_frame(&addresses, resume.as_deref()).into());
+                push_frame(&GoAwayFrame::new(id, addresses, resume), out);
             }
             // The JSON protocol has no frames for these. Catch-up has no end marker.
             SessionOutput::CaughtUp
@@ -238,45 +222,6 @@ impl JsonCodec {
             | SessionOutput::NodesChanged => {}
             SessionOutput::Live(_) | SessionOutput::Status(_) => unreachable!("handled above"),
         }
-    }
-
-    fn read_elsewhere_frame(&self, conversation: ConversationId, seq: Seq) -> String {
-        let frame = json!({
-            "connection_id": self.connection_id,
-            "payload": [],
-            "read": { "conversationId": conversation.to_string(), "sequence": seq.0 },
-        });
-        frame.to_string()
-    }
-
-    fn channels_frame(&self, heads: &[ChannelStart]) -> String {
-        let channels = heads.iter().map(|head| {
-            json!({
-                "conversationId": head.conversation.to_string(),
-                "groupId": head.group.as_str(),
-                "lastSequence": head.last_seq.0,
-                "lastChange": head.last_change.0,
-                "readSequence": head.read.0,
-            })
-        });
-        let frame = json!({
-            "connection_id": self.connection_id,
-            "payload": [],
-            "channels": Vec::from_iter(channels),
-        });
-        frame.to_string()
-    }
-
-    fn go_away_frame(&self, addresses: &[String], resume: Option<&str>) -> String {
-        let mut frame = json!({
-            "connection_id": self.connection_id,
-            "payload": [],
-            "goAway": { "addresses": addresses },
-        });
-        if let Some(resume) = resume {
-            frame["resume"] = json!(resume);
-        }
-        frame.to_string()
     }
 
     pub(super) fn flush(&mut self, now: Instant, out: &mut FrameBuffer) {
@@ -292,7 +237,7 @@ impl JsonCodec {
 
     /// Returns the messages whose acknowledgements wait for their current status, each with the
     /// status that is known.
-    pub(crate) fn outdated_acks(&self) -> Vec<(CanonicalId, spec_json::DeliveryStatus)> {
+    pub(crate) fn outdated_acks(&self) -> Vec<(CanonicalId, DeliveryStatus)> {
         self.awaiting_status.iter().flatten().filter_map(outdated_status).collect()
     }
 
@@ -309,14 +254,10 @@ impl JsonCodec {
 
     fn encode_live(&mut self, delivery: &SharedMessage, out: &mut FrameBuffer) {
         let item = delivery.text(encode_live_item);
-        if self.live.len() + item.len() > BATCH_BYTES_MAX {
+        if self.live.as_ref().is_some_and(|live| live.size_bytes() + item.len() > BATCH_BYTES_MAX) {
             self.flush_messages(out);
         }
-        match self.live.is_empty() {
-            true => self.live.extend_from_slice(&self.payload_prefix),
-            false => self.live.push(b','),
-        }
-        self.live.extend_from_slice(item);
+        self.live.get_or_insert_with(|| ItemsFrame::batch(&self.connection_id)).push_encoded(item);
     }
 
     fn encode_backlog(
@@ -326,11 +267,10 @@ impl JsonCodec {
         out: &mut FrameBuffer,
     ) {
         for message in messages {
-            let payload = || PayloadBuilder::catching_up(&self.connection_id);
+            let payload = || MissedFrame::batch(&self.connection_id);
             let payload = self.backlog.get_or_insert_with(payload);
-            let (to, patch) =
-                (Destination::for_sender(kind, &message.sender), patches.get(&message.seq));
-            payload.add_message(message, patch, to, statuses.status_of(message));
+            let (patch, status) = (patches.get(&message.seq), statuses.status_of(message));
+            payload.push(&message_item(message, patch, kind, status));
             // Measure the encoded size: the message may have been edited, and escaping can turn one
             // byte into six.
             if payload.size_bytes() > BATCH_BYTES_MAX {
@@ -345,36 +285,30 @@ impl JsonCodec {
         (messages, patches, statuses): Page<'_>,
         out: &mut FrameBuffer,
     ) {
-        let mut payload = PayloadBuilder::new(&self.connection_id);
+        let mut payload = ItemsFrame::batch(&self.connection_id);
         for message in messages {
-            let (to, patch) =
-                (Destination::for_sender(kind, &message.sender), patches.get(&message.seq));
-            payload.add_message(message, patch, to, statuses.status_of(message));
+            let (patch, status) = (patches.get(&message.seq), statuses.status_of(message));
+            payload.push(&message_item(message, patch, kind, status));
             if payload.size_bytes() > BATCH_BYTES_MAX {
-                let full =
-                    std::mem::replace(&mut payload, PayloadBuilder::new(&self.connection_id));
-                push_payload(full, out);
+                let full = std::mem::replace(&mut payload, ItemsFrame::batch(&self.connection_id));
+                push_batch(full, out);
             }
         }
-        push_payload(payload, out);
+        push_batch(payload, out);
     }
 
     fn flush_messages(&mut self, out: &mut FrameBuffer) {
-        if let Some(payload) = self.backlog.take() {
-            push_payload(payload, out);
-        }
-        if !self.live.is_empty() {
-            self.live.extend_from_slice(PAYLOAD_SUFFIX);
-            out.push(std::mem::take(&mut self.live).into());
+        for payload in [self.backlog.take(), self.live.take()].into_iter().flatten() {
+            push_batch(payload, out);
         }
     }
 
     fn encode_confirmed(&mut self, tag: u64, problem: Option<Problem>, out: &mut FrameBuffer) {
         let Some((conversation, seq)) = self.responses.take_confirmation(tag) else { return };
         let Some(problem) = problem else { return };
-        let mut payload = PayloadBuilder::new(&self.connection_id);
-        payload.add_confirm_failed(conversation, seq, &problem);
-        push_payload(payload, out);
+        let mut payload = ItemsFrame::batch(&self.connection_id);
+        payload.push(&ServerItem::rejected_confirmation(conversation, Some(seq), None, &problem));
+        push_batch(payload, out);
     }
 
     fn encode_responses(
@@ -383,48 +317,43 @@ impl JsonCodec {
         statuses: &AckStatuses,
         out: &mut FrameBuffer,
     ) {
-        let mut payload = PayloadBuilder::new(&self.connection_id);
+        let mut payload = ItemsFrame::batch(&self.connection_id);
         for ReadyResponse { request, result, .. } in ready {
-            match (request, result) {
-                (PendingItem::Invalid(invalid), _) => payload.add_invalid(invalid),
-                (PendingItem::Message { sender, to, message_id }, result) => {
+            payload.push(&match request {
+                PendingItem::Invalid(invalid) => ServerItem::invalid(invalid),
+                PendingItem::Message { sender, to, message_id } => {
                     let echo = MessageEcho {
                         sender: sender.as_deref().unwrap_or(&self.user),
                         to: to.destination(),
                         message_id: message_id.as_str(),
                     };
-                    match result {
-                        Ok((id, ack)) => match statuses.get(&(id.conversation, id.seq)) {
-                            Some(Ok(status)) => {
-                                payload.add_stored(echo, *id, ack.order, ack.at, *status)
-                            }
-                            Some(Err(problem)) => payload.add_failed(echo, problem),
-                            None => payload.add_stored(
-                                echo,
-                                *id,
-                                ack.order,
-                                ack.at,
-                                known_status(to, ack),
-                            ),
-                        },
-                        Err(problem) => payload.add_failed(echo, problem),
-                    }
+                    let sent = result.as_ref().and_then(|(id, ack)| {
+                        let status = match statuses.get(&(id.conversation, id.seq)) {
+                            Some(current) => *current.as_ref()?,
+                            None => known_status(to, ack),
+                        };
+                        Ok(SentMessage::new(echo, *id, ack.order, ack.at, status))
+                    });
+                    sent.map_or_else(
+                        |problem| ServerItem::rejected_message(echo, problem),
+                        ServerItem::Ack,
+                    )
                 }
-            }
+            });
         }
-        push_payload(payload, out);
+        push_batch(payload, out);
     }
 }
 
 /// Returns the delivery status that the session knew when it acknowledged a message.
-fn known_status(to: &Recipient, ack: &SendAck) -> spec_json::DeliveryStatus {
+fn known_status(to: &Recipient, ack: &SendAck) -> DeliveryStatus {
     let counts = matches!(to, Recipient::Group(_)).then_some((0, 0));
-    spec_json::DeliveryStatus { delivered: ack.delivered, read: ack.read, counts }
+    DeliveryStatus { delivered: ack.delivered, read: ack.read, counts }
 }
 
 /// Returns the message and its known status if `response` acknowledges a duplicate, or a message that
 /// other members may already have received.
-fn outdated_status(response: &ReadyResponse) -> Option<(CanonicalId, spec_json::DeliveryStatus)> {
+fn outdated_status(response: &ReadyResponse) -> Option<(CanonicalId, DeliveryStatus)> {
     let (PendingItem::Message { to, .. }, Ok((id, ack))) = (&response.request, &response.result)
     else {
         return None;
@@ -437,22 +366,42 @@ fn json_problem(invalid: &JsonError) -> Problem {
     Problem::from(invalid)
 }
 
-fn push_payload(payload: PayloadBuilder, out: &mut FrameBuffer) {
-    if !payload.is_empty() {
-        out.push(payload.finish().into());
+fn push_frame(frame: &impl Serialize, out: &mut FrameBuffer) {
+    out.push(server::encode(frame).into());
+}
+
+fn push_batch<T: Serialize>(batch: Batch<T>, out: &mut FrameBuffer) {
+    if !batch.is_empty() {
+        out.push(batch.finish().into());
     }
+}
+
+fn channel_head(head: &ChannelStart) -> ChannelHead {
+    ChannelHead {
+        conversation_id: head.conversation.into(),
+        group_id: (&head.group).into(),
+        last_sequence: head.last_seq.0,
+        last_change: head.last_change.0,
+        read_sequence: head.read.0,
+    }
+}
+
+fn message_item(
+    message: &Message,
+    patch: Option<&MessagePatch>,
+    kind: &ConversationKind,
+    status: DeliveryStatus,
+) -> ServerItem {
+    let to = Destination::for_sender(kind, &message.sender);
+    ServerItem::Message(api_types::messages::Message::new(message, patch, to, status))
 }
 
 /// Encodes a live message as a bare payload item, which all recipients share.
 fn encode_live_item(message: &Message, Audience { kind, .. }: &Audience) -> Bytes {
     let counts = matches!(kind, ConversationKind::Group { .. }).then_some((0, 0));
     // No member has received it yet.
-    let status = spec_json::DeliveryStatus { delivered: false, read: false, counts };
-    let empty = PayloadBuilder::new("").finish();
-    let mut payload = PayloadBuilder::new("");
-    payload.add_message(message, None, Destination::for_sender(kind, &message.sender), status);
-    let frame = Bytes::from(payload.finish());
-    frame.slice(empty.len() - PAYLOAD_SUFFIX.len()..frame.len() - PAYLOAD_SUFFIX.len())
+    let status = DeliveryStatus { delivered: false, read: false, counts };
+    server::encode(&message_item(message, None, kind, status)).into()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use auth::rate_limits::OVERLOAD_RETRY_AFTER;
 use chat::{CanonicalId, CommitInfo, Outcome, Refusal};
 use metrics::{Counter, counter};
-use proto::spec_json::DeliveryStatus;
+use proto::DeliveryStatus;
 use proto::{Problem, ProblemCode};
 use runtime::stats;
 use shard::problems;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use api_types::frames::{MessageItem, Recipient};
 use assets::normalize_asset_uris;
 use auth::tokens::Identity;
 use chat::{Command, ConversationId, GrantEpoch, UserId};
 use proto::frame::{SendRequest, SendTarget};
-use proto::spec_json::{MessageItem, Recipient};
 use proto::{Problem, ProblemCode};
 
 /// A message as submitted by the client.

@@ -4,7 +4,7 @@ use chat::{
     CanonicalId, ConversationHead, ConversationId, ConversationKind, DeviceId, MessageId, Role,
     Seq, UserId,
 };
-use proto::spec_json::DeliveryStatus;
+use proto::DeliveryStatus;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::batch::{Batch, KeyRead};

@@ -7,14 +7,17 @@
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::fmt::Write as _;
 
-use api_types::scalars::Custom;
+use api_types::admin_users::User;
+use api_types::conversations::ConversationKind as Kind;
+use api_types::events::{EventData, EventMessage};
+use api_types::messages;
 use chat::{
     CanonicalId, ChangeNumber, ConversationId, ConversationKind, EventSubject, EventType,
     FeedEvent, Message, MessagePatch, Seq, UserId,
 };
 use futures::future::try_join_all;
-use proto::spec_json::{self, DeliveryStatus, MessageDetail, MessageView, rfc3339};
-use proto::{Destination, Problem};
+use proto::time::rfc3339;
+use proto::{DeliveryStatus, Destination, Problem};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use shard::read::history::{DeliveryStatuses, MessageRange};
@@ -204,7 +207,8 @@ impl Query for RenderEvents {
         let mut renderer = Renderer::new(shard, &self.events);
         let (slots, mut data, mut bytes) = (shard.slots(), Vec::new(), 0);
         for event in self.events.iter().take_while(|event| slots.contains(&event.subject.slot())) {
-            let rendered = renderer.data(event)?;
+            let rendered =
+                serde_json::to_string(&renderer.data(event)?).expect("an event serializes");
             bytes += rendered.len();
             data.push(rendered);
             if bytes >= self.bytes_max.min(BATCH_BYTES_MAX)
@@ -259,63 +263,59 @@ impl<'a> Renderer<'a> {
         }
     }
 
-    /// Returns the `data` of an event as a JSON object.
-    fn data(&mut self, event: &FeedEvent) -> Result<String, StoreError> {
+    fn data(&mut self, event: &FeedEvent) -> Result<EventData, StoreError> {
         Ok(match &event.subject {
-            EventSubject::Message(id) => self.message(*id, event.kind)?,
-            EventSubject::Reaction(id, user) => with_field(
-                self.message(*id, event.kind)?,
-                "userId",
-                &json!(user.as_str()).to_string(),
-            ),
-            EventSubject::Member(id, user) => {
-                let mut data = json!({ "conversationId": id.to_string(), "userId": user.as_str() });
-                if let Some(ConversationKind::Group { group, .. }) = self.kind(*id)? {
-                    data["groupId"] = json!(group.as_str());
-                }
-                data.to_string()
+            EventSubject::Message(id) => {
+                EventData::Message { message: self.message(*id, event.kind)?, user_id: None }
             }
+            EventSubject::Reaction(id, user) => EventData::Message {
+                message: self.message(*id, event.kind)?,
+                user_id: Some(user.into()),
+            },
+            EventSubject::Member(id, user) => EventData::Member {
+                conversation_id: (*id).into(),
+                user_id: user.into(),
+                group_id: match self.load(*id)?.map(|state| &state.kind) {
+                    Some(ConversationKind::Group { group, .. }) => Some(group.into()),
+                    _ => None,
+                },
+            },
             EventSubject::Conversation(id) => self.conversation(*id)?,
-            EventSubject::User(user) => self.user(user)?,
-            EventSubject::Report(number, message, reporter) => json!({
-                "id": number.to_string(),
-                "reporterId": reporter.as_str(),
-                "canonicalId": message.to_string(),
-                "reason": self.reader.report_reason(*number)?.unwrap_or_default(),
-            })
-            .to_string(),
+            EventSubject::User(id) => match self.reader.user(id)? {
+                Some(account) => EventData::User(Box::new(User::new(id, account))),
+                None => EventData::UnknownUser { user_id: id.into() },
+            },
+            EventSubject::Report(number, message, reporter) => EventData::Report {
+                id: number.to_string(),
+                reporter_id: reporter.into(),
+                canonical_id: (*message).into(),
+                reason: self.reader.report_reason(*number)?.unwrap_or_default(),
+            },
         })
     }
 
-    fn conversation(&mut self, id: ConversationId) -> Result<String, StoreError> {
-        let is_channel = self.load(id)?.is_some_and(|state| state.is_channel);
-        let mut data = match self.kind(id)? {
-            Some(ConversationKind::Direct { low, high }) => {
-                json!({ "kind": "direct", "members": [low.as_str(), high.as_str()] })
-            }
-            Some(ConversationKind::Group { group, name, .. }) => {
-                let kind = if is_channel { "channel" } else { "group" };
-                json!({ "kind": kind, "groupId": group.as_str(), "name": name })
-            }
-            None => json!({}),
+    fn conversation(&mut self, id: ConversationId) -> Result<EventData, StoreError> {
+        let (reader, conversation_id) = (self.reader, id.into());
+        let Some(state) = self.load(id)? else {
+            return Ok(EventData::UnknownConversation { conversation_id });
         };
-        data["conversationId"] = json!(id.to_string());
-        Ok(match self.reader.group_custom(id)? {
-            Some(custom) => with_field(data.to_string(), "custom", &Custom::from(&custom)),
-            None => data.to_string(),
+        Ok(match &state.kind {
+            ConversationKind::Direct { low, high } => {
+                let members = [low.into(), high.into()];
+                EventData::Direct { conversation_id, kind: Kind::Direct, members }
+            }
+            ConversationKind::Group { group, name, .. } => EventData::Group {
+                conversation_id,
+                kind: if state.is_channel { Kind::Channel } else { Kind::Group },
+                group_id: group.into(),
+                name: name.clone(),
+                custom: reader.group_custom(id)?.as_ref().map(Into::into),
+            },
         })
-    }
-
-    fn user(&self, id: &UserId) -> Result<String, StoreError> {
-        let Some(account) = self.reader.user(id)? else {
-            return Ok(json!({ "userId": id.as_str() }).to_string());
-        };
-        let user = api_types::admin_users::User::new(id, account);
-        Ok(serde_json::to_string(&user).expect("a user is serializable"))
     }
 
     /// Returns the message entity, or only its ids if the message has expired.
-    fn message(&mut self, id: CanonicalId, kind: EventType) -> Result<String, StoreError> {
+    fn message(&mut self, id: CanonicalId, kind: EventType) -> Result<EventMessage, StoreError> {
         let state = self.load(id.conversation)?.map(|state| (state.expired, state.has_changes));
         let found = match state {
             Some((expired, has_changes)) if id.seq > expired => {
@@ -327,22 +327,21 @@ impl<'a> Renderer<'a> {
         let (Some((message, patch)), Some(status), Some(state)) =
             (found, status, self.load(id.conversation)?)
         else {
-            let data = json!({
-                "conversationId": id.conversation.to_string(),
-                "sequence": id.seq.0,
-                "canonicalId": id.to_string(),
-                "messageText": "",
-                "deleted": true,
+            return Ok(EventMessage::Expired {
+                conversation_id: id.conversation.into(),
+                sequence: id.seq.0,
+                canonical_id: id.into(),
+                message_text: "",
+                deleted: true,
             });
-            return Ok(data.to_string());
         };
-        let view = MessageView {
-            message: &message,
-            patch: patch.as_ref(),
-            to: Destination::for_sender(&state.kind, &message.sender),
+        let to = Destination::for_sender(&state.kind, &message.sender);
+        Ok(EventMessage::Stored(Box::new(messages::Message::new(
+            &message,
+            patch.as_ref(),
+            to,
             status,
-        };
-        Ok(spec_json::message_detail(&MessageDetail { view, trail: None, receipts: None }))
+        ))))
     }
 
     fn status_of(&mut self, message: &Message) -> Result<DeliveryStatus, StoreError> {
@@ -393,10 +392,6 @@ impl<'a> Renderer<'a> {
         }))
     }
 
-    fn kind(&mut self, id: ConversationId) -> Result<Option<&ConversationKind>, StoreError> {
-        Ok(self.load(id)?.map(|state| &state.kind))
-    }
-
     fn load(&mut self, id: ConversationId) -> Result<Option<&LoadedConversation>, StoreError> {
         let vacant = match self.conversations.entry(id) {
             btree_map::Entry::Occupied(loaded) => return Ok(loaded.into_mut().as_ref()),
@@ -410,11 +405,4 @@ impl<'a> Renderer<'a> {
         });
         Ok(vacant.insert(loaded).as_ref())
     }
-}
-
-/// Adds a field to the text of a JSON object that has at least one. The object is not parsed, so
-/// custom data stays unchanged.
-fn with_field(mut object: String, name: &str, json: &str) -> String {
-    object.pop();
-    format!("{object},\"{name}\":{json}}}")
 }

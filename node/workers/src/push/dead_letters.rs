@@ -8,7 +8,7 @@ use std::ops::Range;
 use api_types::cluster::DeadLetterInfo;
 use chat::{DeadLetter, PushId, SLOTS, UserId};
 use proto::Problem;
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 use serde::{Deserialize, Serialize};
 use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 

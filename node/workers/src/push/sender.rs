@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::{PushId, PushNotification, PushRegistration, PushTarget, UserId};
-use proto::spec_json::rfc3339;
+use proto::time::rfc3339;
 use runtime::clock::{Clock, Entropy};
 use runtime::outgoing::OutgoingHttp;
 use serde_json::{Value, json};

@@ -7,7 +7,6 @@ use proto::frame::{
     decode_server_frame, encode_client_frame, encode_server_frame,
 };
 use proto::frames;
-use proto::spec_json;
 
 pub(super) fn client_frame(data: &[u8]) {
     let Ok(frame) = decode_client_frame(Bytes::copy_from_slice(data)) else { return };
@@ -55,8 +54,8 @@ pub(super) fn server_frame(data: &[u8]) {
 
 pub(super) fn spec_json(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
-    let _ = spec_json::parse(text);
-    let _ = spec_json::parse_rfc3339(text);
+    let _ = api_types::frames::parse(text);
+    let _ = proto::time::parse_rfc3339(text);
     let _ = text.parse::<chat::CanonicalId>();
     let _ = text.parse::<chat::ConversationId>();
     let _ = text.parse::<chat::DeviceId>();

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use api_types::frames::{InboundFrame, PayloadItem};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -13,7 +14,6 @@ use prost::Message as _;
 use proto::frames::{
     self, ClientFrame, ServerFrame, client_frame, read_history, send, server_frame,
 };
-use proto::spec_json::{InboundFrame, PayloadItem};
 use serde_json::{Value, json};
 use tests::{ChatConnection, payload_items, with_timeout};
 use tokio::time::timeout;

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use api_types::frames::server::{ItemsFrame, ServerItem};
 use auth::testing::create_api_key;
 use auth::tokens::Invitation;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, header};
-use proto::spec_json::PayloadBuilder;
 use proto::{Problem, ProblemCode};
 use runtime::clock::{Entropy as _, SeededEntropy};
 use search::{Search, SearchCoordinator};
@@ -282,10 +282,15 @@ async fn every_endpoint_responds_as_documented() {
 fn rejected_confirmation_matches_the_documented_schema() {
     let id = chat::ConversationId::direct(&user("alice"), &user("bob"));
     let problem = Problem::from_code(ProblemCode::BeyondEnd).with_expected(2);
-    let mut payload = PayloadBuilder::new("c");
-    payload.add_confirm_failed(id, chat::Seq(9), &problem);
-    payload.add_confirm_changes_failed(id, chat::ChangeNumber(9), &problem);
-    let frame: Value = serde_json::from_str(&payload.finish()).expect("JSON");
+    let mut payload = ItemsFrame::batch("c");
+    payload.push(&ServerItem::rejected_confirmation(id, Some(chat::Seq(9)), None, &problem));
+    payload.push(&ServerItem::rejected_confirmation(
+        id,
+        None,
+        Some(chat::ChangeNumber(9)),
+        &problem,
+    ));
+    let frame: Value = serde_json::from_slice(&payload.finish()).expect("JSON");
     let document = super::super::asyncapi::document();
     let schema = &document["components"]["messages"]["items"]["payload"];
     assert_eq!(validate(schema, &frame, &document), Ok(()));

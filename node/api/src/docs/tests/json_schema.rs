@@ -49,7 +49,7 @@ fn satisfies(keyword: &str, argument: &Value, value: &Value, document: &Value) -
         ("maxLength", Value::String(text)) => bound(text.chars().count()),
         ("pattern", Value::String(text)) => !text.is_empty(),
         ("format", Value::String(text)) if argument == "date-time" => {
-            proto::spec_json::parse_rfc3339(text).is_some()
+            proto::time::parse_rfc3339(text).is_some()
         }
         ("minimum", Value::Number(number)) => number.as_f64() >= argument.as_f64(),
         ("maximum", Value::Number(number)) => number.as_f64() <= argument.as_f64(),

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use chat::Change;
+use api_types::frames::server::{
+    self, ChangeResult, ChangesFrame, ItemsFrame, ServerChange, ServerItem,
+};
+use api_types::frames::{ChangeItem, InvalidChange, Recipient, TypingRequest, TypingTarget};
+use chat::{Change, UserId};
 use delivery::presence::PresenceUpdate;
 use proto::Problem;
 use proto::frame::ChangeRequest;
-use proto::spec_json::{
-    ChangeItem, ChangesBuilder, InvalidChange, PayloadBuilder, PresenceItem, Recipient,
-    TypingRequest, TypingTarget,
-};
 
-use super::{JsonCodec, json_problem, push_payload};
+use super::{JsonCodec, json_problem, push_batch};
 use crate::codec::{BATCH_BYTES_MAX, FrameBuffer};
 use crate::protocol::{ChangeAck, ClientRequest, SessionOutput};
 
@@ -63,30 +63,27 @@ impl JsonCodec {
         out: &mut FrameBuffer,
     ) {
         let Some(pending) = self.pending_changes.remove(&tag) else { return };
-        let mut changes = ChangesBuilder::new(&self.connection_id);
-        match (&pending, result) {
-            (PendingOp::Invalid(invalid), _) => changes.add_invalid(invalid),
-            (PendingOp::Valid(item), Ok(ack)) => {
-                changes.add_stored(item, ack.number, ack.at);
+        let mut changes = ChangesFrame::batch(&self.connection_id);
+        changes.push(&ServerChange::Result(match &pending {
+            PendingOp::Invalid(invalid) => ChangeResult::invalid(invalid),
+            PendingOp::Valid(item) => {
+                ChangeResult::new(item, result.as_ref().map(|ack| (ack.number, ack.at)))
             }
-            (PendingOp::Valid(item), Err(problem)) => changes.add_failed(item, &problem),
-        }
-        out.push(changes.finish().into());
+        }));
+        push_batch(changes, out);
     }
 
     pub(super) fn encode_changes(&self, all: &[Arc<Change>], out: &mut FrameBuffer) {
-        let mut changes = ChangesBuilder::new(&self.connection_id);
+        let mut changes = ChangesFrame::batch(&self.connection_id);
         for change in all {
-            changes.add_change(change);
+            changes.push(&ServerChange::Change(change.as_ref().into()));
             if changes.size_bytes() > BATCH_BYTES_MAX {
                 let full =
-                    std::mem::replace(&mut changes, ChangesBuilder::new(&self.connection_id));
-                out.push(full.finish().into());
+                    std::mem::replace(&mut changes, ChangesFrame::batch(&self.connection_id));
+                push_batch(full, out);
             }
         }
-        if !changes.is_empty() {
-            out.push(changes.finish().into());
-        }
+        push_batch(changes, out);
     }
 
     pub(super) fn encode_changes_confirmed(
@@ -99,17 +96,26 @@ impl JsonCodec {
             return;
         };
         let Some(problem) = problem else { return };
-        let mut payload = PayloadBuilder::new(&self.connection_id);
-        payload.add_confirm_changes_failed(conversation, change, &problem);
-        push_payload(payload, out);
+        let mut payload = ItemsFrame::batch(&self.connection_id);
+        payload.push(&ServerItem::rejected_confirmation(
+            conversation,
+            None,
+            Some(change),
+            &problem,
+        ));
+        push_batch(payload, out);
     }
 }
 
 /// Converts a presence update, or the reason it is withheld, into its JSON item.
-pub(super) fn presence_item(update: &PresenceUpdate) -> PresenceItem {
+pub(super) fn presence_item(user: &UserId, update: &PresenceUpdate) -> server::PresenceUpdate {
     match update {
-        PresenceUpdate::Status(seen) => PresenceItem::Status(seen.online, seen.last_seen),
-        PresenceUpdate::Refused(code) => PresenceItem::Refused(Problem::from_code(*code)),
+        PresenceUpdate::Status(seen) => {
+            server::PresenceUpdate::status(user, seen.online, seen.last_seen)
+        }
+        PresenceUpdate::Refused(code) => {
+            server::PresenceUpdate::refused(user, &Problem::from_code(*code))
+        }
     }
 }
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use api_types::frames::{InvalidItem, Recipient};
 use chat::{CanonicalId, ConversationId, MessageId, Seq};
 use proto::Problem;
-use proto::spec_json::{InvalidItem, Recipient};
 use tokio::time::Instant;
 
 use crate::protocol::SendAck;

@@ -8,12 +8,13 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
+use api_types::frames::server::{ItemsFrame, ServerItem};
+use api_types::sends::{MessageEcho, SentMessage};
 use chat::{ConversationId, Seq};
 use proto::Destination;
-use proto::spec_json::{MessageEcho, PayloadBuilder};
 use shard::read::history::{DeliveryStatuses, SeqRanges};
 
-use super::{JsonCodec, push_payload};
+use super::{JsonCodec, push_batch};
 use crate::codec::FrameBuffer;
 use crate::protocol::StatusUpdate;
 use crate::reads::OwnMessages;
@@ -101,7 +102,7 @@ impl JsonCodec {
             update.affected = SeqRanges::default();
         }
         let statuses = DeliveryStatuses::new(view);
-        let mut payload = PayloadBuilder::new(&self.connection_id);
+        let mut payload = ItemsFrame::batch(&self.connection_id);
         for message in messages.iter().filter(|message| visible(message.seq)) {
             let mut status = statuses.status_of(message);
             status.delivered |= message.seq <= update.watermarks.delivered;
@@ -109,15 +110,22 @@ impl JsonCodec {
                 message.seq <= update.watermarks.read && !update.unreadable.contains(message.seq);
             let reached = status.delivered || status.counts.is_some_and(|counts| counts.0 > 0);
             if reached {
-                let echo = MessageEcho::from_message(
-                    message,
-                    Destination::for_sender(&update.kind, &message.sender),
-                );
+                let echo = MessageEcho {
+                    sender: message.sender.as_str(),
+                    to: Destination::for_sender(&update.kind, &message.sender),
+                    message_id: message.message_id.as_str(),
+                };
                 let id = message.canonical_id();
-                payload.add_stored(echo, id, message.order, message.at, status);
+                payload.push(&ServerItem::Ack(SentMessage::new(
+                    echo,
+                    id,
+                    message.order,
+                    message.at,
+                    status,
+                )));
             }
         }
-        push_payload(payload, out);
+        push_batch(payload, out);
         self.status_queue.push(update);
     }
 }

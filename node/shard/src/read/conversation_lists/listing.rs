@@ -13,8 +13,8 @@ use chat::{
     ConversationId, ConversationKind, ConversationView, CustomData, DeviceId, EncryptedPayload,
     Handshake, ListTarget, Message, MessagePatch, MlsContent, Seq, Timestamp, UserId,
 };
+use proto::DeliveryStatus;
 use proto::Problem;
-use proto::spec_json::DeliveryStatus;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 
@@ -157,10 +157,10 @@ impl Query for ReadUserList {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<UserList, QueryError> {
-        let links = shard.links(&self.0)?.into_iter();
+        let entries = shard.links(&self.0)?.into_iter();
         Ok(UserList {
-            entries: links
-                .map(|(id, link)| ListEntry { id, to: link.to, at: link.at, muted: link.muted })
+            entries: entries
+                .map(|(id, entry)| ListEntry { id, to: entry.to, at: entry.at, muted: entry.muted })
                 .collect(),
             devices: history::device_ids(shard, &self.0)?,
             has_session: !shard.devices(&self.0)?.is_empty(),

@@ -2,7 +2,7 @@
 //! by how many members. A channel has no receipts, so its messages keep the status of a new one.
 
 use chat::{ConversationKind, ConversationView, Message, ReceiptWatermarks, UserId};
-use proto::spec_json::DeliveryStatus;
+use proto::DeliveryStatus;
 use serde::{Deserialize, Serialize};
 use store::StoreError;
 

@@ -3,13 +3,12 @@
 use std::collections::BTreeSet;
 
 use chat::{ConversationId, GroupId, UserId};
+use proto::json::{raw_field, raw_items};
 use serde_json::{Map, Value};
 
 use super::PAYLOAD_ITEMS_MAX;
 use super::change::{self, ChangeItem, InvalidChange};
 use super::item::{self, InvalidItem, JsonError, PayloadItem, Recipient};
-use super::presence;
-use crate::json::{raw_field, raw_items};
 
 /// A parsed text frame from a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +65,7 @@ pub enum TypingTarget {
 /// the result.
 pub fn parse(text: &str) -> Result<InboundFrame, JsonError> {
     let syntax_error = |error| JsonError::new("", format!("the frame is not JSON: {error}"));
-    let value = crate::json::parse(text.as_bytes()).map_err(syntax_error)?;
+    let value = proto::json::parse(text.as_bytes()).map_err(syntax_error)?;
     let Some(mut fields) = item::fields(value) else {
         return Err(JsonError::new("", "the frame must be a JSON object"));
     };
@@ -116,7 +115,7 @@ fn parse_content(mut fields: Map<String, Value>) -> Result<InboundFrame, JsonErr
             return self::parse_typing(typing).map(InboundFrame::Typing);
         }
         if let Some(watch) = fields.remove("watch") {
-            return presence::parse_watch(watch).map(InboundFrame::Watch);
+            return parse_watch(watch).map(InboundFrame::Watch);
         }
     }
     match fields.remove("payload") {
@@ -170,4 +169,19 @@ fn parse_typing_target(fields: &mut Map<String, Value>) -> Result<TypingTarget, 
             "only one of conversationId, receiverId and groupId may be set",
         )),
     }
+}
+
+/// Parses the list of users to watch. Its length is not checked here.
+fn parse_watch(value: Value) -> Result<BTreeSet<UserId>, JsonError> {
+    let Some(mut fields) = item::fields(value) else {
+        return Err(JsonError::new("watch", "must be an object"));
+    };
+    let Some(Value::Array(users)) = fields.remove("users") else {
+        return Err(JsonError::new("users", "must be a list"));
+    };
+    let user = |value| match value {
+        Value::String(name) => item::valid_id("users", UserId::parse(&name)),
+        _ => Err(JsonError::new("users", "must be a list of strings")),
+    };
+    users.into_iter().map(user).collect()
 }

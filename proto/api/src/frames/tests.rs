@@ -9,11 +9,16 @@ use chat::{
     MlsContent, OrderNumber, Reaction, Seq, Timestamp, UserId,
 };
 use proptest::prelude::*;
+use proto::{DeliveryStatus, Destination, Problem, ProblemCode};
 use serde_json::{Value, json};
 
+use super::server::{
+    ChangeResult, ChangesFrame, ConnectedFrame, ItemsFrame, MissedFrame, ServerChange, ServerItem,
+    encode,
+};
 use super::*;
-use crate::arbitrary::{message, text};
-use crate::{Destination, Problem, ProblemCode};
+use crate::messages::{self, HistoryPage};
+use crate::sends::{MessageEcho, SentMessage};
 
 const ALICE_TO_BOB: &str = r#"{
   "connection_id": "rLCkwH/SKGAsO9H/ZShrBAFTDKU=",
@@ -158,9 +163,9 @@ fn confirmations_are_distinguished_from_messages() {
 #[test]
 fn echoing_a_delivery_with_a_flag_confirms_it() {
     let message = sample_message();
-    let mut payload = PayloadBuilder::new("c");
-    payload.add_message(&message, None, Destination::Receiver("bob"), DeliveryStatus::default());
-    let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
+    let mut payload = ItemsFrame::batch("c");
+    payload.push(&ServerItem::Message(entity(&message, None)));
+    let response: Value = serde_json::from_slice(&payload.finish()).expect("JSON");
     let item = |field: &str| {
         let mut item = response["payload"][0].clone();
         assert!(item["messageText"].is_string() && item["attachmentURI"].is_array());
@@ -250,9 +255,9 @@ fn invalid_item_is_echoed_and_does_not_affect_others() {
     let items = parse_items(&text.to_string());
     assert!(items[0].is_ok());
     let bad = items[1].as_ref().expect_err("bad");
-    let mut payload = PayloadBuilder::new("c");
-    payload.add_invalid(bad);
-    let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
+    let mut payload = ItemsFrame::batch("c");
+    payload.push(&ServerItem::invalid(bad));
+    let response: Value = serde_json::from_slice(&payload.finish()).expect("JSON");
     let expected = json!({"connection_id": "c", "payload": [{
         "senderId": "a", "receiverId": "b", "messageId": "bad",
         "receivedServer": false, "delivered": false, "read": false,
@@ -265,9 +270,9 @@ fn invalid_item_is_echoed_and_does_not_affect_others() {
 #[test]
 fn invalid_confirmation_response_has_no_message_fields() {
     let response = |item: Value| {
-        let mut payload = PayloadBuilder::new("c");
-        payload.add_invalid(&parse_one(item).expect_err("refused"));
-        let frame: Value = serde_json::from_str(&payload.finish()).expect("JSON");
+        let mut payload = ItemsFrame::batch("c");
+        payload.push(&ServerItem::invalid(&parse_one(item).expect_err("refused")));
+        let frame: Value = serde_json::from_slice(&payload.finish()).expect("JSON");
         let mut response = frame["payload"][0].clone();
         let error = response
             .as_object_mut()
@@ -332,8 +337,8 @@ fn sample_message() -> Message {
     }
 }
 
-fn message_view<'a>(message: &'a Message, to: Destination<'a>) -> MessageView<'a> {
-    MessageView { message, patch: None, to, status: DeliveryStatus::default() }
+fn entity(message: &Message, patch: Option<&MessagePatch>) -> messages::Message {
+    messages::Message::new(message, patch, Destination::Receiver("bob"), DeliveryStatus::default())
 }
 
 #[test]
@@ -359,15 +364,8 @@ fn message_is_rendered_with_its_patch_and_trail() {
         after: Seq(7),
         kind: ChangeKind::Edited { seq: Seq(7), text: Some("hello".into()) },
     };
-    let detail = MessageDetail {
-        view: MessageView {
-            patch: Some(&patch),
-            ..message_view(&message, Destination::Receiver("bob"))
-        },
-        trail: Some(&[change]),
-        receipts: None,
-    };
-    let response: Value = serde_json::from_str(&message_detail(&detail)).expect("JSON");
+    let trail = Some(vec![(&change).into()]);
+    let response = json!(messages::Message { trail, ..entity(&message, Some(&patch)) });
     let id = message.conversation.to_string();
     assert_eq!((&response["messageText"], &response["edited"]), (&json!("hello"), &json!(true)));
     assert_eq!(response["replyTo"], json!(format!("{id}-3")));
@@ -388,9 +386,7 @@ fn encrypted_content_is_rendered_as_base64_with_empty_text() {
             encrypted: Some(Arc::new(EncryptedPayload { epoch: Epoch(3), content, silent: false })),
             ..Body::default()
         };
-        let entity = message_view(&message, Destination::Receiver("bob"));
-        let response = message_detail(&MessageDetail { view: entity, trail: None, receipts: None });
-        let response: Value = serde_json::from_str(&response).expect("JSON");
+        let response = json!(entity(&message, None));
         assert_eq!(response["messageText"], json!(""));
         response["sealed"].clone()
     };
@@ -436,9 +432,9 @@ fn changes_parse_both_id_forms_and_keep_invalid_items_in_place() {
     ];
     assert_eq!(parsed, expected);
     let Err(bad) = &items[3] else { panic!("burn") };
-    let mut changes = ChangesBuilder::new("c");
-    changes.add_invalid(bad);
-    let response: Value = serde_json::from_str(&changes.finish()).expect("JSON");
+    let mut changes = ChangesFrame::batch("c");
+    changes.push(&ServerChange::Result(ChangeResult::invalid(bad)));
+    let response: Value = serde_json::from_slice(&changes.finish()).expect("JSON");
     assert_eq!(response["changes"][0]["changeId"], "d");
     assert_eq!(response["changes"][0]["error"]["field"], "kind");
 }
@@ -473,21 +469,19 @@ fn send_response_has_every_documented_field() {
     let message = sample_message();
     let to = Destination::Receiver("bob");
     let canonical_id = CanonicalId { conversation: message.conversation, seq: message.seq };
-    let mut payload = PayloadBuilder::new("c/1=");
+    let mut payload = ItemsFrame::batch("c/1=");
     let counts = Some((2, 1));
     let status = DeliveryStatus { delivered: true, read: false, counts };
-    payload.add_stored(
-        MessageEcho::from_message(&message, to),
-        canonical_id,
-        message.order,
-        message.at,
-        status,
-    );
+    let echo = MessageEcho { sender: "alice", to, message_id: message.message_id.as_str() };
+    let sent = SentMessage::new(echo, canonical_id, message.order, message.at, status);
+    payload.push(&ServerItem::Ack(sent));
     let problem = Problem::from_code(ProblemCode::Unavailable)
         .with_retry_after(std::time::Duration::from_millis(250));
-    payload.add_failed(MessageEcho::from_message(&message, Destination::Group("team")), &problem);
-    assert_eq!(payload.len(), 2);
-    let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
+    payload.push(&ServerItem::rejected_message(
+        MessageEcho { to: Destination::Group("team"), ..echo },
+        &problem,
+    ));
+    let response: Value = serde_json::from_slice(&payload.finish()).expect("JSON");
     let id = message.conversation.to_string();
     let expected = json!({"connection_id": "c/1=", "payload": [
         {"senderId": "alice", "receiverId": "bob", "messageId": "m\"7",
@@ -506,9 +500,9 @@ fn recipients_get_the_full_message() {
     let mut message = sample_message();
     message.body.attachment_uris = vec!["/v1.0/asset/1".into()];
     message.body.attachment = true;
-    let mut payload = PayloadBuilder::catching_up("c");
-    payload.add_message(&message, None, Destination::Receiver("bob"), DeliveryStatus::default());
-    let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
+    let mut payload = MissedFrame::batch("c");
+    payload.push(&ServerItem::Message(entity(&message, None)));
+    let response: Value = serde_json::from_slice(&payload.finish()).expect("JSON");
     let id = message.conversation.to_string();
     let entity = json!({
         "senderId": "alice", "receiverId": "bob", "messageId": "m\"7",
@@ -524,53 +518,47 @@ fn recipients_get_the_full_message() {
 fn client_timestamp_is_preserved() {
     let mut message = sample_message();
     message.body.client_timestamp = "9:47PM 12-1-2023".into();
-    let detail = MessageDetail {
-        view: message_view(&message, Destination::Group("team")),
-        trail: None,
-        receipts: Some((vec![&message.sender], vec![])),
-    };
-    let response: Value = serde_json::from_str(&message_detail(&detail)).expect("JSON");
+    let response = json!(entity(&message, None));
     assert_eq!(response["timestamp"], "9:47PM 12-1-2023");
     assert_eq!(response["serverTimestamp"], "2024-02-29T12:34:56.007Z");
-    assert_eq!(response["deliveredTo"], json!(["alice"]));
-    assert_eq!(response["readBy"], json!([]));
 }
 
 #[test]
-fn history_pages_include_the_next_cursor() {
-    let empty = history_page([], NextPage::After(None), Seq(0));
-    assert_eq!(empty, r#"{"messages":[],"next_after_id":null}"#);
-    let expired = history_page([], NextPage::After(None), Seq(9));
-    assert_eq!(expired, r#"{"messages":[],"next_after_id":null,"expiredUpTo":9}"#);
-    let message = sample_message();
-    let page = [message_view(&message, Destination::Receiver("bob"))];
-    let text = history_page(page, NextPage::Before(Some(message.canonical_id())), Seq(0));
-    let response: Value = serde_json::from_str(&text).expect("JSON");
-    assert_eq!(response["next_before_id"], message.canonical_id().to_string());
-    assert_eq!(response["messages"][0]["payload"][0]["sequence"], 7);
-    assert_eq!(connected_frame("a\"b", "", false), r#"{"connection_id":"a\"b"}"#);
-    let reset = r#"{"connection_id":"c","resume":"r","reset":true}"#;
-    assert_eq!(connected_frame("c", "r", true), reset);
+fn a_cursor_at_the_end_is_null_and_one_that_was_not_requested_is_absent() {
+    let page = HistoryPage {
+        messages: Vec::new(),
+        next_after_id: Some(None),
+        next_before_id: None,
+        expired_up_to: Some(9),
+    };
+    assert_eq!(encode(&page), br#"{"messages":[],"next_after_id":null,"expiredUpTo":9}"#);
+}
+
+#[test]
+fn the_first_frame_omits_what_does_not_apply() {
+    assert_eq!(encode(&ConnectedFrame::new("a\"b", "", false)), br#"{"connection_id":"a\"b"}"#);
+    let reset = br#"{"connection_id":"c","resume":"r","reset":true}"#;
+    assert_eq!(encode(&ConnectedFrame::new("c", "r", true)), reset);
 }
 
 proptest! {
     #[test]
-    fn random_text_never_panics(text in text(80)) {
+    fn random_text_never_panics(text in "(?s).{0,80}") {
         let _ = parse(&text);
     }
 
     #[test]
-    fn rendered_json_preserves_message_fields(message in message(), to in text(20)) {
-        let mut payload = PayloadBuilder::new("c");
-        payload.add_message(&message, None, Destination::Receiver(&to), DeliveryStatus::default());
-        payload.add_confirmed(message.conversation, Seq(1), Seq(0));
-        payload.add_confirm_failed(message.conversation, Seq(9), &Problem::from_code(ProblemCode::BeyondEnd).with_expected(8));
-        let response: Value = serde_json::from_str(&payload.finish()).expect("JSON");
-        let entity = &response["payload"][0];
-        prop_assert_eq!(entity["messageText"].as_str(), Some(message.body.text.as_str()));
-        prop_assert_eq!(entity["messageId"].as_str(), Some(message.message_id.as_str()));
-        prop_assert_eq!(entity["receiverId"].as_str(), Some(to.as_str()));
-        prop_assert_eq!(entity["sequence"].as_u64(), Some(message.seq.0));
-        prop_assert_eq!(response["payload"][2]["error"]["expected"].as_u64(), Some(8));
+    fn a_batch_is_valid_json_whatever_its_texts(id in r#"[\[\]"\\a]{0,8}"#, text in "(?s).{0,80}") {
+        let mut message = sample_message();
+        message.body.text.clone_from(&text);
+        let problem = Problem::from_code(ProblemCode::BeyondEnd).with_expected(8);
+        let mut payload = ItemsFrame::batch(&id);
+        prop_assert!(payload.is_empty());
+        payload.push_encoded(&encode(&entity(&message, None)));
+        payload.push(&ServerItem::rejected_confirmation(message.conversation, Some(Seq(9)), None, &problem));
+        let response: Value = serde_json::from_slice(&payload.finish()).expect("JSON");
+        prop_assert_eq!(&response["connection_id"], &id);
+        prop_assert_eq!(&response["payload"][0]["messageText"], &text);
+        prop_assert_eq!(&response["payload"][1]["error"]["expected"], 8);
     }
 }

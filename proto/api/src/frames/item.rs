@@ -6,9 +6,8 @@ use chat::{
     Body, CanonicalId, ChangeNumber, ConversationId, GroupId, MessageId, OrderNumber, Seq,
     UnreadableRanges, UserId,
 };
+use proto::{Destination, Problem, ProblemCode};
 use serde_json::{Map, Value};
-
-use crate::{Destination, Problem, ProblemCode};
 
 /// A JSON frame or field is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -181,7 +180,7 @@ fn is_confirmation(fields: &Map<String, Value>) -> bool {
 }
 
 /// Parses the fields of a payload item that must be a message, as in `POST /v1/messages`. `custom`
-/// must hold its JSON text as a string, from [`raw_field`](crate::json::raw_field).
+/// must hold its JSON text as a string, from [`raw_field`](proto::json::raw_field).
 ///
 /// # Errors
 /// [`JsonError`] naming the invalid field.

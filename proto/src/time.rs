@@ -23,7 +23,7 @@ pub fn parse_rfc3339(text: &str) -> Option<Timestamp> {
     u64::try_from(datetime.unix_timestamp_nanos() / 1_000_000).ok().map(Timestamp)
 }
 
-pub(super) fn write(out: &mut Vec<u8>, at: Timestamp) {
+fn write(out: &mut Vec<u8>, at: Timestamp) {
     let ms = at.0.min(LAST_MS);
     let seconds = i64::try_from(ms / 1000).expect("bounded by LAST_MS");
     let datetime =
