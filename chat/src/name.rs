@@ -51,11 +51,11 @@ pub fn claim_name(
     name: &UserId,
     uncreated_holder: Option<&UserId>,
 ) -> Outcome {
-    let is_abandoned = |held: &NameClaim| {
-        uncreated_holder == Some(&held.name)
-            && at.0.saturating_sub(held.at.0) >= NAME_CLAIM_LEASE_MS
+    let is_abandoned = |existing: &NameClaim| {
+        uncreated_holder == Some(&existing.name)
+            && at.0.saturating_sub(existing.at.0) >= NAME_CLAIM_LEASE_MS
     };
-    if claim.as_ref().is_some_and(|held| held.name != *name && !is_abandoned(held)) {
+    if claim.as_ref().is_some_and(|existing| existing.name != *name && !is_abandoned(existing)) {
         return Outcome::Refused(Refusal::NameTaken);
     }
     *claim = Some(NameClaim { name: name.clone(), at });

@@ -407,7 +407,7 @@ pub struct UserWriteSet {
     /// The devices whose rows changed.
     pub devices: BTreeSet<DeviceId>,
     /// The conversation whose list entry changed.
-    pub link: Option<ConversationId>,
+    pub list_entry: Option<ConversationId>,
     /// Whether [`User::cleanup`] changed, which is stored in the account row.
     pub cleanup: bool,
     /// The users whose block list entries changed.
@@ -609,10 +609,10 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         }
         UserCommand::EndSession { device } => end_session(user, at, *device),
         UserCommand::AddToList { conversation, to, joined } => {
-            link(user, at, *conversation, (to, *joined))
+            add_to_list(user, at, *conversation, (to, *joined))
         }
         UserCommand::RemoveFromList { conversation, left } => {
-            unlink(user, at, *conversation, *left)
+            remove_from_list(user, at, *conversation, *left)
         }
         UserCommand::SetMuted { conversation, muted, last_seq } => {
             lists::set_muted(user, at, *conversation, (*muted, *last_seq))
@@ -728,17 +728,17 @@ fn suspend(user: &mut User, at: Timestamp, suspended: bool) -> UserApplyResult {
     accepted(at, Some(UserEvent::StateChanged { state }), writes)
 }
 
-fn link(
+fn add_to_list(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
     (to, joined): (&ListTarget, ChangeNumber),
 ) -> UserApplyResult {
-    if let Some(link) = user.conversations.get_mut(&id) {
-        if joined <= link.joined {
+    if let Some(entry) = user.conversations.get_mut(&id) {
+        if joined <= entry.joined {
             return no_op(at);
         }
-        link.joined = joined;
+        entry.joined = joined;
         return accepted(at, None, list_entry_changed(id));
     }
     if user.conversations.len() >= CONVERSATIONS_MAX {
@@ -752,19 +752,19 @@ fn link(
 
 /// Removes a list entry, unless the command was delayed and the user has been added to the
 /// conversation again since.
-fn unlink(
+fn remove_from_list(
     user: &mut User,
     at: Timestamp,
     id: ConversationId,
     left: ChangeNumber,
 ) -> UserApplyResult {
-    let has_left = |link: &ConversationListEntry| left == ChangeNumber(0) || link.joined <= left;
+    let has_left = |entry: &ConversationListEntry| left == ChangeNumber(0) || entry.joined <= left;
     if !user.conversations.get(&id).is_some_and(has_left) {
         return no_op(at);
     }
     user.conversations.remove(&id);
     let event = UserEvent::Unlinked { conversation: id };
-    let push = push::unlink(user, id);
+    let push = push::forget_conversation(user, id);
     accepted(at, Some(event), UserWriteSet { push, ..list_entry_changed(id) })
 }
 
@@ -773,7 +773,7 @@ fn device_changed(device: DeviceId) -> UserWriteSet {
 }
 
 fn list_entry_changed(conversation: ConversationId) -> UserWriteSet {
-    UserWriteSet { link: Some(conversation), ..UserWriteSet::default() }
+    UserWriteSet { list_entry: Some(conversation), ..UserWriteSet::default() }
 }
 
 fn accepted(at: Timestamp, event: Option<UserEvent>, writes: UserWriteSet) -> UserApplyResult {

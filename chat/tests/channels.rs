@@ -349,8 +349,8 @@ fn deleted_channel_is_purged_in_idempotent_batches() {
     assert_eq!(channel.refusal(confirm("bob", 0, true)), Refusal::NoSuchConversation);
     for name in ["bob", "alice"] {
         assert!(channel.head().pending_retention().is_some());
-        let unlinks = channel.accept(purge(name)).outbox;
-        assert!(matches!(unlinks[..], [OutboxOp::RemoveFromList { .. }]), "{unlinks:?}");
+        let removals = channel.accept(purge(name)).outbox;
+        assert!(matches!(removals[..], [OutboxOp::RemoveFromList { .. }]), "{removals:?}");
         assert!(channel.accept(purge(name)).writes.is_empty());
     }
     assert!(channel.members.is_empty() && channel.head().pending_retention().is_none());

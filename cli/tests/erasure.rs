@@ -156,7 +156,7 @@ fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
     });
 
     cluster.kill(1);
-    std::fs::write(tables.join("tables"), "synod-tables 1 fjall sealed\n").expect("writable");
+    std::fs::write(tables.join("tables"), "synod-tables 1 fjall encrypted\n").expect("writable");
     assert_ne!(cluster.start_expecting_exit(1), 0);
     let log = cluster.nodes[0].log();
     assert!(log.contains("has format version 1"), "{log}");

@@ -100,7 +100,7 @@ pub(crate) fn target() -> impl Strategy<Value = PushTarget> {
     ]
 }
 
-pub(crate) fn link_to() -> impl Strategy<Value = ListTarget> {
+pub(crate) fn list_target() -> impl Strategy<Value = ListTarget> {
     prop_oneof![user().prop_map(ListTarget::Peer), group().prop_map(ListTarget::Group)]
 }
 

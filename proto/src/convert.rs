@@ -151,7 +151,7 @@ pub(crate) fn list_target(
 }
 
 /// Returns the `(peer, group)` fields that [`list_target`] parses.
-pub(crate) fn link_fields(to: &ListTarget) -> (String, String) {
+pub(crate) fn list_target_fields(to: &ListTarget) -> (String, String) {
     match to {
         ListTarget::Peer(peer) => (peer.as_str().to_owned(), String::new()),
         ListTarget::Group(group) => (String::new(), group.as_str().to_owned()),

@@ -26,7 +26,8 @@ const ROWS_PER_BATCH: u64 = 3 * MESSAGES_PER_BATCH + 1;
 /// `utime` and `stime` in /proc are in ticks of 10 ms.
 const MICROSECONDS_PER_TICK: u64 = 10_000;
 
-const ENGINE_VARIANTS: [&str; 5] = ["fjall", "fjall sealed", "sled", "memory", "memory sealed"];
+const ENGINE_VARIANTS: [&str; 5] =
+    ["fjall", "fjall encrypted", "sled", "memory", "memory encrypted"];
 
 fn main() {
     match std::env::var(CHILD_ENGINE_ENV) {
@@ -45,7 +46,7 @@ fn main() {
 
 fn open(kind: &str, dir: &Path) -> Arc<dyn Tables> {
     let engine: Engine = kind.split(' ').next().expect("a name").parse().expect("an engine");
-    let cipher = kind.ends_with("sealed").then(|| {
+    let cipher = kind.ends_with("encrypted").then(|| {
         let key = NodeKey::from_bytes([1; 32]);
         let cipher = DataCipher::open(&dir.join("keys"), key, Box::new(SystemEntropy));
         Arc::new(cipher.expect("a key ring"))

@@ -310,7 +310,7 @@ fn end_membership(
     applied
 }
 
-/// Deletes those rows of `members` that a deleted channel still has, and unlinks their users.
+/// Deletes those rows of `members` that a deleted channel still has, and updates their users' lists.
 pub(super) fn purge_members(
     conversation: &mut Conversation,
     id: ConversationId,

@@ -65,7 +65,7 @@ pub(super) fn create_group(
     let channel = new.channel.then_some(ChannelHead { member_count, membership_epoch });
     let head = ConversationHead { channel, ..ConversationHead::new(kind, at) };
     let member_ids: BTreeSet<_> = members.keys().cloned().collect();
-    let outbox = link_ops(id, new.group, &member_ids);
+    let outbox = add_to_list_ops(id, new.group, &member_ids);
     let outcome = Outcome::Accepted(head_info(&head));
     let (sender_states, cursors, member_histories) = Default::default();
     *state =
@@ -120,7 +120,7 @@ pub(super) fn admit(
     let ConversationKind::Group { group, .. } = &conversation.head.kind else {
         unreachable!("authorize only passes for groups")
     };
-    let outbox = link_ops(id, group, &new);
+    let outbox = add_to_list_ops(id, group, &new);
     let returning = new.iter().filter(|user| prefetched.departures.contains_key(*user));
     let departures = returning.map(|user| (user.clone(), Departure::default())).collect();
     let mut applied = match conversation.head.is_channel() {
@@ -222,11 +222,11 @@ pub(super) fn delete_group(
     if let ConversationKind::Group { name, .. } = &mut conversation.head.kind {
         name.clear();
     }
-    let unlink = |user: &UserId| OutboxOp::RemoveFromList { user: user.clone(), conversation: id };
+    let remove = |user: &UserId| OutboxOp::RemoveFromList { user: user.clone(), conversation: id };
     let is_channel = conversation.head.is_channel();
     ApplyResult {
         outcome: Outcome::Accepted(head_info(&conversation.head)),
-        outbox: members.iter().filter(|_| !is_channel).map(unlink).collect(),
+        outbox: members.iter().filter(|_| !is_channel).map(remove).collect(),
         event: Some(Event::GroupDeleted { members: members.clone() }),
         writes: WriteSet {
             head: true,
@@ -367,15 +367,15 @@ pub(super) fn successor<'a>(
     ranks.min().map(|(_, _, user)| user)
 }
 
-fn link_ops(
+fn add_to_list_ops(
     conversation: ConversationId,
     group: &GroupId,
     users: &BTreeSet<UserId>,
 ) -> Vec<OutboxOp> {
-    let link = |user: &UserId| OutboxOp::AddToList {
+    let add = |user: &UserId| OutboxOp::AddToList {
         user: user.clone(),
         conversation,
         to: ListTarget::Group(group.clone()),
     };
-    users.iter().map(link).collect()
+    users.iter().map(add).collect()
 }

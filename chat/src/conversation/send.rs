@@ -187,7 +187,7 @@ fn send_first_direct(
     for (user, member) in &mut conversation.members {
         member.passive = *user != command.sender;
     }
-    let outbox = link_ops(id, &command.sender, receiver);
+    let outbox = add_to_list_ops(id, &command.sender, receiver);
     let mut applied = accept(conversation, id, at, command, order);
     applied.writes.members = conversation.members.keys().cloned().collect();
     applied.outbox = outbox;
@@ -220,15 +220,15 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
 
 /// Returns the outbox operations that add the conversation to both users' lists, or to one list for
 /// a conversation with oneself.
-fn link_ops(conversation: ConversationId, one: &UserId, other: &UserId) -> Vec<OutboxOp> {
-    let link = |user: &UserId, peer: &UserId| OutboxOp::AddToList {
+fn add_to_list_ops(conversation: ConversationId, one: &UserId, other: &UserId) -> Vec<OutboxOp> {
+    let add = |user: &UserId, peer: &UserId| OutboxOp::AddToList {
         user: user.clone(),
         conversation,
         to: ListTarget::Peer(peer.clone()),
     };
-    let mut outbox = vec![link(one, other)];
+    let mut outbox = vec![add(one, other)];
     if one != other {
-        outbox.push(link(other, one));
+        outbox.push(add(other, one));
     }
     outbox
 }

@@ -110,9 +110,9 @@ fn encrypted_group_has_lower_member_limit() {
 }
 
 #[test]
-fn conversation_limit_is_enforced_and_unlink_frees_capacity() {
+fn conversation_limit_is_enforced_and_a_removal_frees_capacity() {
     let id = |number: usize| ConversationId::group(&group(&format!("g{number}")));
-    let link = |number: usize| UserCommand::AddToList {
+    let add = |number: usize| UserCommand::AddToList {
         conversation: id(number),
         to: ListTarget::Group(group(&format!("g{number}"))),
         joined: ChangeNumber(0),
@@ -124,13 +124,13 @@ fn conversation_limit_is_enforced_and_unlink_frees_capacity() {
         origin: crate::AccountOrigin::Password,
     });
     for number in 0..CONVERSATIONS_MAX {
-        assert!(matches!(run(&link(number)), Outcome::Accepted(_)), "{number}");
+        assert!(matches!(run(&add(number)), Outcome::Accepted(_)), "{number}");
     }
     let limit = CONVERSATIONS_MAX as u64;
     let refused = Outcome::Refused(Refusal::TooManyConversations { limit });
-    assert_eq!(run(&link(CONVERSATIONS_MAX)), refused);
+    assert_eq!(run(&add(CONVERSATIONS_MAX)), refused);
     run(&UserCommand::RemoveFromList { conversation: id(0), left: ChangeNumber(0) });
-    assert!(matches!(run(&link(CONVERSATIONS_MAX)), Outcome::Accepted(_)));
+    assert!(matches!(run(&add(CONVERSATIONS_MAX)), Outcome::Accepted(_)));
 }
 
 #[test]

@@ -92,7 +92,7 @@ pub(super) fn apply_to_deleted(
         // A conversation admitted the user while they were being deleted.
         UserCommand::AddToList { .. } => {}
         UserCommand::RemoveFromList { conversation, left } => {
-            return super::unlink(user, at, *conversation, *left);
+            return super::remove_from_list(user, at, *conversation, *left);
         }
         UserCommand::SetMuted { conversation, muted: false, last_seq } => {
             return super::lists::set_muted(user, at, *conversation, (false, *last_seq));

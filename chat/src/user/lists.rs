@@ -55,10 +55,10 @@ pub(super) fn set_muted(
     id: ConversationId,
     (muted, last_seq): (bool, Seq),
 ) -> UserApplyResult {
-    let Some(link) = user.conversations.get_mut(&id) else {
+    let Some(entry) = user.conversations.get_mut(&id) else {
         return refused(Refusal::NoSuchConversation);
     };
-    if std::mem::replace(&mut link.muted, muted) == muted {
+    if std::mem::replace(&mut entry.muted, muted) == muted {
         return no_op(at);
     }
     let mut writes = list_entry_changed(id);

@@ -86,7 +86,7 @@ pub(super) fn remove_all(user: &mut User) -> PushWriteSet {
 }
 
 /// Drops the last-notified seqs of a conversation that was removed from the list.
-pub(super) fn unlink(user: &mut User, conversation: ConversationId) -> PushWriteSet {
+pub(super) fn forget_conversation(user: &mut User, conversation: ConversationId) -> PushWriteSet {
     let mut writes = PushWriteSet::default();
     for (id, push) in &mut user.pushes {
         if push.notified_seqs.remove(&conversation).is_some() {
@@ -163,7 +163,8 @@ fn notify(
     let mut writes = PushWriteSet::default();
     for (conversation, seq) in items {
         let notified = push.notified_seqs.get(conversation).copied().unwrap_or_default();
-        if *seq <= notified || user.conversations.get(conversation).is_none_or(|link| link.muted) {
+        if *seq <= notified || user.conversations.get(conversation).is_none_or(|entry| entry.muted)
+        {
             continue;
         }
         push.notified_seqs.insert(*conversation, *seq);

@@ -21,7 +21,7 @@ pub(crate) fn applied_user(applied: &UserApplyResult) -> Vec<String> {
     rows.extend(applied.writes.account.then(|| "account".to_owned()));
     rows.extend(applied.writes.settings.then(|| "settings".to_owned()));
     rows.extend(applied.writes.devices.iter().map(|device| format!("device {}", device.0)));
-    rows.extend(applied.writes.link.map(|_| "link".to_owned()));
+    rows.extend(applied.writes.list_entry.map(|_| "link".to_owned()));
     let push = &applied.writes.push;
     rows.extend(push.registrations.iter().map(|id| format!("registration {}", id.0)));
     rows.extend(

@@ -528,7 +528,7 @@ const BACKUP_ENTRY: &str = "backup";
 const PLAINTEXT_MARKER: &[u8] = b"";
 
 fn ciphertext_entry_name(ticket: u64) -> String {
-    format!("sealed/{ticket:016x}")
+    format!("ciphertext/{ticket:016x}")
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ pub(crate) struct ListLocalAssets {
 }
 
 impl Query for ListLocalAssets {
-    const NAME: &'static str = "list_held_assets";
+    const NAME: &'static str = "list_local_assets";
     const IS_BACKGROUND: bool = true;
     /// The assets, and the first slot that was not read.
     type Output = (Vec<AssetId>, u16);

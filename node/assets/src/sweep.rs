@@ -124,8 +124,8 @@ impl AssetService {
     /// Returns those of `slots` that this node holds and that may contain rows.
     pub fn occupied_slots(&self, slots: Range<u16>) -> Vec<u16> {
         let in_shard = |shard: &LocalShard| {
-            let held = shard.slots();
-            shard.occupied_slots(slots.start.max(held.start)..slots.end.min(held.end))
+            let local = shard.slots();
+            shard.occupied_slots(slots.start.max(local.start)..slots.end.min(local.end))
         };
         self.deps.shards.all_local().iter().flat_map(in_shard).collect()
     }

@@ -467,10 +467,10 @@ impl StateChecker<'_> {
         };
         let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
         let (to, at) = (ListTarget::Group(group.clone()), head.created_at);
-        let link = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
+        let entry = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
         let key = keys::list_entry(user, id);
         if !head.deleted && self.tables.get(&key)?.is_none() {
-            self.queue_fix(&key, row::encode_list_entry(&link));
+            self.queue_fix(&key, row::encode_list_entry(&entry));
         }
         Ok(())
     }

@@ -221,8 +221,8 @@ fn check_slot_reports_problems_without_writing() {
 #[test]
 fn slots_that_are_not_held_are_neither_checked_nor_expected() {
     let (tables, slot) = (valid_tables(), direct().slot());
-    let problems = |is_held: &dyn Fn(u16) -> bool| {
-        let report = super::check::check_slot(&*tables, slot, is_held);
+    let problems = |is_local: &dyn Fn(u16) -> bool| {
+        let report = super::check::check_slot(&*tables, slot, is_local);
         report.expect("in-memory tables cannot fail").problems.len()
     };
     remove(&*tables, keys::user(&user("ben")));
@@ -235,12 +235,12 @@ fn slots_that_are_not_held_are_neither_checked_nor_expected() {
 async fn scrub_rechecks_before_reporting() {
     let tables: Arc<dyn Tables> = valid_tables();
     let (slot, recheck_delay) = (direct().slot(), std::time::Duration::from_secs(60));
-    let (held, damages) = (ClusterView::for_test(), CorruptionReports::default());
-    super::scrub::scrub_slot(&tables, &held, slot, recheck_delay, &damages).await;
+    let (local, damages) = (ClusterView::for_test(), CorruptionReports::default());
+    super::scrub::scrub_slot(&tables, &local, slot, recheck_delay, &damages).await;
     assert!(damages.descriptions().is_empty());
     remove(&*tables, keys::message(direct(), Seq(5)));
     let started = tokio::time::Instant::now();
-    super::scrub::scrub_slot(&tables, &held, slot, recheck_delay, &damages).await;
+    super::scrub::scrub_slot(&tables, &local, slot, recheck_delay, &damages).await;
     assert!(
         damages.descriptions()[0].starts_with(&format!("slot {slot}: ")),
         "{:?}",
@@ -259,14 +259,14 @@ async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
     let row = tables.get(&head).expect("readable").expect("the head row exists");
     remove(&*tables, head.clone());
     put(&*tables, marker.clone(), Bytes::new());
-    let (held, recheck_delay) = (ClusterView::for_test(), std::time::Duration::from_secs(60));
+    let (local, recheck_delay) = (ClusterView::for_test(), std::time::Duration::from_secs(60));
     let installed = async {
         tokio::time::sleep(10 * recheck_delay).await;
         put(&*tables, head, row);
         remove(&*tables, marker);
     };
     tokio::join!(
-        super::scrub::scrub_slot(&tables, &held, direct().slot(), recheck_delay, &damages),
+        super::scrub::scrub_slot(&tables, &local, direct().slot(), recheck_delay, &damages),
         installed
     );
     assert_eq!(damages.descriptions(), Vec::<String>::new());
@@ -351,8 +351,9 @@ fn member_removed_during_backup_gets_the_list_entry_back() {
     put(&*tables, keys::member(id, &user("ben")), row::encode_member(&member));
     let report = run_check(&*tables);
     assert_eq!((report.problems, report.reconciled), (Vec::new(), 1));
-    let link = tables.get(&keys::list_entry(&user("ben"), id)).expect("readable").expect("present");
-    assert_eq!(row::decode_list_entry(&link).expect("valid").to, ListTarget::Group(group));
+    let entry =
+        tables.get(&keys::list_entry(&user("ben"), id)).expect("readable").expect("present");
+    assert_eq!(row::decode_list_entry(&entry).expect("valid").to, ListTarget::Group(group));
     assert_eq!(run_check(&*tables).reconciled, 0, "once");
 }
 

@@ -148,11 +148,11 @@ impl SizeReporter {
     }
 
     fn export_metrics(&self, config: &ClusterConfig) {
-        let held = config.shards.values().filter(|shard| shard.replicas.contains(&self.node));
-        let held_bytes: f64 = held.map(|shard| shard.size.bytes as f64).sum();
+        let local = config.shards.values().filter(|shard| shard.replicas.contains(&self.node));
+        let local_bytes: f64 = local.map(|shard| shard.size.bytes as f64).sum();
         let largest_bytes = config.shards.values().map(|shard| shard.size.bytes).max();
         let oversized = config.groups().filter_map(|group| config.split_obstacle(group)).count();
-        metrics::gauge!("synod_shards_held_bytes").set(held_bytes);
+        metrics::gauge!("synod_local_shards_bytes").set(local_bytes);
         metrics::gauge!("synod_shard_largest_bytes").set(largest_bytes.unwrap_or(0) as f64);
         metrics::gauge!("synod_shards_oversized").set(oversized as f64);
     }

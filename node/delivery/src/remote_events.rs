@@ -139,7 +139,7 @@ impl ShardListener for ServedEvents {
     /// shard gets no origin here, and the [`RemoteEventPoller`] reports a gap for it.
     fn on_started(&self, group: GroupId, slots: Range<u16>, index: u64) {
         let served = (self.served)();
-        let parent = served.iter().find(|(id, held)| *id != group && held.contains(&slots.start));
+        let parent = served.iter().find(|(id, range)| *id != group && range.contains(&slots.start));
         let mut origins = self.feed.0.origins.write();
         let inherited = parent.and_then(|(parent, _)| origins.get(parent).copied());
         match (origins.get(&group).copied(), inherited) {

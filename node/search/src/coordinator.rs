@@ -216,10 +216,10 @@ impl SearchCoordinator {
         tried: &BTreeSet<(u16, Attempt)>,
         failed_nodes: &BTreeSet<NodeId>,
     ) -> Option<Attempt> {
-        let is_held = self.shards.local_shard(slot).is_some();
+        let is_local = self.shards.local_shard(slot).is_some();
         for allow_incomplete in [false, true] {
             let is_new = |node| !tried.contains(&(slot, Attempt { node, allow_incomplete }));
-            if is_held && is_new(None) {
+            if is_local && is_new(None) {
                 return Some(Attempt { node: None, allow_incomplete });
             }
             let node = self.cluster.other_replicas(slot).into_iter().find(|node| {

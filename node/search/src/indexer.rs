@@ -157,9 +157,9 @@ impl Indexer {
         if let Some(scan) = self.scan {
             let end = (scan.next_slot + SLOTS_MAX).min(SLOTS);
             for shard in served {
-                let held = shard.slots();
+                let local = shard.slots();
                 slots.extend(
-                    shard.occupied_slots(scan.next_slot.max(held.start)..end.min(held.end)),
+                    shard.occupied_slots(scan.next_slot.max(local.start)..end.min(local.end)),
                 );
             }
             self.scan = (end < SLOTS).then_some(Scan { next_slot: end, ..scan });

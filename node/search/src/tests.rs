@@ -64,7 +64,7 @@ impl Fixture {
         let slot = (self.id.slot() + 1) % SLOTS;
         let tables = Arc::new(store::tables::MemoryTables::new());
         let shard = LocalShard::for_test(raft::GroupId(2), slot..slot + 1, tables);
-        let placement = TestPlacement { held: vec![shard], remote: self.shards.all_local() };
+        let placement = TestPlacement { local: vec![shard], remote: self.shards.all_local() };
         Shards::with_test_placement(Arc::new(RwLock::new(placement)), self.shards.router().clone())
     }
 

@@ -325,9 +325,9 @@ async fn await_and_add_to_lists(
         && commit.seq == Seq(1)
     {
         lists.remember_direct(id);
-        let peer_link = |user: &UserId| ListTarget::Peer(user.clone());
-        let (sender_link, receiver_link) = (peer_link(&receiver), peer_link(&sender));
-        lists.add_to_lists(id, &[(sender, sender_link), (receiver, receiver_link)]).await;
+        let peer_target = |user: &UserId| ListTarget::Peer(user.clone());
+        let (sender_target, receiver_target) = (peer_target(&receiver), peer_target(&sender));
+        lists.add_to_lists(id, &[(sender, sender_target), (receiver, receiver_target)]).await;
     }
     result
 }

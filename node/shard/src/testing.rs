@@ -56,7 +56,7 @@ pub struct FakeCluster {
     /// While set, proposals and linearizable reads fail as unavailable.
     pub partitioned: AtomicBool,
     /// Time of the last successful linearizable read.
-    linearized_at: Mutex<Instant>,
+    barrier_at: Mutex<Instant>,
     /// While set, published events are discarded.
     pub drop_events: Arc<AtomicBool>,
     /// Number of commands submitted.
@@ -90,7 +90,7 @@ impl FakeCluster {
             faults: Mutex::default(),
             unapplied: Mutex::default(),
             partitioned: AtomicBool::new(false),
-            linearized_at: Mutex::new(Instant::now()),
+            barrier_at: Mutex::new(Instant::now()),
             command_count: Mutex::new(0),
             clock: Arc::new(ManualClock::at(start_time().0)),
             settings: Mutex::new(Settings { open_registration: true, ..Settings::default() }),

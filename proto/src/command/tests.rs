@@ -11,8 +11,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::arbitrary::{
-    asset_id, conversation, corrupt, device, digest, garbage, grant_epoch, group, holders, link_to,
-    message_id, push, retention, role, salted_body, seq, target, text, timestamp, user,
+    asset_id, conversation, corrupt, device, digest, garbage, grant_epoch, group, holders,
+    list_target, message_id, push, retention, role, salted_body, seq, target, text, timestamp,
+    user,
 };
 
 fn users() -> impl Strategy<Value = BTreeSet<chat::UserId>> {
@@ -175,7 +176,7 @@ fn user_command() -> impl Strategy<Value = UserCommand> {
             new
         }),
         device().prop_map(|device| UserCommand::EndSession { device }),
-        (conversation(), link_to(), seq()).prop_map(|(conversation, to, at)| {
+        (conversation(), list_target(), seq()).prop_map(|(conversation, to, at)| {
             UserCommand::AddToList { conversation, to, joined: ChangeNumber(at.0) }
         }),
         (conversation(), seq()).prop_map(|(conversation, left)| UserCommand::RemoveFromList {

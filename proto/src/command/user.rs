@@ -79,7 +79,7 @@ fn to_wire(command: &UserCommand) -> Wire {
             Wire::EndSession(log::EndSession { device: device.0 })
         }
         UserCommand::AddToList { conversation, to, joined } => {
-            let (peer, group) = convert::link_fields(to);
+            let (peer, group) = convert::list_target_fields(to);
             let conversation = convert::conversation_bytes(*conversation);
             let joined = joined.0;
             Wire::AddToList(log::AddToList { conversation, peer, group, joined })
@@ -169,14 +169,14 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
         Wire::EndSession(end) => {
             UserCommand::EndSession { device: convert::device("end_session.device", end.device)? }
         }
-        Wire::AddToList(link) => UserCommand::AddToList {
-            conversation: convert::conversation("link.conversation", &link.conversation)?,
-            to: convert::list_target("link.to", &link.peer, &link.group)?,
-            joined: ChangeNumber(link.joined),
+        Wire::AddToList(add) => UserCommand::AddToList {
+            conversation: convert::conversation("list_entry.conversation", &add.conversation)?,
+            to: convert::list_target("list_entry.to", &add.peer, &add.group)?,
+            joined: ChangeNumber(add.joined),
         },
-        Wire::RemoveFromList(unlink) => UserCommand::RemoveFromList {
-            conversation: convert::conversation("unlink.conversation", &unlink.conversation)?,
-            left: ChangeNumber(unlink.left),
+        Wire::RemoveFromList(remove) => UserCommand::RemoveFromList {
+            conversation: convert::conversation("removal.conversation", &remove.conversation)?,
+            left: ChangeNumber(remove.left),
         },
         Wire::SetMuted(set) => UserCommand::SetMuted {
             conversation: convert::conversation("set_muted.conversation", &set.conversation)?,

@@ -13,7 +13,7 @@ use crate::{DecodeError, convert, rows};
 pub fn encode_outbox_item(item: &OutboxOp) -> Bytes {
     let row = match item {
         OutboxOp::AddToList { user, conversation, to } => {
-            let (peer, group) = convert::link_fields(to);
+            let (peer, group) = convert::list_target_fields(to);
             rows::OutboxItem {
                 user: user.as_str().to_owned(),
                 conversation: convert::conversation_bytes(*conversation),
@@ -37,7 +37,7 @@ pub fn encode_outbox_item(item: &OutboxOp) -> Bytes {
         OutboxOp::RemoveFromList { user, conversation } => rows::OutboxItem {
             user: user.as_str().to_owned(),
             conversation: convert::conversation_bytes(*conversation),
-            unlink: true,
+            remove_from_list: true,
             ..rows::OutboxItem::default()
         },
     };
@@ -59,7 +59,7 @@ pub fn decode_outbox_item(bytes: &[u8]) -> Result<OutboxOp, DecodeError> {
     if let Some(report) = row.usage.map(super::usage_report_from_wire) {
         return Ok(OutboxOp::ReportUsage { user, conversation, report });
     }
-    if row.unlink {
+    if row.remove_from_list {
         return Ok(OutboxOp::RemoveFromList { user, conversation });
     }
     let to = convert::list_target("outbox.to", &row.peer, &row.group)?;

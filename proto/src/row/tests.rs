@@ -12,7 +12,7 @@ use prost::Message as _;
 
 use super::*;
 use crate::arbitrary::{
-    asset, change, conversation, corrupt, digest, garbage, group, link_to, message, patch,
+    asset, change, conversation, corrupt, digest, garbage, group, list_target, message, patch,
     retention, seq, target, text, timestamp, user,
 };
 use crate::rows;
@@ -65,7 +65,7 @@ fn head() -> impl Strategy<Value = ConversationHead> {
 
 fn outbox_item() -> impl Strategy<Value = OutboxOp> {
     prop_oneof![
-        (user(), conversation(), link_to())
+        (user(), conversation(), list_target())
             .prop_map(|(user, conversation, to)| OutboxOp::AddToList { user, conversation, to }),
         (user(), conversation())
             .prop_map(|(user, conversation)| OutboxOp::RemoveFromList { user, conversation }),
@@ -153,7 +153,7 @@ proptest! {
     #[test]
     fn accounts_devices_and_links_round_trip(
         password_hash in text(60), created_at in timestamp(), last_seen in timestamp(),
-        device in device(), to in link_to(), joined in seq(), display_name in text(20),
+        device in device(), to in list_target(), joined in seq(), display_name in text(20),
         seen in proptest::collection::btree_map(crate::arbitrary::device(), timestamp(), 0..4),
         issuer in text(20), addresses in proptest::collection::vec(any::<u64>(), 0..4),
     ) {
@@ -169,8 +169,8 @@ proptest! {
         };
         prop_assert_eq!(decode_account(&encode_account(&account)), Ok(account));
         prop_assert_eq!(decode_device(&encode_device(&device)), Ok(device));
-        let link = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0), muted: joined.0 % 2 == 1 };
-        prop_assert_eq!(decode_list_entry(&encode_list_entry(&link)), Ok(link));
+        let entry = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0), muted: joined.0 % 2 == 1 };
+        prop_assert_eq!(decode_list_entry(&encode_list_entry(&entry)), Ok(entry));
     }
 
     #[test]

@@ -224,7 +224,7 @@ pub fn decode_device(bytes: &[u8]) -> Result<Device, DecodeError> {
 
 /// Encodes an entry of a user's conversation list.
 pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
-    let (peer, group) = convert::link_fields(&entry.to);
+    let (peer, group) = convert::list_target_fields(&entry.to);
     let (linked_at_ms, joined) = (entry.at.0, entry.joined.0);
     rows::ConversationListEntry { peer, group, linked_at_ms, joined, muted: entry.muted }
         .encode_to_vec()
@@ -236,8 +236,9 @@ pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
 /// # Errors
 /// [`DecodeError`] naming the invalid field.
 pub fn decode_list_entry(bytes: &[u8]) -> Result<ConversationListEntry, DecodeError> {
-    let row = rows::ConversationListEntry::decode(bytes).map_err(DecodeError::for_field("link"))?;
-    let to = convert::list_target("link.to", &row.peer, &row.group)?;
+    let row =
+        rows::ConversationListEntry::decode(bytes).map_err(DecodeError::for_field("list_entry"))?;
+    let to = convert::list_target("list_entry.to", &row.peer, &row.group)?;
     Ok(ConversationListEntry {
         to,
         at: Timestamp(row.linked_at_ms),

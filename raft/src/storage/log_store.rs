@@ -139,9 +139,10 @@ impl LogSizeTracker {
             // The tail starts before this process did, at an unknown index, so retain everything.
             return 0;
         }
-        let floor = self.total - bytes;
-        let up_to_floor = self.checkpoints.partition_point(|(_, before)| *before <= floor);
-        up_to_floor.checked_sub(1).map_or(0, |newest| self.checkpoints[newest].0)
+        let bytes_before = self.total - bytes;
+        let earlier_checkpoints =
+            self.checkpoints.partition_point(|(_, before)| *before <= bytes_before);
+        earlier_checkpoints.checked_sub(1).map_or(0, |newest| self.checkpoints[newest].0)
     }
 
     /// Drops the checkpoints of purged entries, except the newest.

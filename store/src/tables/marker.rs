@@ -195,7 +195,7 @@ fn check_marker(path: &Path, text: &str, expected: &Marker) -> Result<(), StoreE
 }
 
 fn encode(marker: &Marker) -> String {
-    let encrypted = if marker.encrypted { "sealed" } else { "plain" };
+    let encrypted = if marker.encrypted { "encrypted" } else { "plain" };
     format!("synod-tables {FORMAT_VERSION} {} {encrypted}\n", marker.engine)
 }
 
@@ -218,7 +218,7 @@ fn decode(text: &str) -> Result<Marker, MarkerError> {
         return Err(MarkerError::Version(format));
     }
     let (engine, encrypted) = match rest {
-        [engine, "sealed"] => (engine, true),
+        [engine, "encrypted"] => (engine, true),
         [engine, "plain"] => (engine, false),
         _ => return Err(MarkerError::Damaged),
     };
@@ -236,7 +236,7 @@ mod tests {
     fn marker_encoding_is_stable() {
         assert_eq!(encode(&FJALL), "synod-tables 7 fjall plain\n");
         let encrypted = Marker { engine: Engine::Sled, encrypted: true };
-        assert_eq!(encode(&encrypted), "synod-tables 7 sled sealed\n");
+        assert_eq!(encode(&encrypted), "synod-tables 7 sled encrypted\n");
         assert_eq!(decode(&encode(&encrypted)), Ok(encrypted));
     }
 

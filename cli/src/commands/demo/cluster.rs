@@ -125,10 +125,10 @@ impl DemoCluster {
                 continue;
             };
             let groups = status.shards.iter().map(|shard| shard.group);
-            let held: Vec<u32> = groups.filter(|group| *group != 0).collect();
-            let (count, total) = (held.len(), held.len() + status.remote_shards.len());
-            let (id, held) = (node.id, join_ids(&held));
-            self.log(format!("node {id} holds {count} of {total} shards: {held}"));
+            let local: Vec<u32> = groups.filter(|group| *group != 0).collect();
+            let (count, total) = (local.len(), local.len() + status.remote_shards.len());
+            let (id, local) = (node.id, join_ids(&local));
+            self.log(format!("node {id} holds {count} of {total} shards: {local}"));
         }
     }
 

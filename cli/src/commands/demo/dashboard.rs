@@ -50,8 +50,8 @@ pub(crate) struct NodeRow {
 impl NodeRow {
     /// Returns the number of shards that the node holds, and the number in the cluster.
     pub(crate) fn local_and_total_shards(&self) -> (usize, usize) {
-        let held = self.shards.saturating_sub(1);
-        (held, held + self.remote_shards)
+        let local = self.shards.saturating_sub(1);
+        (local, local + self.remote_shards)
     }
 }
 

@@ -43,7 +43,7 @@ impl FinalReport<'_> {
         let nodes: Vec<Value> = dashboard
             .nodes
             .iter()
-            .map(|node| json!({ "node": node.id, "shards_held": node.local_and_total_shards().0 }))
+            .map(|node| json!({ "node": node.id, "local_shards": node.local_and_total_shards().0 }))
             .collect();
         let reason = match (self.failure, self.verdict) {
             (Some(failure), _) => Some(failure),
@@ -176,7 +176,7 @@ mod tests {
             ("undelivered", json!(0)),
             ("ready_ms", json!(900)),
             ("seed", json!(42)),
-            ("nodes", json!([{ "node": 1, "shards_held": 8 }])),
+            ("nodes", json!([{ "node": 1, "local_shards": 8 }])),
             ("verdict", json!("pass")),
         ] {
             assert_eq!(output[field], value, "{field}");

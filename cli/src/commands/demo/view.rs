@@ -90,9 +90,9 @@ fn node_line(node: &NodeRow) -> Vec<Span> {
         spans.push((TextStyle::Accent, "■".repeat(led)));
         spans.push((TextStyle::Faint, "·".repeat(all.saturating_sub(led))));
         spans.push((TextStyle::Plain, format!("  leads {:>2}", node.shards_led)));
-        let (held, total) = node.local_and_total_shards();
-        if held < total {
-            spans.push((TextStyle::Plain, format!("  holds {held:>2} of {total}")));
+        let (local, total) = node.local_and_total_shards();
+        if local < total {
+            spans.push((TextStyle::Plain, format!("  holds {local:>2} of {total}")));
         }
         spans.push((TextStyle::Faint, format!("  {} connections", node.connections)));
     }

@@ -109,17 +109,18 @@ impl BackupKey {
     ) -> Vec<u8> {
         let (provider, aad) = (OpenMlsRustCrypto::default(), format!("{user}\0{entry_id}"));
         let (cipher, key) = (AeadType::Aes256Gcm, &self.encryption);
-        let sealed = provider.crypto().aead_encrypt(cipher, key, plaintext, &nonce, aad.as_bytes());
-        let sealed = sealed.expect("the RustCrypto provider supports AES-256-GCM");
-        [nonce.as_slice(), sealed.as_slice()].concat()
+        let ciphertext =
+            provider.crypto().aead_encrypt(cipher, key, plaintext, &nonce, aad.as_bytes());
+        let ciphertext = ciphertext.expect("the RustCrypto provider supports AES-256-GCM");
+        [nonce.as_slice(), ciphertext.as_slice()].concat()
     }
 
     /// Returns `None` if `data` was not encrypted with this key for this user and entry id.
     pub(super) fn decrypt(&self, user: &UserId, entry_id: &str, data: &[u8]) -> Option<Vec<u8>> {
-        let (nonce, sealed) = data.split_at_checked(NONCE_BYTES)?;
+        let (nonce, ciphertext) = data.split_at_checked(NONCE_BYTES)?;
         let (provider, aad) = (OpenMlsRustCrypto::default(), format!("{user}\0{entry_id}"));
         let (cipher, key) = (AeadType::Aes256Gcm, &self.encryption);
-        provider.crypto().aead_decrypt(cipher, key, sealed, nonce, aad.as_bytes()).ok()
+        provider.crypto().aead_decrypt(cipher, key, ciphertext, nonce, aad.as_bytes()).ok()
     }
 }
 

@@ -417,8 +417,8 @@ impl MlsGroupState {
         let message_id = digests::derive_message_id(&group_info);
         let change = ChangeNumber(self.metadata.last_change);
         let content = MlsContent::Handshake(Handshake { commit, welcome, group_info, change });
-        let sealed = EncryptedPayload { epoch: Epoch(epoch), content, silent: false };
-        let body = Body { encrypted: Some(sealed.into()), ..Body::default() };
+        let encrypted = EncryptedPayload { epoch: Epoch(epoch), content, silent: false };
+        let body = Body { encrypted: Some(encrypted.into()), ..Body::default() };
         self.key_store.put_entry(PENDING_HANDSHAKE_ENTRY, proto::frame::encode_body(body).to_vec());
         self.metadata.pending_handshake =
             Some(PendingHandshake { kind, epoch, message_id, superseded: false });
@@ -655,9 +655,9 @@ impl MlsGroupState {
         let epoch = Epoch(group.epoch());
         let aad = message_id.as_str().as_bytes();
         let message = group.encrypt(&self.key_store, device, aad, &content)?;
-        let sealed = EncryptedPayload { epoch, content: MlsContent::Message(message), silent };
+        let encrypted = EncryptedPayload { epoch, content: MlsContent::Message(message), silent };
         let attachment = !plaintext.attachment_uris.is_empty();
-        Ok(Body { attachment, encrypted: Some(sealed.into()), ..plaintext })
+        Ok(Body { attachment, encrypted: Some(encrypted.into()), ..plaintext })
     }
 
     /// Decrypts a message, and verifies that it was encrypted by `sender` under `message_id`, as

@@ -38,12 +38,12 @@ fn check_send_order(
     (entry, op): (&MessageEntry, u32),
 ) {
     let Some((_, attempt)) = attempts.for_entry(conv, entry) else { return };
-    let (floor, witness) = attempt.known_before;
-    findings.check(entry.seq > floor, || {
+    let (known_seq, witness) = attempt.known_before;
+    findings.check(entry.seq > known_seq, || {
         let description =
             "reorder: a message precedes a seq that was observed before the message was sent";
         Violation::new(description, [u64::from(witness), u64::from(attempt.op), u64::from(op)])
-            .in_conversation(conv, [floor, entry.seq])
+            .in_conversation(conv, [known_seq, entry.seq])
     });
 }
 
@@ -58,8 +58,8 @@ fn check_reads(findings: &mut Findings, indexed: &IndexedHistory<'_>) {
                     pending_reads.insert(op.process, known_seqs.before(*conv, op.time));
                 }
                 _ => {
-                    let floor = pending_reads.remove(&op.process);
-                    check_read(findings, indexed, op, floor.filter(|_| op.kind == OpKind::Ok));
+                    let known_seq = pending_reads.remove(&op.process);
+                    check_read(findings, indexed, op, known_seq.filter(|_| op.kind == OpKind::Ok));
                 }
             }
         }
@@ -71,27 +71,28 @@ fn check_read(
     findings: &mut Findings,
     indexed: &IndexedHistory<'_>,
     op: &Op,
-    floor: Option<(u64, u32)>,
+    known_seq: Option<(u64, u32)>,
 ) {
     let OpValue::Read { conv, device, after, entries, head, .. } = &op.value else { return };
     if op.kind != OpKind::Ok {
         return;
     }
-    if let (Some((floor, witness)), Some(head)) = (floor, head) {
-        findings.check(*head >= floor, || {
+    if let (Some((known_seq, witness)), Some(head)) = (known_seq, head) {
+        findings.check(*head >= known_seq, || {
             let description = "stale-read: a linearizable read misses a seq that was observed before it was \
                  invoked";
-            Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [floor, *head])
+            Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [known_seq, *head])
         });
     }
     // A user who joined late or rejoined does not see earlier messages.
     let user = indexed.history.names.user_of(*device);
     let sees_full_history = indexed.memberships.get(*conv).changes_of(user).is_empty();
-    if let (Some((floor, witness)), true) = (floor, entries.is_empty() && sees_full_history) {
-        findings.check(*after >= floor, || {
+    if let (Some((known_seq, witness)), true) = (known_seq, entries.is_empty() && sees_full_history)
+    {
+        findings.check(*after >= known_seq, || {
             let description = "stale-read: a linearizable read is empty although later messages had been \
                  observed";
-            Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [*after, floor])
+            Violation::new(description, [u64::from(witness), op.index]).in_conversation(*conv, [*after, known_seq])
         });
     }
     for entry in entries {

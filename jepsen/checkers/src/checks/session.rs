@@ -143,15 +143,15 @@ fn check_reads(findings: &mut Findings, history: &History) {
             if op.kind == OpKind::Invoke {
                 pending_reads.insert(op.process, known[stream]);
             } else {
-                let floor = pending_reads.remove(&op.process);
-                check_read(findings, op, *level, floor);
+                let known_seq = pending_reads.remove(&op.process);
+                check_read(findings, op, *level, known_seq);
             }
         }
         observe(&mut streams, &mut known, op);
     }
 }
 
-fn check_read(findings: &mut Findings, op: &Op, level: ReadLevel, floor: Option<(u64, u32)>) {
+fn check_read(findings: &mut Findings, op: &Op, level: ReadLevel, known_seq: Option<(u64, u32)>) {
     let OpValue::Read { conv, entries, head, .. } = &op.value else { return };
     if op.kind != OpKind::Ok {
         return;
@@ -163,7 +163,7 @@ fn check_read(findings: &mut Findings, op: &Op, level: ReadLevel, floor: Option<
             Violation::new(description, [op.index]).in_conversation(*conv, [seq, end])
         }),
         ReadLevel::Linearizable if head.is_some() => {
-            let (seq, witness) = floor.unwrap_or_default();
+            let (seq, witness) = known_seq.unwrap_or_default();
             findings.check(end >= seq, || {
                 let description = "stale-session: a linearizable read misses a seq that its own device had \
                      observed";

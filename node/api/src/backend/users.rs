@@ -460,7 +460,7 @@ mod tests {
         let shard = |group, slots| fake.new_local_shard(group, slots);
         // The router knows of neither boundary, as after a recent split.
         let placement = Arc::new(RwLock::new(TestPlacement {
-            held: vec![shard(1, 0..5000)],
+            local: vec![shard(1, 0..5000)],
             remote: vec![shard(2, 5000..11_000), shard(3, 11_000..SLOTS)],
         }));
         let shards = Shards::with_test_placement(Arc::clone(&placement), state.router.clone());

@@ -57,7 +57,7 @@ pub(crate) async fn search_all(
         barrier.map_err(|error| problems::from_route(&error))?;
     }
     let _permit = search.local.admit(&caller.user)?;
-    let entries = state.shards.links(&caller.user).await?;
+    let entries = state.shards.list_entries(&caller.user).await?;
     let conversations = entries.into_iter().map(|(id, _)| id).collect();
     state.search_page(&caller.user, conversations, recency, request).await
 }

@@ -36,7 +36,7 @@ pub struct RenewalResult {
     pub(crate) changed: bool,
 }
 
-/// The contents of `held.json`, which describes the current certificates.
+/// The contents of `certificate-status.json`, which describes the current certificates.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct CertificateRecord {
     #[serde(flatten)]

@@ -69,8 +69,8 @@ impl Topology for ClusterTopology {
         let is_local = |group: GroupId| {
             let split = || config.pending_split_into(group).map(|(_, split)| &split.slots);
             let slots = config.shards.get(&group).map(|shard| &shard.slots).or_else(split);
-            let has_slots = |held: &Range<u16>| slots.is_some_and(|it| held.contains(&it.start));
-            local.iter().any(|(id, held)| *id == group || has_slots(held))
+            let has_slots = |range: &Range<u16>| slots.is_some_and(|it| range.contains(&it.start));
+            local.iter().any(|(id, range)| *id == group || has_slots(range))
         };
         let remote = config.shard_groups().filter(|group| !is_local(*group)).collect();
         let is_partial = config

@@ -224,14 +224,15 @@ impl RemoteEventPoller {
         let Progress { slots, mut index, events } = progress;
         self.topology.observe(group, &slots, index);
         if let Some(mut events) = events {
-            metrics::counter!("synod_changefeed_events_total").increment(events.len() as u64);
+            metrics::counter!("synod_remote_events_total").increment(events.len() as u64);
             super::protocol::remove_lifted_suspensions(&mut events);
             events.into_iter().for_each(|event| event.post(&*self.sink, &self.sessions));
         } else {
             // A gap, or the first response. Sessions now reload at this index or later, so the
             // checkpoint skips the events that are older than what they will read.
             index = self.topology.min_index(group);
-            metrics::counter!("synod_changefeed_gaps_total").increment(u64::from(after.is_some()));
+            metrics::counter!("synod_remote_event_gaps_total")
+                .increment(u64::from(after.is_some()));
             if !planted::bug(planted::Bug::RemoteEventsGapIgnored) {
                 self.sink.on_state_replaced(slots);
             }

@@ -41,7 +41,7 @@ impl Poll {
 }
 
 impl PeerRequest for Poll {
-    const NAME: &'static str = "poll_changefeed";
+    const NAME: &'static str = "poll_remote_events";
     type Response = Option<Vec<ShardUpdate>>;
 }
 

@@ -35,7 +35,7 @@ impl IdentityPaths {
             ca: dir.join("ca.pem"),
             client_certificate: dir.join("client.pem"),
             peer_certificate: dir.join("peer.pem"),
-            certificate_status: dir.join("held.json"),
+            certificate_status: dir.join("certificate-status.json"),
             key: dir.join("key.pem"),
             bootstrap: dir.join("founding.json"),
             dir,

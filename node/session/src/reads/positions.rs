@@ -70,13 +70,13 @@ impl ReadList {
         let (Identity { user, device }, since) = (&self.identity, self.since.as_deref());
         let may_be_new =
             |id| since.and_then(|it| recent.has_changed(shard.group(), it, id)) != Some(false);
-        let links = shard.links(user)?.into_iter();
+        let entries = shard.list_entries(user)?.into_iter();
         let mut starts = BTreeMap::new();
         if let Some(device) = shard.device(user, *device)? {
             starts.extend(device.start_seqs.keys().map(|id| (*id, DeviceStart::new(&device, *id))));
         }
         Ok(ConversationList {
-            conversations: links.map(|(id, _)| (id, may_be_new(id))).collect(),
+            conversations: entries.map(|(id, _)| (id, may_be_new(id))).collect(),
             starts,
             is_tracked: since.is_some_and(|since| recent.covers(shard.group(), since)),
         })

@@ -296,8 +296,8 @@ impl Policies {
     }
 
     async fn groups_of(&self, user: &UserId) -> Result<BTreeSet<ConversationId>, Problem> {
-        let links = self.shards.links(user).await?.into_iter();
-        let groups = links.filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
+        let entries = self.shards.list_entries(user).await?.into_iter();
+        let groups = entries.filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
         Ok(groups.map(|(id, _)| id).collect())
     }
 

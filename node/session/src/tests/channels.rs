@@ -40,13 +40,13 @@ impl Channel {
 
     fn add_list_entry(&self) {
         let to = ListTarget::Group(GroupId::parse("news").expect("valid"));
-        let link = UserCommand::AddToList { conversation: self.id, to, joined: ChangeNumber(0) };
-        self.fake.apply_user(&self.bob.user, &link);
+        let add = UserCommand::AddToList { conversation: self.id, to, joined: ChangeNumber(0) };
+        self.fake.apply_user(&self.bob.user, &add);
     }
 
     fn remove_list_entry(&self) {
-        let unlink = UserCommand::RemoveFromList { conversation: self.id, left: ChangeNumber(0) };
-        self.fake.apply_user(&self.bob.user, &unlink);
+        let remove = UserCommand::RemoveFromList { conversation: self.id, left: ChangeNumber(0) };
+        self.fake.apply_user(&self.bob.user, &remove);
     }
 
     /// Runs `apply` and drops its events.

@@ -225,7 +225,7 @@ async fn unusable_resume_token_resets_without_losing_messages() {
 /// The route of a lagging node, which still takes two shards for one, and records its read barriers.
 struct SplittingRoute {
     fake: Arc<FakeCluster>,
-    linearized: Mutex<Vec<u16>>,
+    barriers: Mutex<Vec<u16>>,
 }
 
 const HALF: u16 = chat::SLOTS / 2;
@@ -236,7 +236,7 @@ impl RouterBackend for SplittingRoute {
     }
 
     fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
-        self.linearized.lock().push(slot);
+        self.barriers.lock().push(slot);
         self.fake.read_barrier(slot)
     }
 }
@@ -245,12 +245,12 @@ impl RouterBackend for SplittingRoute {
 async fn resume_across_split_catches_up_with_both_shards() {
     let (fake, _, _alice, bob) = setup();
     fake.add_direct_conversations("bob", 0..40);
-    let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), linearized: Mutex::default() });
+    let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), barriers: Mutex::default() });
     let mut context = session_context(&fake, SessionRegistry::default(), route.clone());
     context.recent_activity.on_started(raft::GroupId(2), HALF..chat::SLOTS, 0);
     context.recent_activity.on_slots_reduced(raft::GroupId(1), 0..HALF);
     let remote = vec![fake.new_local_shard(1, 0..HALF), fake.new_local_shard(2, HALF..chat::SLOTS)];
-    let placement = Arc::new(RwLock::new(TestPlacement { held: Vec::new(), remote }));
+    let placement = Arc::new(RwLock::new(TestPlacement { local: Vec::new(), remote }));
     context.shards = Shards::with_test_placement(placement, context.router.clone());
     // The token comes from a node that has already applied the split.
     let resume_from = ResumeToken {
@@ -260,9 +260,9 @@ async fn resume_across_split_catches_up_with_both_shards() {
     };
     let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
     assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);
-    let linearized = route.linearized.lock();
-    let [_list, first, second] = linearized[..] else { panic!("{linearized:?}") };
-    assert!(first < HALF && HALF <= second, "{linearized:?}");
+    let barriers = route.barriers.lock();
+    let [_list, first, second] = barriers[..] else { panic!("{barriers:?}") };
+    assert!(first < HALF && HALF <= second, "{barriers:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -292,7 +292,7 @@ async fn resume_reads_do_not_depend_on_other_users_traffic() {
 #[tokio::test]
 async fn resume_without_conversations_catches_up_only_with_the_list() {
     let (fake, _, _alice, bob) = setup();
-    let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), linearized: Mutex::default() });
+    let route = Arc::new(SplittingRoute { fake: Arc::clone(&fake), barriers: Mutex::default() });
     let context = session_context(&fake, SessionRegistry::default(), route.clone());
     let resume_from = ResumeToken {
         indexes: [(1, 99)].into(),
@@ -302,5 +302,5 @@ async fn resume_without_conversations_catches_up_only_with_the_list() {
     let slot = bob.user.slot();
     let loaded = setup::load_positions(Arc::new(context), bob, Some(resume_from), None).await;
     assert_eq!(loaded.expect("memory").mode, setup::LoadMode::Resumed);
-    assert_eq!(*route.linearized.lock(), [slot]);
+    assert_eq!(*route.barriers.lock(), [slot]);
 }

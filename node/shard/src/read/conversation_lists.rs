@@ -282,10 +282,8 @@ impl ConversationLists {
                 let proposals = batch.iter().map(|(user, to)| {
                     // The conversation's shard supplies the real change number through its outbox.
                     let joined = ChangeNumber(0);
-                    let link = UserCommand::AddToList { conversation: id, to: to.clone(), joined };
-                    self.shards
-                        .router()
-                        .submit(user.slot(), proto::encode_user_command(user, &link))
+                    let add = UserCommand::AddToList { conversation: id, to: to.clone(), joined };
+                    self.shards.router().submit(user.slot(), proto::encode_user_command(user, &add))
                 });
                 join_all(proposals).await;
             }
@@ -430,9 +428,9 @@ impl KeyRead for CountList {
     }
 
     fn read(&self, replica: &ShardReader, user: &UserId) -> Result<(usize, usize), StoreError> {
-        let links = replica.links(user)?;
-        let groups = links.iter().filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
-        Ok((links.len(), groups.filter(|(_, link)| link.at > self.since).count()))
+        let entries = replica.list_entries(user)?;
+        let groups = entries.iter().filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
+        Ok((entries.len(), groups.filter(|(_, entry)| entry.at > self.since).count()))
     }
 }
 

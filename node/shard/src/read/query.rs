@@ -137,7 +137,7 @@ enum Replicas {
 #[derive(Default)]
 pub struct TestPlacement {
     /// The shards that the node under test serves itself.
-    pub held: Vec<LocalShard>,
+    pub local: Vec<LocalShard>,
     /// Shards that answer queries, but that the node does not hold.
     pub remote: Vec<LocalShard>,
 }
@@ -187,7 +187,7 @@ impl Shards {
             #[cfg(any(test, feature = "testing"))]
             Replicas::Fixed(shard) => Some(shard.clone()),
             #[cfg(any(test, feature = "testing"))]
-            Replicas::Placed(placement) => find_shard(&placement.read().held, slot),
+            Replicas::Placed(placement) => find_shard(&placement.read().local, slot),
         }
     }
 
@@ -199,7 +199,7 @@ impl Shards {
             #[cfg(any(test, feature = "testing"))]
             Replicas::Fixed(shard) => vec![shard.clone()],
             #[cfg(any(test, feature = "testing"))]
-            Replicas::Placed(placement) => placement.read().held.clone(),
+            Replicas::Placed(placement) => placement.read().local.clone(),
         }
     }
 

@@ -376,7 +376,7 @@ fn record_cleanup(
     applied: &chat::UserApplyResult,
     pending: &mut PendingBatch,
 ) {
-    // A link that was refused counts too: the user is a member all the same.
+    // An addition that was refused counts too: the user is a member all the same.
     if let UserCommand::AddToList { conversation, .. }
     | UserCommand::RemoveFromList { conversation, .. } = command
         && !user.conversations.contains_key(conversation)
@@ -414,7 +414,7 @@ fn record_activation(applied: &chat::ApplyResult, pending: &mut PendingBatch) {
 fn affects_pushes(user: &User, applied: &chat::UserApplyResult) -> bool {
     !user.pushes.is_empty()
         && (applied.writes.push != chat::PushWriteSet::default()
-            || applied.writes.link.is_some()
+            || applied.writes.list_entry.is_some()
             || matches!(applied.event, Some(chat::UserEvent::StateChanged { .. })))
 }
 

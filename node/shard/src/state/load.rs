@@ -11,14 +11,14 @@ use proto::row;
 use store::StoreError;
 use store::tables::{Direction, KeyRange, Row, Tables};
 
-/// Maximum rows per scan. Far above what the limits on members, cursors and links (entries of a
-/// user's conversation list) allow; it only stops a corrupt table from exhausting memory.
+/// Maximum rows per scan. Far above what the limits on members, cursors and the entries of a
+/// user's conversation list allow; it only stops a corrupt table from exhausting memory.
 pub(super) const ROWS_MAX: usize = 1 << 20;
 
 const _: () = assert!(ROWS_MAX > 16 * chat::limits::MEMBERS_MAX * chat::limits::DEVICES_MAX);
 const _: () = assert!(
     ROWS_MAX > 4 * chat::limits::CONVERSATIONS_MAX * (1 + chat::limits::REGISTRATIONS_MAX),
-    "each conversation needs a link row and one push mark per registration"
+    "each conversation needs a list entry and one push mark per registration"
 );
 
 /// Loads a conversation's state without its messages, and its blocks, which may exist without it.

@@ -14,13 +14,13 @@
 //!
 //! A proposal from a partitioned leader whose response was lost may take effect after later items.
 //! Each item therefore carries the change number of the conversation as of which it holds, so that
-//! a late unlink does not affect a member who was removed and added again in the meantime. One
-//! anomaly is accepted: after a late link, the user's list names a conversation that the user has
+//! a late removal does not affect a member who was removed and added again in the meantime. One
+//! anomaly is accepted: after a late addition, the user's list names a conversation that the user has
 //! left. The membership check in the conversation's own log still refuses access. The same can
 //! happen if a member is removed soon after `synod recover` lost changes of the conversation,
 //! because their numbers are reused.
 //!
-//! A full list refuses the link. By then the client that started the conversation has had its
+//! A full list refuses the addition. By then the client that started the conversation has had its
 //! response, so only operators are notified. List capacity is therefore checked beforehand
 //! (`shard::read::conversation_lists`), and only conversations started concurrently can hit the limit
 //! here.
@@ -48,7 +48,7 @@ use tokio_util::sync::CancellationToken;
 use super::applied::OutboxCounters;
 use crate::routing::router::Router;
 
-/// Maximum items on their first attempt at once. Enough that the 100,000 links of a channel take a
+/// Maximum items on their first attempt at once. Enough that the 100,000 list entries of a channel take a
 /// few hundred commits, few enough not to delay messages.
 const FIRST_ATTEMPTS_MAX: usize = 256;
 /// Maximum items that are read but not yet delivered. Once this many wait for failing shards, all
@@ -367,7 +367,7 @@ fn corrupt_row(error: proto::DecodeError) -> FatalError {
     FatalError::new(format!("corrupt row while reading the outbox: {error}"))
 }
 
-/// Counts and logs a refused link, which leaves a conversation missing from a member's list.
+/// Counts and logs a refused addition, which leaves a conversation missing from a member's list.
 fn report_refused_list_entry(op: &OutboxOp, outcome: &Outcome) {
     if let (OutboxOp::AddToList { user, conversation, .. }, Outcome::Refused(refusal)) =
         (op, outcome)

@@ -63,7 +63,7 @@ pub(super) struct PendingBatch {
     accounts: BTreeSet<UserId>,
     settings: BTreeSet<UserId>,
     devices: BTreeSet<(UserId, DeviceId)>,
-    links: BTreeSet<(UserId, ConversationId)>,
+    list_entries: BTreeSet<(UserId, ConversationId)>,
     block_list_entries: BTreeSet<(UserId, UserId)>,
     /// Rows that commands read from the tables every time, by key; `None` deletes one.
     pub(super) uncached_rows: BTreeMap<Bytes, Option<Bytes>>,
@@ -321,7 +321,7 @@ impl PendingBatch {
         self.devices.extend(changed.devices.iter().map(|device| (id.clone(), *device)));
         self.block_list_entries
             .extend(changed.blocks.iter().map(|other| (id.clone(), other.clone())));
-        self.links.extend(changed.link.map(|conversation| (id.clone(), conversation)));
+        self.list_entries.extend(changed.list_entry.map(|conversation| (id.clone(), conversation)));
         if changed.push != PushWriteSet::default() {
             let pushes = self.pushes.entry(id.clone()).or_default();
             pushes.registrations.extend(&changed.push.registrations);
@@ -398,8 +398,8 @@ impl PendingBatch {
     /// Returns the conversations that this batch changed, added to a user's list or removed from
     /// one.
     pub(super) fn touched_conversations(&self) -> BTreeSet<ConversationId> {
-        let linked = self.links.iter().map(|(_, conversation)| *conversation);
-        self.conversations.keys().copied().chain(linked).collect()
+        let listed = self.list_entries.iter().map(|(_, conversation)| *conversation);
+        self.conversations.keys().copied().chain(listed).collect()
     }
 
     /// Takes all writes of the batch, encoding the dirty rows from their current cached values.
@@ -489,7 +489,7 @@ impl PendingBatch {
             let value = user(id).devices.get(device).map(row::encode_device);
             put_or_delete(batch, keys::device(id, *device), value);
         }
-        for (id, conversation) in &self.links {
+        for (id, conversation) in &self.list_entries {
             let value = user(id).conversations.get(conversation).map(row::encode_list_entry);
             put_or_delete(batch, keys::list_entry(id, *conversation), value);
         }

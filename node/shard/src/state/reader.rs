@@ -364,7 +364,7 @@ impl ShardReader {
             .collect()
     }
 
-    /// Returns a user's account, without devices and conversation links.
+    /// Returns a user's account, without devices and list entries.
     pub fn user(&self, user: &UserId) -> Result<Option<Account>, StoreError> {
         self.read_row(&keys::user(user), row::decode_account)
     }
@@ -400,7 +400,7 @@ impl ShardReader {
 
     /// Returns a user's conversation list, at most
     /// [`CONVERSATIONS_MAX`](chat::limits::CONVERSATIONS_MAX) entries.
-    pub fn links(
+    pub fn list_entries(
         &self,
         user: &UserId,
     ) -> Result<Vec<(ConversationId, ConversationListEntry)>, StoreError> {

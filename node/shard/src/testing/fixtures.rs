@@ -194,8 +194,8 @@ impl FakeCluster {
     }
 
     fn add_to_list(&self, user: &UserId, conversation: ConversationId, to: ListTarget) {
-        let link = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
-        let outcome = self.apply_user(user, &link);
+        let add = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
+        let outcome = self.apply_user(user, &add);
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");
     }
 }

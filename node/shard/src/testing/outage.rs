@@ -49,12 +49,12 @@ impl RouterBackend for LeaderlessSlot {
 impl FakeCluster {
     /// Returns the shards of this cluster while the one that consists of `slot` has an `outage`.
     pub fn shards_during(self: &Arc<Self>, outage: Outage, slot: u16) -> Shards {
-        let mut held =
+        let mut local =
             vec![self.new_local_shard(1, 0..slot), self.new_local_shard(2, slot + 1..SLOTS)];
         if outage == Outage::NoLeader {
-            held.push(self.new_local_shard(3, slot..slot + 1));
+            local.push(self.new_local_shard(3, slot..slot + 1));
         }
-        let placement = Arc::new(RwLock::new(TestPlacement { held, remote: Vec::new() }));
+        let placement = Arc::new(RwLock::new(TestPlacement { local, remote: Vec::new() }));
         let router = Router::new(Arc::new(LeaderlessSlot { fake: Arc::clone(self), slot }));
         Shards::with_test_placement(placement, router)
     }

@@ -65,7 +65,7 @@ impl RouterBackend for FakeCluster {
                 for command in unapplied {
                     self.apply_encoded(&command);
                 }
-                *self.linearized_at.lock() = Instant::now();
+                *self.barrier_at.lock() = Instant::now();
                 Ok(())
             }
         };
@@ -73,7 +73,7 @@ impl RouterBackend for FakeCluster {
     }
 
     fn fresh_at(&self, _slot: u16) -> Option<Instant> {
-        Some(*self.linearized_at.lock())
+        Some(*self.barrier_at.lock())
     }
 }
 

@@ -179,9 +179,9 @@ impl CleanupWorker {
 
     /// Clears the mute flags that remain in a deleted user's conversation list.
     async fn unmute_all(&self, user: &UserId) -> Result<(), Problem> {
-        let mut links = self.read_user_rows(user, |shard| shard.links(user))?;
-        links.retain(|(_, link)| link.muted);
-        for (conversation, _) in links {
+        let mut entries = self.read_user_rows(user, |shard| shard.list_entries(user))?;
+        entries.retain(|(_, entry)| entry.muted);
+        for (conversation, _) in entries {
             let unmute = UserCommand::SetMuted { conversation, muted: false, last_seq: Seq(0) };
             // Refused only if the entry is gone.
             propose_to_user(self.shards.router(), user, &unmute).await?;

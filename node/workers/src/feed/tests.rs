@@ -85,7 +85,7 @@ impl TestFeed {
         while let Some(group) = self.owners.owner(slot) {
             let slots = reader.feed(group, slot).expect("the owner has the slot").slots;
             slot = slots.end;
-            let shards = if group == GROUP { &mut placement.held } else { &mut placement.remote };
+            let shards = if group == GROUP { &mut placement.local } else { &mut placement.remote };
             shards.push(LocalShard::for_test(group, slots, Arc::clone(&self.tables)));
         }
         placement

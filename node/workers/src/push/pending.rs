@@ -96,9 +96,10 @@ impl<'a> PendingScan<'a> {
         }
         let (mut devices, mut remaining) = (Vec::new(), VecDeque::new());
         if !batches.is_empty() {
-            let (all_devices, links) = (shards.devices(user).await?, shards.links(user).await?);
+            let (all_devices, entries) =
+                (shards.devices(user).await?, shards.list_entries(user).await?);
             devices.extend(all_devices.into_iter().map(|(id, _)| id));
-            let unmuted = links.into_iter().filter(|(_, link)| !link.muted);
+            let unmuted = entries.into_iter().filter(|(_, entry)| !entry.muted);
             let mut ids: Vec<ConversationId> = unmuted.map(|(id, _)| id).collect();
             ids.retain(|id| channel.is_none_or(|channel| channel == *id));
             remaining = group_by_shard(shards, ids);

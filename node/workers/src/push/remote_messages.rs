@@ -257,10 +257,10 @@ impl RemoteMessages {
 
     /// Returns the first slot of each shard that this node does not serve.
     fn remote_first_slots(&self) -> BTreeSet<u16> {
-        let held = self.shards.all_local();
+        let shards = self.shards.all_local();
         let (mut remote, mut slot) = (BTreeSet::new(), 0);
         while slot < SLOTS {
-            let local = held.iter().map(LocalShard::slots).find(|slots| slots.contains(&slot));
+            let local = shards.iter().map(LocalShard::slots).find(|slots| slots.contains(&slot));
             slot = match local {
                 Some(slots) => slots.end,
                 None => {

@@ -128,9 +128,9 @@ const SESSIONS: &[Metric] = &[
     counter("synod_messages_sent_total", "Messages submitted to this node that were stored."),
     histogram("synod_ack_seconds", "Time from receiving a message frame to the outcome that is acknowledged."),
     counter("synod_messages_delivered_total", "Messages written to this node's client connections."),
-    counter("synod_changefeed_events_total", "Events that this node received for shards that it does not hold."),
+    counter("synod_remote_events_total", "Events that this node received for shards that it does not hold."),
     counter(
-        "synod_changefeed_gaps_total",
+        "synod_remote_event_gaps_total",
         "Times that a shard's source no longer had the events that this node asked for; \
          sessions read that shard's conversations again.",
     ),
@@ -213,7 +213,7 @@ const RAFT: &[Metric] = &[
         "synod_replica_gc_bytes_total",
         "Bytes of rows deleted because no replica on this node owns them.",
     ),
-    gauge("synod_shards_held_bytes", "Total size of the shards in which this node votes."),
+    gauge("synod_local_shards_bytes", "Total size of the shards in which this node votes."),
     gauge("synod_shard_largest_bytes", "Size of the cluster's largest shard."),
     gauge(
         "synod_shards_oversized",

@@ -157,7 +157,7 @@ impl Query for ReadUserList {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<UserList, QueryError> {
-        let entries = shard.links(&self.0)?.into_iter();
+        let entries = shard.list_entries(&self.0)?.into_iter();
         Ok(UserList {
             entries: entries
                 .map(|(id, entry)| ListEntry { id, to: entry.to, at: entry.at, muted: entry.muted })

@@ -67,12 +67,12 @@ pub async fn is_contact(
     if !search.visit_direct(shards, user).await.is_empty() {
         return Ok(true);
     }
-    let linearized = router.read_barrier(user.slot()).await;
+    let barrier = router.read_barrier(user.slot()).await;
     let _scan = scans.lock(user).await;
     if !search.advance(shards, user, usize::MAX).await?.is_empty() {
         return Ok(true);
     }
-    linearized.map_err(|error| problems::from_route(&error))?;
+    barrier.map_err(|error| problems::from_route(&error))?;
     // `other` may just have written in a shared group through another node.
     let groups = std::mem::take(&mut search.groups_to_recheck);
     let (found, _) = search.visit_groups(shards, Recency::Linearizable, user, &groups).await;
@@ -170,8 +170,8 @@ impl ContactSearch {
         if self.undecided.is_empty() {
             return Ok(VecDeque::new());
         }
-        let links = shards.links(user).await?.into_iter();
-        let groups = links.filter(|(_, link)| matches!(link.to, ListTarget::Group(_)));
+        let entries = shards.list_entries(user).await?.into_iter();
+        let groups = entries.filter(|(_, entry)| matches!(entry.to, ListTarget::Group(_)));
         let ids: BTreeSet<_> =
             groups.map(|(id, _)| id).filter(|id| Some(*id) > self.cursor).collect();
         Ok(ids.into_iter().collect())

@@ -83,7 +83,7 @@ row_queries! {
     ReadNameClaim => name_claim(lowercase: borrowed UserId) -> Option<NameClaim>;
     ReadDevice => device(user: borrowed UserId, device: copied DeviceId) -> Option<Device>;
     ReadDevices => devices(user: borrowed UserId) -> Vec<(DeviceId, Device)>;
-    ReadListEntries => links(user: borrowed UserId) -> Vec<(ConversationId, ConversationListEntry)>;
+    ReadListEntries => list_entries(user: borrowed UserId) -> Vec<(ConversationId, ConversationListEntry)>;
     ReadBlockedUsers => blocked_users(user: borrowed UserId) -> Vec<UserId>;
     ReadStorage => storage(user: borrowed UserId) -> StorageUsage;
     ReadPushRegistrations => push_registrations(user: borrowed UserId)

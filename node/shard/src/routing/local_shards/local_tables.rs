@@ -28,8 +28,8 @@ impl LocalTables {
     /// is released before its rows are deleted.
     fn check<T>(&self, key: &[u8], rows: T) -> Result<T, StoreError> {
         let slot = slot_of(key);
-        let is_held = self.slots.contains(&slot) || slot >= chat::SLOTS;
-        match is_held && !self.released.load(Ordering::Acquire) {
+        let is_local = self.slots.contains(&slot) || slot >= chat::SLOTS;
+        match is_local && !self.released.load(Ordering::Acquire) {
             true => Ok(rows),
             false => Err(StoreError::NotLocal { slot }),
         }

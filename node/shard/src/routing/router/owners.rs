@@ -26,7 +26,7 @@ struct Inner {
     /// The owner's group id, indexed by slot; 0 if not known.
     highest: Box<[AtomicU32]>,
     /// The slots that each local state machine holds.
-    held: Mutex<BTreeMap<GroupId, Range<u16>>>,
+    local: Mutex<BTreeMap<GroupId, Range<u16>>>,
     /// The current and the target voters of each group according to the cluster config.
     voters: Mutex<BTreeMap<GroupId, [BTreeSet<NodeId>; 2]>>,
     /// The unfinished splits in the cluster config, by parent.
@@ -40,9 +40,9 @@ struct Inner {
 impl Default for SlotOwners {
     fn default() -> Self {
         let highest = (0..SLOTS).map(|_| AtomicU32::new(0)).collect();
-        let (held, voters, splits, serving) = Default::default();
+        let (local, voters, splits, serving) = Default::default();
         let version = watch::Sender::new(0);
-        Self(Arc::new(Inner { highest, held, voters, splits, serving, version }))
+        Self(Arc::new(Inner { highest, local, voters, splits, serving, version }))
     }
 }
 
@@ -125,15 +125,15 @@ impl SlotOwners {
     /// # Errors
     /// If another local state machine holds any of them, since both would write the same rows.
     pub(crate) fn hold(&self, group: GroupId, slots: Range<u16>) -> Result<(), FatalError> {
-        let mut held = self.0.held.lock();
-        if let Some(other) = other_holder(&held, group, &slots) {
+        let mut local = self.0.local.lock();
+        if let Some(other) = other_holder(&local, group, &slots) {
             return Err(FatalError::new(format!(
                 "groups {group} and {other} would both write slots {slots:?}"
             )));
         }
         self.raise_owner(group, &slots);
-        held.insert(group, slots);
-        drop(held);
+        local.insert(group, slots);
+        drop(local);
         self.notify();
         Ok(())
     }
@@ -141,29 +141,29 @@ impl SlotOwners {
     /// Records that the local state machine of `group` gave `slots` to the group `to` and now holds
     /// `rest`.
     pub fn split_off(&self, group: GroupId, rest: Range<u16>, to: GroupId, slots: Range<u16>) {
-        let mut held = self.0.held.lock();
+        let mut local = self.0.local.lock();
         // Do both under the lock, so that a reader that sees the new owner does not see the old one
         // as holder.
         self.raise_owner(to, &slots);
-        held.insert(group, rest);
-        drop(held);
+        local.insert(group, rest);
+        drop(local);
         self.notify();
     }
 
     /// Returns whether the local state machine of `group` holds all of `slots`.
     pub fn holds(&self, group: GroupId, slots: &Range<u16>) -> bool {
-        let held = self.0.held.lock();
-        held.get(&group).is_some_and(|held| held.start <= slots.start && slots.end <= held.end)
+        let local = self.0.local.lock();
+        local.get(&group).is_some_and(|local| local.start <= slots.start && slots.end <= local.end)
     }
 
     /// Returns the slots that each local state machine holds.
     pub fn local_slots(&self) -> BTreeMap<GroupId, Range<u16>> {
-        self.0.held.lock().clone()
+        self.0.local.lock().clone()
     }
 
     /// Records that the local state machine of `group` has stopped and holds no slots.
     pub fn release(&self, group: GroupId) {
-        self.0.held.lock().remove(&group);
+        self.0.local.lock().remove(&group);
         self.notify();
     }
 
@@ -185,12 +185,12 @@ impl SlotOwners {
 }
 
 fn other_holder(
-    held: &BTreeMap<GroupId, Range<u16>>,
+    local: &BTreeMap<GroupId, Range<u16>>,
     group: GroupId,
     slots: &Range<u16>,
 ) -> Option<GroupId> {
     let overlaps = |other: &Range<u16>| other.start < slots.end && slots.start < other.end;
-    let mut others = held.iter().filter(|(other, _)| **other != group);
+    let mut others = local.iter().filter(|(other, _)| **other != group);
     others.find(|(_, other)| overlaps(other)).map(|(other, _)| *other)
 }
 

@@ -133,8 +133,8 @@ impl RaftRouter {
             };
             // If the replica was moved away meanwhile, later queries read another one, for which
             // neither a success nor a failure here counts.
-            let is_held = !matches!(self.remote.local().holding(slot), Holding::NotLocal);
-            if is_held && result? {
+            let is_local = !matches!(self.remote.local().holding(slot), Holding::NotLocal);
+            if is_local && result? {
                 return Ok(());
             }
             if Instant::now() >= deadline {

@@ -19,7 +19,7 @@ fn batch_writes_each_row_once() {
     shard.run(&sends);
     let (_, _, mut written) = tables.take_counts();
     // A message row and a deduplication record per send; plus the head, two members, the sender state,
-    // five outbox items (two links, three usage reports), one feed row and the applied state.
+    // five outbox items (two list entries, three usage reports), one feed row and the applied state.
     assert_eq!(written.len(), 2 * 50 + 11);
     written.sort();
     written.dedup();

@@ -92,21 +92,21 @@ fn retry_of_a_removed_device_is_not_stored_again() {
 fn late_link_of_a_deleted_user_is_remembered_and_requests_another_pass() {
     let (mut shard, alice) = (TestShard::new(), user("alice"));
     let to_alice = |command| Command::User { user: user("alice"), command };
-    let link = |peer| {
+    let add = |peer| {
         let (conversation, to) = (direct("alice", peer), ListTarget::Peer(user(peer)));
         to_alice(UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) })
     };
-    let unlink =
+    let remove =
         UserCommand::RemoveFromList { conversation: direct("alice", "bob"), left: ChangeNumber(0) };
     let finish = to_alice(UserCommand::FinishCleanup { requested: 1, ended_up_to: Timestamp(0) });
     let pending =
         |shard: &TestShard| shard.reader().pending_cleanups(alice.slot()).expect("read").len();
-    shard.run(&[register("alice"), link("bob"), link("carol"), to_alice(unlink)]);
+    shard.run(&[register("alice"), add("bob"), add("carol"), to_alice(remove)]);
     shard.run(&[to_alice(UserCommand::Delete { erase: true })]);
     assert_eq!(pending(&shard), 1);
     shard.run(std::slice::from_ref(&finish));
     assert_eq!(pending(&shard), 0);
-    shard.run(&[link("dave"), finish]);
+    shard.run(&[add("dave"), finish]);
     assert_eq!(pending(&shard), 1);
 
     let mut all = ["bob", "carol", "dave"].map(|peer| direct("alice", peer));

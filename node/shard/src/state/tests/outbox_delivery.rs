@@ -115,7 +115,7 @@ fn outbox_items_are_enqueued_once() {
     assert_eq!(
         outbox_numbers(&shard),
         [1, 2, 3, 4, 5, 6],
-        "two links, a usage report and an unlink"
+        "two additions, a usage report and a removal"
     );
 }
 
@@ -124,7 +124,7 @@ fn outbox_done_is_idempotent_and_ignores_future_items() {
     let mut shard = TestShard::new();
     shard.run(&[create_group("team", "alice", &["bob", "carol"])]);
     shard.run(&[Command::OutboxDone(2)]);
-    assert_eq!(outbox_numbers(&shard), [3, 4], "a link and the owner's usage report");
+    assert_eq!(outbox_numbers(&shard), [3, 4], "an addition and the owner's usage report");
     shard.run(&[Command::OutboxDone(1), Command::OutboxDone(2)]);
     assert_eq!(outbox_numbers(&shard), [3, 4], "repeated acknowledgements change nothing");
     shard.run(&[Command::OutboxDone(99), add_member("alice", "dave")]);
@@ -147,12 +147,12 @@ async fn leader_delivers_pending_items() {
     let shard = drain(shard).await;
     assert_eq!(outbox_numbers(&shard), [0; 0]);
     let conversation = direct("alice", "bob");
-    let link = |peer| {
+    let add = |peer| {
         let to = ListTarget::Peer(user(peer));
         UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) }
     };
     let submitted = route.submitted.lock().clone();
-    assert_eq!(submitted, [(user("alice"), link("bob")), (user("bob"), link("alice"))]);
+    assert_eq!(submitted, [(user("alice"), add("bob")), (user("bob"), add("alice"))]);
 }
 
 #[tokio::test]
@@ -231,7 +231,7 @@ async fn reelected_leader_restarts_from_oldest_unacknowledged_item() {
 }
 
 #[tokio::test]
-async fn link_refused_by_full_list_is_counted_once() {
+async fn addition_refused_by_full_list_is_counted_once() {
     let recorder = PrometheusBuilder::new().build_recorder();
     let _guard = metrics::set_default_local_recorder(&recorder);
     let route = Arc::new(ScriptedRoute::default());
@@ -250,9 +250,9 @@ async fn link_refused_by_full_list_is_counted_once() {
 }
 
 #[tokio::test]
-async fn link_and_its_unlink_are_never_in_flight_together() {
+async fn addition_and_its_removal_are_never_in_flight_together() {
     let route = Arc::new(ScriptedRoute::default());
-    // The link fails. If the unlink were in flight with it, the unlink would be submitted before
+    // The addition fails. If the removal were in flight with it, the removal would be submitted before
     // the retry.
     route.script.lock().extend([Err(RouteError::Unknown), Err(RouteError::Unknown)]);
     let mut shard = shard_with_route(&route);
@@ -266,9 +266,9 @@ async fn link_and_its_unlink_are_never_in_flight_together() {
     drain(shard).await;
     let submitted = route.submitted.lock();
     let bobs = submitted.iter().filter(|(target, _)| *target == user("bob"));
-    let links: Vec<_> =
+    let entries: Vec<_> =
         bobs.map(|(_, command)| matches!(command, UserCommand::AddToList { .. })).collect();
-    assert_eq!(links, [true, true, false, true]);
+    assert_eq!(entries, [true, true, false, true]);
 }
 
 #[tokio::test]
@@ -295,8 +295,8 @@ async fn readd_bob_before_a_late_unlink(create: Command) {
     let submitted = route.submitted.lock().clone();
     let of_bob = submitted.into_iter().filter(|(target, _)| *target == user("bob"));
     let mut commands: Vec<_> = of_bob.map(|(_, command)| command).collect();
-    assert_eq!(commands.len(), 3, "linked, unlinked and linked");
-    // The unlink, as proposed by a partitioned leader, finally takes effect.
+    assert_eq!(commands.len(), 3, "listed, unlinked and listed");
+    // The removal, as proposed by a partitioned leader, finally takes effect.
     commands.push(commands[1].clone());
     let mut bob = None;
     let create = UserCommand::Create {
@@ -327,18 +327,18 @@ async fn follower_does_not_deliver() {
     assert!(route.submitted.lock().is_empty());
 }
 
-/// At the receiving shard, a repeated link adds the conversation to the user's list only once.
+/// At the receiving shard, a repeated addition adds the conversation to the user's list only once.
 #[test]
 fn delivering_a_link_twice_is_idempotent() {
     let mut shard = TestShard::new();
     let (conversation, to) = (team(), ListTarget::Peer(user("bob")));
     let joined = ChangeNumber(0);
     let command = UserCommand::AddToList { conversation, to: to.clone(), joined };
-    let link = Command::User { user: user("alice"), command };
-    shard.run(&[register("alice"), link.clone(), link]);
-    let links = shard.reader().links(&user("alice")).expect("no error");
+    let add = Command::User { user: user("alice"), command };
+    shard.run(&[register("alice"), add.clone(), add]);
+    let entries = shard.reader().list_entries(&user("alice")).expect("no error");
     assert_eq!(
-        links,
+        entries,
         [(conversation, ConversationListEntry { to, at: Timestamp(1000), joined, muted: false })]
     );
 }

@@ -79,7 +79,7 @@ fn missing_rows_read_as_none() {
     assert_eq!(reader.cursor(id, DeviceId(1)).expect("no error"), None);
     assert_eq!(reader.user(&alice).expect("no error"), None);
     assert_eq!(reader.device(&alice, DeviceId(1)).expect("no error"), None);
-    assert!(reader.links(&alice).expect("no error").is_empty());
+    assert!(reader.list_entries(&alice).expect("no error").is_empty());
 }
 
 #[test]
@@ -106,9 +106,9 @@ fn account_device_and_links_are_read_separately() {
     assert_eq!(account.password_hash, "hash");
     let session = reader.device(&name, device).expect("no error").expect("the session is open");
     assert_eq!(session.start_seqs[&conversation], Seq(3));
-    let links = reader.links(&name).expect("no error");
+    let entries = reader.list_entries(&name).expect("no error");
     assert_eq!(
-        links.iter().map(|(id, link)| (*id, &link.to)).collect::<Vec<_>>(),
+        entries.iter().map(|(id, entry)| (*id, &entry.to)).collect::<Vec<_>>(),
         [(conversation, &to)]
     );
 }
@@ -122,10 +122,10 @@ fn push_registrations_are_persisted_and_indexed_by_slot() {
     let target = PushTarget::Webhook { url: "https://a.org/".to_owned(), secret: [3; 32] };
     let conversation = direct("alice", "bob");
     let to = ListTarget::Peer(user("bob"));
-    let linked = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
+    let listed = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
     shard.run(&[
         register("alice"),
-        alice(linked),
+        alice(listed),
         alice(UserCommand::OpenSession {
             password_hash: "hash".to_owned(),
             address: chat::AddressDigest::default(),
@@ -152,7 +152,7 @@ fn push_registrations_are_persisted_and_indexed_by_slot() {
     assert!(reader.push_users(name.slot()).expect("no error").is_empty());
     let remaining =
         shard.rows().iter().filter(|(key, _)| key.starts_with(&user_key_prefix(&name))).count();
-    assert_eq!(remaining, 3, "the account, its device and its link");
+    assert_eq!(remaining, 3, "the account, its device and its list entry");
 }
 
 fn user_key_prefix(user: &UserId) -> Bytes {

@@ -338,7 +338,7 @@ async fn message_is_pushed_when_its_conversation_reaches_the_users_list_later() 
     assert!(servers.0.lock().is_empty());
     let (to, joined) = (chat::ListTarget::Peer(user("anna")), chat::ChangeNumber(0));
     fake.apply_user(&ben, &UserCommand::AddToList { conversation, to, joined });
-    // The user's shard publishes this event when it applies the link.
+    // The user's shard publishes this event when it applies the addition.
     hints.on_events(&[ShardEvent::PushStateChanged(ben)]);
     sleep(SETTLE).await;
     assert_eq!(servers.0.lock().len(), 1);

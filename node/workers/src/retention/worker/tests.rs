@@ -253,7 +253,7 @@ async fn deleted_channel_is_found_by_the_scan_until_its_members_are_purged() {
     fake.apply(id, &Command::AddMembers { by: carol.user.clone(), members, passive: false });
     fake.apply(id, &Command::DeleteGroup { by: carol.user });
     let is_indexed = || fake.conversations_with_retention(id.slot()).expect("memory").contains(&id);
-    let is_listed = || !fake.links(&dave.user).expect("memory").is_empty();
+    let is_listed = || !fake.list_entries(&dave.user).expect("memory").is_empty();
     assert!(is_indexed() && is_listed());
     let before = *fake.command_count.lock();
     assert_eq!(worker.check(id, fake.clock.now(), None).await.1.next, None);

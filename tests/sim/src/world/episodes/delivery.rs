@@ -22,7 +22,7 @@ impl World {
         self.send_direct(fixture)?;
         let until = self.now + SLOW_REQUEST;
         let delay = Delay { request_until: until, ..Delay::default() };
-        self.network.intercept(gateway, Some(("poll_changefeed", delay)));
+        self.network.intercept(gateway, Some(("poll_remote_events", delay)));
         self.probes[receiver].connect(gateway);
         self.run_until(until - SLOW_REQUEST / 2, |world| world.probes[receiver].has_caught_up());
         let seq = self.send_direct(fixture)?;

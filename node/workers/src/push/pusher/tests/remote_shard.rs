@@ -74,9 +74,10 @@ impl TestNode {
             true => (0..boundary, boundary..SLOTS),
             false => (boundary..SLOTS, 0..boundary),
         };
-        let (held, remote) =
+        let (local, remote) =
             (vec![fake.new_local_shard(1, led.clone())], fake.new_local_shard(REMOTE.0, other));
-        let placement = Arc::new(RwLock::new(TestPlacement { held, remote: vec![remote.clone()] }));
+        let placement =
+            Arc::new(RwLock::new(TestPlacement { local, remote: vec![remote.clone()] }));
         let router = Router::new(Arc::new(TwoShards { fake: Arc::clone(&fake), boundary }));
         let shards = Shards::with_test_placement(Arc::clone(&placement), router);
 
@@ -196,7 +197,7 @@ async fn remote_messages_are_pushed_across_partitions_trims_leader_changes_and_m
 
     node.set_reachable(false);
     node.send(false);
-    node.placement.write().held.push(node.remote.clone());
+    node.placement.write().local.push(node.remote.clone());
     assert_eq!(node.pushes().await, 4, "after the shard has moved here");
 }
 
