@@ -1,10 +1,34 @@
 //! Networking for Synod: client connections, node-to-node RPC and outgoing HTTP.
 //!
-//! - The client side ([`client_listener`], [`dial`], [`http`]) presents QUIC, WebTransport and
-//!   WebSocket connections as one type, [`FramedConnection`], which sends and receives whole
-//!   frames. Every phase has a timeout and every size a limit.
-//! - The peer transport ([`peer`]) carries calls between the nodes of a cluster over mutual TLS.
-//! - [`outgoing`] sends requests to third-party servers.
+//! # Clients
+//!
+//! A node serves all clients on one TCP port and one UDP port ([`client_listener`]). TCP carries TLS
+//! with HTTP/1.1 or HTTP/2, for REST requests and WebSockets. UDP carries QUIC, for the native protocol
+//! and WebTransport. A connection goes through these steps:
+//!
+//! 1. `admission` counts it from its first packet. A full listener evicts a connection that has not
+//!    authenticated, from the address that has the most.
+//! 2. It completes its handshake ([`tls`]) and opens a stream or sends a request. Every phase has a
+//!    timeout and every size a limit.
+//! 3. A REST request goes to the caller's router. A connection to `/chat` becomes a
+//!    [`FramedConnection`], which sends and receives whole frames whatever carries them.
+//! 4. The bytes that it buffers are charged to its address, and to its account once the caller has
+//!    authenticated it (`memory_budget`).
+//!
+//! [`dial`] and [`http`] are the client's side of the same connections.
+//!
+//! # Peers
+//!
+//! Nodes call each other over mutual TLS ([`peer`]), with certificates from the cluster's own CA
+//! ([`ca`]). A certificate is a node's only identity. Raft messages, forwarded requests and bulk data
+//! each have their own connection, so that a snapshot cannot delay a heartbeat.
+//!
+//! # Other servers
+//!
+//! [`outgoing`] sends requests to push services and webhooks. Their URLs may come from an attacker, so
+//! by default it connects only to public addresses.
+//!
+//! # Invariants
 //!
 //! This crate treats frames as opaque bytes and does not authenticate users. Malformed input closes
 //! the connection with a typed error and never panics. No other product crate depends directly on a

@@ -30,7 +30,7 @@ mod suggest;
 mod telemetry;
 
 pub use acme::AcmeConfig;
-pub use auth::{AuthConfig, ISSUERS_MAX, IssuerConfig};
+pub use auth::{AuthConfig, IssuerConfig};
 pub use backup::BackupConfig;
 pub use cluster::{BootstrapConfig, InitialNode};
 pub use identity_paths::IdentityPaths;
@@ -449,22 +449,22 @@ pub struct FaultsConfig {
 /// Maximum number of shards at bootstrap. Each shard costs every replica some work even when idle.
 pub const SHARDS_MAX: u32 = 256;
 /// Minimum journal segment size. With smaller segments, rolling over would dominate.
-pub const SEGMENT_BYTES_MIN: u64 = 1 << 20;
+const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// Maximum journal segment size. With larger segments, purging would free space too coarsely.
-pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 /// Minimum number of entries between snapshots. Each snapshot flushes the tables, which all shards
 /// of a node share.
-pub const SNAPSHOT_ENTRIES_MIN: u64 = 100;
+const SNAPSHOT_ENTRIES_MIN: u64 = 100;
 /// Minimum snapshot bandwidth, in bytes per second. A 1 MiB chunk must arrive well before the
 /// receiver times out.
-pub const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1 << 20;
+const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1 << 20;
 
 /// Minimum size of a cache, in bytes. A smaller value was probably meant in another unit.
 const CACHE_BYTES_MIN: u64 = 1 << 20;
 
 /// Maximum number of addresses in `peers`. Each can add a second to every attempt to locate a node.
-pub const PEERS_MAX: usize = 8;
+const PEERS_MAX: usize = 8;
 
 /// Maximum number of names in `advertise.names`. A joining node may request a certificate for eight
 /// names, two of which are its host and its IP address.

@@ -1,8 +1,17 @@
 //! Requests, query parameters and responses of the HTTP APIs, and the JSON frames of `/chat`, shared by
 //! the node and its clients.
 //!
-//! The node serializes these types, and their doc comments become the descriptions in the OpenAPI and
-//! AsyncAPI documents.
+//! Each shape has one definition. The node serializes it, the Rust client and the CLI deserialize it,
+//! and its doc comments become the descriptions in the OpenAPI and AsyncAPI documents. The TypeScript
+//! SDK generates its types from the OpenAPI document.
+//!
+//! There is one module per subject. [`frames`] has the real-time protocol, [`cluster`] the operator's
+//! API, and [`scalars`] the strings with a format, such as ids and times. A stored value becomes its
+//! public form here, as in [`messages::Message::new`], so that a message reads the same in a frame,
+//! a history page, an event and an export.
+//!
+//! After changing a type, run `SYNOD_REWRITE=1 cargo test -p api -p operator docs` to update the
+//! documents in `docs/`.
 
 pub mod accounts;
 pub mod admin_users;

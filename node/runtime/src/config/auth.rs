@@ -9,7 +9,7 @@ use super::require;
 
 /// Maximum number of issuers. Every token that the cluster did not issue is compared with all of
 /// them.
-pub const ISSUERS_MAX: usize = 16;
+const ISSUERS_MAX: usize = 16;
 
 /// Authentication by external identity providers.
 #[derive(Debug, Clone, Default, Deserialize, Serialize, JsonSchema)]
