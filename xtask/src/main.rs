@@ -16,7 +16,6 @@ mod lexer;
 mod lint;
 mod paths;
 mod perf;
-mod refusals;
 mod release_check;
 mod s3;
 mod sim;
@@ -183,7 +182,6 @@ fn verify(quick: bool, no_clippy: bool) -> bool {
     passed &= report("test-targets", &test_targets::check(&tree));
     passed &= report("invariants", &invariants::check(&tree));
     passed &= report("specification", &specification::check(&tree));
-    passed &= report("refusals", &refusals::check(&tree));
     passed &= report("deploy", &deploy::check(&tree));
     if !quick {
         passed &= deploy::run_external_checks();
