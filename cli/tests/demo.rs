@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 
 use serde_json::Value;
 
-use crate::small_disk::SmallDisk;
+use crate::SmallDisk;
 use crate::synod::{
     DemoProcess, TestHome, eventually, http_request, is_running, signal, stderr, stdout,
 };

@@ -8,17 +8,8 @@
 mod api;
 #[path = "support/load.rs"]
 mod load;
-#[path = "../../tests/integration/src/mls_framing.rs"]
-#[allow(unreachable_pub, reason = "the file is a public module of the tests crate")]
-mod mls_framing;
 #[path = "support/nodes.rs"]
 mod node_clients;
-#[path = "../../tests/integration/src/ports.rs"]
-mod ports;
-#[path = "../../store/tests/support/skip.rs"]
-mod skip;
-#[path = "../../tests/integration/src/small_disk.rs"]
-mod small_disk;
 #[path = "support/synod.rs"]
 mod synod;
 
@@ -69,3 +60,5 @@ mod slow_link;
 mod trace;
 mod upgrade;
 mod users;
+
+use harness::{SmallDisk, mls_framing, ports};

@@ -5,8 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::SmallDisk;
 use crate::node_clients::{TestCluster, TestNode};
-use crate::small_disk::SmallDisk;
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually, http_request, signal};
 use serde_json::Value;
 

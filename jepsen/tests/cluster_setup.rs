@@ -3,17 +3,13 @@
 //!
 //! Most of them need root and a built `synod`.
 
-#[path = "../../store/tests/support/skip.rs"]
-mod skip;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use harness::report_skipped;
 use jepsen::cluster::{Cluster, ClusterPlan, clean_up_run};
 use jepsen::net::{Namespace, Network};
-
-use crate::skip::report_skipped;
 
 /// How long another process may keep a detached loop device in use.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);

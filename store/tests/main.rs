@@ -8,8 +8,6 @@ mod child;
 mod journal;
 #[path = "support/power.rs"]
 mod power;
-#[path = "support/skip.rs"]
-mod skip;
 #[path = "support/tables.rs"]
 mod tables;
 
@@ -22,7 +20,6 @@ mod journal_power_cut;
 mod journal_power_loss;
 mod journal_retire;
 mod journal_scrub;
-mod skip_reporting;
 mod tables_conformance;
 mod tables_crash;
 mod tables_encryption;

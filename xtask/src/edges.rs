@@ -12,7 +12,7 @@ use crate::tree::SourceTree;
 /// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
 /// package name. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
-const LAYERS: [(&str, i8); 29] = [
+const LAYERS: [(&str, i8); 30] = [
     ("planted", -1),
     ("checkers", 0),
     ("chat", 0),
@@ -36,12 +36,13 @@ const LAYERS: [(&str, i8); 29] = [
     ("api", 8),
     ("operator", 9),
     ("node", 10),
-    ("synod", 11),
-    ("tests", 11),
-    ("sim", 11),
-    ("fuzz", 11),
-    ("jepsen", 11),
-    ("xtask", 11),
+    ("harness", 11),
+    ("synod", 12),
+    ("tests", 12),
+    ("sim", 12),
+    ("fuzz", 12),
+    ("jepsen", 12),
+    ("xtask", 12),
 ];
 
 /// Crates that may not depend on any workspace crate: `xtask` must build when nothing else does.
@@ -150,6 +151,8 @@ fn check_dependency(package: &str, layer: i8, dependency: &Dependency<'_>) -> Ve
         Some(_) if STANDALONE.contains(&package) => violations.push(format!(
             "{package} must not depend on any workspace crate, but depends on {name}"
         )),
+        // The tests of any crate may use the harness.
+        Some(_) if name == "harness" && dependency.section == "dev-dependencies" => {}
         Some(dependency_layer) if dependency_layer >= layer => violations.push(format!(
             "{package} (layer {layer}) must not depend on {name} (layer \
              {dependency_layer}): only lower layers are allowed"
@@ -214,6 +217,12 @@ mod tests {
             }
         }
         assert_eq!(findings("xtask", "[dependencies]\nchat.workspace = true\n").len(), 1);
+    }
+
+    #[test]
+    fn lower_layer_may_use_the_harness_only_in_tests() {
+        assert_eq!(findings("store", "[dev-dependencies]\nharness.workspace = true\n"), []);
+        assert_eq!(findings("store", "[dependencies]\nharness.workspace = true\n").len(), 1);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::skip::report_skipped;
+use harness::report_skipped;
 
 /// Attempts to unmount, 20 ms apart.
 const UNMOUNT_ATTEMPTS_MAX: u32 = 250;

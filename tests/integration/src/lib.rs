@@ -11,12 +11,7 @@ mod cluster;
 mod device_config;
 pub mod http;
 mod http_2;
-pub mod mls_framing;
-pub mod ports;
 mod shared_cluster;
-#[path = "../../../store/tests/support/skip.rs"]
-mod skip;
-mod small_disk;
 mod smoke;
 pub mod tls;
 
@@ -24,6 +19,6 @@ pub use certificates::TestCa;
 pub use chat_connection::{ChatConnection, payload_items, with_timeout};
 pub use cluster::{Cluster, ClusterOptions};
 pub use device_config::DeviceConfig;
+pub use harness::{SmallDisk, mls_framing, ports};
 pub use shared_cluster::SharedCluster;
-pub use small_disk::SmallDisk;
 pub use smoke::{ExternalClient, PASSWORD, expect_problem};

@@ -11,9 +11,6 @@
 mod device;
 mod disk;
 mod faults;
-#[path = "../../integration/src/mls_framing.rs"]
-#[allow(unreachable_pub, reason = "the file is a public module of the tests crate")]
-mod mls_framing;
 mod network;
 mod os_random;
 mod panics;

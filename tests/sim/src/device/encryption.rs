@@ -8,10 +8,10 @@
 use std::sync::Arc;
 
 use chat::{Body, ConversationId, EncryptedPayload, Epoch, MlsContent};
+use harness::mls_framing;
 use proto::frames::{Problem, sealed};
 
 use super::Device;
-use crate::mls_framing;
 use crate::rng::SeededRng;
 
 /// Probability that a device which may enable encryption sends the first handshake instead of

@@ -4,7 +4,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 
-use crate::skip::report_skipped;
+use harness::report_skipped;
 
 /// Environment variable that passes the skip reason to the child process.
 const SKIP_REASON_ENV: &str = "SYNOD_TEST_SKIP_REASON";
@@ -21,7 +21,7 @@ fn child_skips_when_asked() {
 fn skip_is_reported_and_fails_as_root_in_ci() {
     let child = |ci: Option<&str>| {
         let mut child = Command::new(std::env::current_exe().expect("this program has a path"));
-        child.args(["--exact", "skip_reporting::child_skips_when_asked"]);
+        child.args(["--exact", "child_skips_when_asked"]);
         child
             .env(SKIP_REASON_ENV, "there is no moon")
             .env_remove("CI")

@@ -1,5 +1,5 @@
 //! MLS messages (RFC 9420) with correct framing and no cryptography: a node accepts them, and a
-//! member finds them invalid. Shared with the simulator and the tests of the binary.
+//! member finds them invalid.
 
 use chat::{ChangeNumber, ConversationId, Handshake};
 

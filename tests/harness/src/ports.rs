@@ -3,8 +3,6 @@
 //! The ports are below the OS's ephemeral range, so another test's outgoing connection cannot take
 //! one between its allocation and its use.
 
-#![allow(unreachable_pub, reason = "the cli tests include this file as a private module")]
-
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 

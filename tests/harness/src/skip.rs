@@ -1,9 +1,5 @@
 //! Reporting for tests that must be skipped because they need root, loop devices or namespaces.
 //! Root in CI has all of these, so a skip there is a failure.
-//!
-//! Tests in other crates include this file as a module.
-
-#![allow(unreachable_pub, reason = "another crate re-exports it")]
 
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;

@@ -1,8 +1,6 @@
 //! A small ext4 file system on a loop device, for disk-full tests. Requires root, loop devices and
 //! `mkfs.ext4`.
 
-#![allow(unreachable_pub, reason = "the cli tests include this file as a private module")]
-
 use std::ffi::OsStr;
 use std::fs::File;
 use std::path::{Path, PathBuf};
