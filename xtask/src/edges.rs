@@ -12,7 +12,7 @@ use crate::tree::SourceTree;
 /// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
 /// package name. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
-const LAYERS: [(&str, i8); 30] = [
+const LAYERS: [(&str, i8); 31] = [
     ("planted", -1),
     ("checkers", 0),
     ("chat", 0),
@@ -41,6 +41,7 @@ const LAYERS: [(&str, i8); 30] = [
     ("tests", 12),
     ("sim", 12),
     ("fuzz", 12),
+    ("perf", 12),
     ("jepsen", 12),
     ("xtask", 12),
 ];

@@ -97,9 +97,12 @@ enum Task {
         arguments: Vec<String>,
     },
     /// Measure a local three-node cluster, and write the results to `docs/performance.md`.
-    ///
-    /// The page is changed only by a run of all default workloads, and by `fill`.
-    Perf(perf::PerfOptions),
+    #[command(disable_help_flag = true)]
+    Perf {
+        /// Workloads and options; `--help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Run the long checks that precede a release, with fixed seeds and scenarios (about an hour).
     ReleaseCheck {
         /// Run only these steps.
@@ -162,7 +165,7 @@ fn main() -> ExitCode {
         }
         Task::Edges => report("edges", &edges::check(&SourceTree::read())),
         Task::Jepsen { arguments } => return jepsen::run(&arguments),
-        Task::Perf(options) => perf::run(&options),
+        Task::Perf { arguments } => perf::run(&arguments),
         Task::ReleaseCheck { list: true, .. } => release_check::list(),
         Task::ReleaseCheck { steps, .. } => release_check::run(&steps),
         Task::S3 => s3::run(),

@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use super::counters::{self, Counters};
-use super::{PerfOptions, Result};
-use crate::{paths, subprocess};
+use super::{PerfOptions, Result, target_dir};
 
 pub(super) const NODES: u16 = 3;
 const CLIENT_PORT: u16 = 0;
@@ -67,7 +66,7 @@ impl Cluster {
         // A run that is still active owns both these ports and the directory.
         TcpListener::bind(("127.0.0.1", port_base))
             .map_err(|error| format!("port {port_base}: {error}; choose another --port-base"))?;
-        let dir = std::path::absolute(paths::target_dir().join(format!("perf-{port_base}")))?;
+        let dir = std::path::absolute(target_dir().join(format!("perf-{port_base}")))?;
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }
@@ -118,7 +117,7 @@ impl Cluster {
 
     /// Returns a `synod` command that runs in the cluster's directory.
     fn command(&self, arguments: &str) -> Command {
-        let mut command = subprocess::program(&self.binary);
+        let mut command = Command::new(&self.binary);
         command.args(arguments.split_whitespace()).current_dir(&self.dir).stdin(Stdio::null());
         command.env("XDG_CONFIG_HOME", &self.dir).env_remove("SYNOD_CTX");
         command
