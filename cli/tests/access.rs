@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use transport::{CloseReason, Encoding, FramedConnection, TransportError};
 
 use crate::api::RestClient;
-use crate::node_clients::{TestCluster, TestNode};
+use crate::node_clients::{TestCluster, TestNode, post_signed};
 use crate::ports::free;
 use crate::synod::{TEST_TIMEOUT, TestHome, http_request, http_request_with_token, stderr};
 
@@ -103,7 +103,7 @@ fn the_operations_port_needs_a_credential(home: &TestHome, cluster: &TestCluster
             assert!(response.contains(" 401 "), "{path}: {response}");
         }
     }
-    assert!(node.post_signed("/compare", "").contains(" 202 "));
+    assert!(post_signed(node, "/compare", "").contains(" 202 "));
     let port = node.operations.to_string();
     assert!(home.run(&["config", "reload", "--config", node.config_path()]).status.success());
     cluster.run_ok(&["config", "reload", "--operations", &port]);

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::load::BackgroundLoad;
-use crate::node_clients::TestCluster;
+use crate::node_clients::{TestCluster, post_signed};
 use crate::synod::{TestHome, eventually, http_request, stdout};
 use bytes::Bytes;
 use client::Config;
@@ -66,7 +66,7 @@ fn owning_group(cluster: &TestCluster<'_>, slot: u16) -> u32 {
 /// Triggers a comparison of the groups that these nodes lead.
 fn trigger_comparison(cluster: &TestCluster<'_>, operations: &[SocketAddr]) {
     for node in cluster.nodes.iter().filter(|node| operations.contains(&node.operations)) {
-        let response = node.post_signed("/compare", "");
+        let response = post_signed(node, "/compare", "");
         assert!(response.contains(" 202 "), "{response}");
     }
     std::thread::sleep(COMPARE_INTERVAL);

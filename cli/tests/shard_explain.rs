@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::SmallDisk;
-use crate::node_clients::{TestCluster, TestNode};
+use crate::node_clients::{TestCluster, TestNode, post_signed};
 use crate::synod::{TEST_TIMEOUT, TestHome, eventually, http_request, signal};
 use serde_json::Value;
 
@@ -70,7 +70,7 @@ impl FaultHarness<'_> {
     /// partition.
     fn partition(&self, node: usize, from: &str) {
         let body = format!("{{\"cut\":[{from}]}}");
-        let response = self.cluster.nodes[node - 1].post_signed("/fault", &body);
+        let response = post_signed(&self.cluster.nodes[node - 1], "/fault", &body);
         assert!(response.contains(" 200 "), "{response}");
     }
 

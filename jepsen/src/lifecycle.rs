@@ -281,7 +281,7 @@ impl LifecycleArgs {
         };
         print_line(&format!(
             "{} nodes; clients send {rate:.0} messages per second",
-            cluster.instances.len()
+            cluster.node_ids().len()
         ));
         let load =
             LoadGenerator::start(cluster.all_addresses(), cluster.ca_pem()?, rate, self.traffic)?;

@@ -1,6 +1,5 @@
 //! Runs the `synod` binary in an isolated home, with its own configuration and temporary
-//! directories, and captures its output. Also has helpers for processes, polling and the operations
-//! port.
+//! directories, and captures its output. Also has helpers for processes and files.
 
 #![allow(
     unreachable_pub,
@@ -9,61 +8,43 @@
 )]
 
 use std::{
-    io::{BufRead as _, BufReader, Read as _, Write as _},
-    net::{SocketAddr, TcpStream},
+    io::{BufRead as _, BufReader},
+    ops::Deref,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
+    process::{Child, Output, Stdio},
     sync::mpsc,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
-use serde_json::Value;
+pub use harness::http::{fetch_status, http_request, http_request_with_token};
+use harness::{Home, Polling};
+pub use harness::{TEST_TIMEOUT, eventually, signal};
 
-/// How long a test waits for a condition, allowing for a loaded machine.
-pub const TEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// The initial pause between two checks of a condition.
-const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
-/// The pause grows to this during a long wait.
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
-
-/// The home directory of one test.
+/// The home directory of one test, with the binary under test.
 pub struct TestHome {
     pub dir: tempfile::TempDir,
+    home: Home,
+}
+
+impl Deref for TestHome {
+    type Target = Home;
+
+    fn deref(&self) -> &Home {
+        &self.home
+    }
 }
 
 impl TestHome {
     pub fn new() -> TestHome {
-        let home = TestHome { dir: tempfile::tempdir().expect("a directory") };
-        std::fs::create_dir(home.temp_dir()).expect("the temporary directory can be created");
-        home
+        let dir = tempfile::tempdir().expect("a directory");
+        let home = Home::create(Path::new(env!("CARGO_BIN_EXE_synod")), dir.path(), Polling::TEST);
+        TestHome { dir, home: home.expect("the directory is writable") }
     }
 
-    /// Returns the directory that the binary uses as `TMPDIR`.
-    pub fn temp_dir(&self) -> PathBuf {
-        self.dir.path().join("tmp")
-    }
-
-    /// Counts the entries left in [`Self::temp_dir`].
+    /// Counts the entries left in [`Home::temp_dir`].
     pub fn temp_entry_count(&self) -> usize {
         std::fs::read_dir(self.temp_dir()).expect("the temporary directory exists").count()
-    }
-
-    pub fn command(&self, args: &[&str]) -> Command {
-        self.command_for(Path::new(env!("CARGO_BIN_EXE_synod")), args)
-    }
-
-    /// Like [`Self::command`], for another binary.
-    pub fn command_for(&self, binary: &Path, args: &[&str]) -> Command {
-        let mut command = Command::new(binary);
-        command
-            .args(args)
-            .env("XDG_CONFIG_HOME", self.dir.path().join("config"))
-            .env_remove("SYNOD_CTX")
-            .env("TMPDIR", self.temp_dir())
-            .env("RUST_BACKTRACE", "0")
-            .stdin(Stdio::null());
-        command
     }
 
     /// Runs with `text` on stdin.
@@ -167,11 +148,6 @@ impl Drop for DemoProcess {
     }
 }
 
-pub fn signal(pid: u32, name: &str) {
-    let sent = Command::new("kill").args(["-s", name, &pid.to_string()]).status();
-    assert!(sent.expect("kill runs").success(), "{name} could not be sent to {pid}");
-}
-
 /// Returns the ids of all processes on this machine.
 pub fn processes() -> impl Iterator<Item = u32> {
     let entries = std::fs::read_dir("/proc").expect("/proc is readable");
@@ -187,17 +163,6 @@ fn parent_pid(pid: u32) -> Option<u32> {
 pub fn is_running(pid: u32) -> bool {
     let stat = std::fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat"));
     stat.is_ok_and(|stat| stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.starts_with(" Z")))
-}
-
-/// Polls until `condition` holds. Panics with `description` after [`TEST_TIMEOUT`].
-pub fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        let waited = started.elapsed();
-        assert!(waited < TEST_TIMEOUT, "timed out waiting until: {description}");
-        // Many conditions start a process, so poll less often as the wait grows.
-        std::thread::sleep((waited / 8).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
-    }
 }
 
 /// The uid and gid of an unprivileged user.
@@ -223,45 +188,4 @@ pub fn paths_with_other_owner(dir: &Path) -> Vec<PathBuf> {
         }
     }
     found
-}
-
-/// Sends one request to an operations port and returns the whole HTTP response.
-pub fn http_request(address: SocketAddr, method: &str, path: &str) -> String {
-    try_http_request(address, method, path).expect("the node responds")
-}
-
-/// Like [`http_request`], with a bearer token and a body.
-pub fn http_request_with_token(
-    address: SocketAddr,
-    method: &str,
-    path: &str,
-    token: &str,
-    body: &str,
-) -> String {
-    let length = body.len();
-    let headers = format!("authorization: Bearer {token}\r\ncontent-length: {length}\r\n");
-    exchange(address, &format!("{method} {path} HTTP/1.0\r\n{headers}\r\n{body}"))
-        .expect("the node responds")
-}
-
-/// Like [`http_request`], for a node that may be down.
-fn try_http_request(address: SocketAddr, method: &str, path: &str) -> std::io::Result<String> {
-    exchange(address, &format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n"))
-}
-
-fn exchange(address: SocketAddr, request: &str) -> std::io::Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TEST_TIMEOUT))?;
-    stream.write_all(request.as_bytes())?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
-    Ok(response)
-}
-
-/// Fetches a node's `/status`, or null if it does not respond. For polling, this is cheaper than
-/// starting `synod status`.
-pub fn fetch_status(operations: SocketAddr) -> Value {
-    let response = try_http_request(operations, "GET", "/status").unwrap_or_default();
-    let body = response.split_once("\r\n\r\n").map(|(_, body)| serde_json::from_str(body));
-    body.and_then(Result::ok).unwrap_or_default()
 }

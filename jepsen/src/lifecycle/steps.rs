@@ -54,7 +54,7 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
         kind: StepKind,
         action: impl FnOnce(&mut LocalCluster) -> Result<(), String>,
     ) -> Result<(), String> {
-        let Some(network) = cluster.network.clone() else {
+        let Some(network) = cluster.network() else {
             sleep(self.baseline);
             return self.measure_now(name, kind, || action(cluster));
         };
@@ -191,7 +191,7 @@ pub(super) fn measure_idle_cpu(
         Ok::<_, String>(max_cpu)
     };
     let connected = measure(cluster, "all connected")?;
-    let Some(network) = cluster.network.clone() else { return Ok(connected) };
+    let Some(network) = cluster.network() else { return Ok(connected) };
     cluster.isolate(1)?;
     let partitioned = measure(cluster, "one isolated")?;
     network.heal()?;
@@ -209,7 +209,10 @@ fn kill_each_node<T: FnMut(StepResult)>(
     for node in cluster.node_ids().into_iter().cycle().take(args.kills as usize) {
         checks::check_no_snapshot_received(cluster, node)?;
         let name = format!("kill node {node}");
-        runner.measure(cluster, (&name, &[node]), StepKind::Kill, |cluster| cluster.kill(node))?;
+        runner.measure(cluster, (&name, &[node]), StepKind::Kill, |cluster| {
+            cluster.kill(node);
+            Ok(())
+        })?;
         cluster.start_again(node)?;
         wait_until_reachable(cluster, node)?;
         checks::wait_until_caught_up(cluster, node)?;
@@ -230,7 +233,7 @@ fn decommission<T: FnMut(StepResult)>(
         wait_until_removed(cluster, 2)
     })?;
     cluster.stop(2)?;
-    cluster.instances.retain(|site| site.node != 2);
+    cluster.destroy(2);
     Ok(())
 }
 
@@ -263,7 +266,10 @@ fn replace<T: FnMut(StepResult)>(
 ) -> Result<(), String> {
     // The kill is measured separately. The replacement's baseline is the time after it.
     let name = format!("destroy node {node} and its disk");
-    runner.measure_now(name, StepKind::Kill, || cluster.destroy(node))?;
+    runner.measure_now(name, StepKind::Kill, || {
+        cluster.destroy(node);
+        Ok(())
+    })?;
     runner.measure(cluster, (&format!("replace node {node}"), &[]), kind, |cluster| {
         let token = cluster.create_token(&["node", "replace", &node.to_string()])?;
         cluster.join(&token)?;

@@ -1,9 +1,27 @@
-//! What the tests of several crates share.
+//! Launches local `synod` processes, and holds the helpers that the tests of several crates share.
+//!
+//! A [`Home`] runs the binary's commands apart from the user's own configuration. A [`TestNode`] is
+//! a configuration file and the process that runs it. A [`Cluster`] is formed from such nodes with
+//! the operator's commands. `cli/tests`, the lifecycle test of `jepsen` and `tests/perf` each add
+//! their own configuration and commands.
+//!
+//! The tests of any crate may use this one, so by default it depends on no crate but `chat`.
 
+#![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
+
+mod cluster;
+mod home;
+pub mod http;
 pub mod mls_framing;
+mod node;
 pub mod ports;
 mod skip;
 mod small_disk;
+mod wait;
 
+pub use cluster::Cluster;
+pub use home::Home;
+pub use node::{Release, TestNode, signal};
 pub use skip::report_skipped;
 pub use small_disk::SmallDisk;
+pub use wait::{Polling, TEST_TIMEOUT, eventually};

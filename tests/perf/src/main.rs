@@ -18,7 +18,7 @@ use clap::{Parser, ValueEnum};
 use self::cluster::{Cluster, Measurement};
 use self::report::Results;
 
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
+type Result<T, E = Box<dyn Error>> = std::result::Result<T, E>;
 
 /// The workload whose throughput is the top rate.
 const MANY_CLIENTS: &str = "send --clients 256";
