@@ -6,8 +6,6 @@
 
 #[path = "support/api.rs"]
 mod api;
-#[path = "support/load.rs"]
-mod load;
 #[path = "support/nodes.rs"]
 mod node_clients;
 #[path = "support/synod.rs"]
@@ -61,4 +59,4 @@ mod trace;
 mod upgrade;
 mod users;
 
-use harness::{SmallDisk, mls_framing, ports};
+use harness::{SmallDisk, load, mls_framing, ports};

@@ -87,7 +87,8 @@ fn a_send_from_before_a_client_restart_is_not_stored_after_a_later_one() {
 
         let history =
             read_history(&config, &SentMessages { to: user("bob"), sender, receipts: Vec::new() })
-                .await;
+                .await
+                .expect("the node responds");
         let texts: Vec<&str> = history.iter().map(|(_, text)| text.as_str()).collect();
         assert_eq!(texts, ["old-1", "new-1", "new-2"]);
     };

@@ -8,7 +8,6 @@
 //! Root is needed only with `--partitions`, where each step starts while another node is isolated.
 
 mod checks;
-mod load;
 mod local_cluster;
 mod network;
 mod steps;
@@ -18,8 +17,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use load::LoadGenerator;
-pub use load::TrafficPattern;
+use chat::UserId;
+use client::{Config, Transport};
+use harness::load::{BackgroundLoad, Pace, compare_history, user};
 use local_cluster::LocalCluster;
 use network::LifecycleNetwork;
 
@@ -45,6 +45,14 @@ const CAPACITY_SECONDS: u64 = 10;
 /// empty cluster is faster than it can sustain, because no tables have been compacted yet, and it
 /// has no data to transfer.
 const FILL_SECONDS: u64 = 30;
+/// Number of clients. Each is the only sender in its conversation.
+const CLIENTS: usize = 64;
+/// One in this many recipients is connected, as in `synod bench send`.
+const ONLINE_RECIPIENT_ONE_IN: usize = 16;
+/// The message size of `synod bench send`.
+const BENCH_BYTES: usize = 300;
+/// Maximum number of failed sends and of differences to report.
+const DIFFERENCES_MAX: usize = 10;
 
 /// Options of the lifecycle test.
 #[derive(Debug, Clone, clap::Args)]
@@ -92,6 +100,36 @@ pub enum LifecycleMode {
     Restarts,
     /// Measure the CPU use of five idle nodes with 64 shards.
     Idle,
+}
+
+/// The size and recipients of the clients' messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum TrafficPattern {
+    /// Send 300-byte messages with one recipient in 16 connected, like `synod bench send`, which
+    /// measures the capacity.
+    Bench,
+    /// Send short messages that are all delivered and confirmed. This doubles the commands, so the
+    /// default rate nearly saturates the cluster.
+    Confirmed,
+}
+
+impl TrafficPattern {
+    /// Returns client `number` and its recipient: the next client, or a user who never connects.
+    fn pair(self, number: usize) -> [UserId; 2] {
+        let is_offline = self == Self::Bench && !number.is_multiple_of(ONLINE_RECIPIENT_ONE_IN);
+        let recipient = if is_offline { CLIENTS } else { (number + 1) % CLIENTS };
+        [number, recipient].map(|number| user(&format!("life-{number}")))
+    }
+
+    /// Starts sending `rate` messages per second in total.
+    fn start(self, cluster: &LocalCluster, rate: f64) -> Result<BackgroundLoad, String> {
+        let config = Config::new(cluster.all_addresses(), cluster.ca_pem()?);
+        let config = Config { transport: Transport::WebSocket, ..config };
+        let pairs: Vec<_> = (0..CLIENTS).map(|number| self.pair(number)).collect();
+        let bytes = if self == Self::Bench { BENCH_BYTES } else { 0 };
+        BackgroundLoad::start_with(&config, &pairs, Pace::OpenLoop { rate, bytes })
+            .map_err(|error| format!("cannot sign up the clients: {error}"))
+    }
 }
 
 /// The acknowledgement latencies that clients observed during one step.
@@ -283,17 +321,22 @@ impl LifecycleArgs {
             "{} nodes; clients send {rate:.0} messages per second",
             cluster.node_ids().len()
         ));
-        let load =
-            LoadGenerator::start(cluster.all_addresses(), cluster.ca_pem()?, rate, self.traffic)?;
+        let load = self.traffic.start(&cluster, rate)?;
         let mut report = LifecycleReport { rate, idle_cpu, ..LifecycleReport::default() };
         let result = steps::run(self, &mut cluster, &load, |step| {
             print_line(&step.to_string());
             report.steps.push(step);
         });
-        let sent = load.stop();
+        let (runtime, sent, failed) = load.finish();
         result?;
-        (report.acknowledged, report.failed) = (sent.acknowledged(), sent.failed());
-        (report.messages_read, report.differences) = sent.final_reads(&cluster)?;
+        report.acknowledged = sent.iter().map(|sent| sent.receipts.len()).sum();
+        report.failed = failed.len();
+        let (nodes, ca) = (cluster.addresses(), cluster.ca_pem()?);
+        let (read, differences) = runtime.block_on(compare_history(&sent, &failed, &nodes, &ca))?;
+        let failures = failed.iter().map(|(text, error)| format!("failed: {text}: {error}"));
+        report.differences = failures.take(DIFFERENCES_MAX).collect();
+        report.differences.extend(differences.into_iter().take(DIFFERENCES_MAX));
+        report.messages_read = read;
         Ok(report)
     }
 

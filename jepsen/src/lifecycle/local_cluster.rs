@@ -10,9 +10,8 @@ use std::sync::Arc;
 use harness::{Cluster, Home, Polling, Release, TestNode};
 use serde_json::Value;
 
-use super::load::BENCH_BYTES;
 use super::network::LifecycleNetwork;
-use super::{IDLE_SHARDS, LifecycleArgs, LifecycleMode};
+use super::{BENCH_BYTES, IDLE_SHARDS, LifecycleArgs, LifecycleMode};
 use crate::cluster::{Host, http_get, sum_counter};
 
 const PORTS_PER_NODE: u16 = 10;

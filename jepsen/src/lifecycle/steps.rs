@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use harness::load::BackgroundLoad;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::load::LoadGenerator;
 use super::local_cluster::LocalCluster;
 use super::{FILL_SECONDS, LifecycleArgs, LifecycleMode, StepKind, StepResult, checks};
 use crate::cluster::time::sleep;
+use crate::latency::percentile;
 
 /// Minimum time for which latency is measured after a step starts.
 const MEASUREMENT_TIME_MIN: Duration = Duration::from_secs(3);
@@ -24,7 +25,7 @@ const RESTART_ROUNDS: u32 = 3;
 
 /// Runs steps and measures their effect on latency.
 struct StepRunner<'a, T: FnMut(StepResult)> {
-    load: &'a LoadGenerator,
+    load: &'a BackgroundLoad,
     baseline: Duration,
     on_step: T,
     /// The number of partitions so far, used to isolate the nodes round-robin.
@@ -93,18 +94,23 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
         let took = started.elapsed();
         sleep(MEASUREMENT_TIME_MIN.saturating_sub(took));
         let ended = started + took.max(MEASUREMENT_TIME_MIN);
-        let before = self.load.latency_between(started - self.baseline, started);
+        let mut before = self.load.latencies(started - self.baseline, started);
         self.load.wait_for_responses(ended)?;
-        let during = self.load.latency_between(started, ended);
+        let mut during = self.load.latencies(started, ended);
+        let p99_and_max = |samples: &mut [(Duration, Instant)]| {
+            [99, 100].map(|rank| percentile(samples, rank).unwrap_or((Duration::ZERO, started)))
+        };
+        let [(baseline_p99, _), (baseline_max, _)] = p99_and_max(&mut before);
+        let [(p99, _), (max, slowest_due)] = p99_and_max(&mut during);
         (self.on_step)(StepResult {
             name: name.into(),
             took,
-            acknowledged: during.acknowledged,
-            baseline_p99_ms: before.p99_ms,
-            baseline_max_ms: before.max_ms,
-            p99_ms: during.p99_ms,
-            max_ms: during.max_ms,
-            slowest_due_after: during.slowest_due_at - started,
+            acknowledged: during.len(),
+            baseline_p99_ms: baseline_p99.as_secs_f64() * 1000.0,
+            baseline_max_ms: baseline_max.as_millis() as u64,
+            p99_ms: p99.as_secs_f64() * 1000.0,
+            max_ms: max.as_millis() as u64,
+            slowest_due_after: slowest_due - started,
             kind,
         });
         Ok(())
@@ -115,7 +121,7 @@ impl<T: FnMut(StepResult)> StepRunner<'_, T> {
 pub(super) fn run(
     args: &LifecycleArgs,
     cluster: &mut LocalCluster,
-    load: &LoadGenerator,
+    load: &BackgroundLoad,
     on_step: impl FnMut(StepResult),
 ) -> Result<(), String> {
     let baseline = Duration::from_secs(args.seconds);

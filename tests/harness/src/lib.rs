@@ -5,13 +5,16 @@
 //! the operator's commands. `cli/tests`, the lifecycle test of `jepsen` and `tests/perf` each add
 //! their own configuration and commands.
 //!
-//! The tests of any crate may use this one, so by default it depends on no crate but `chat`.
+//! The tests of any crate may use this one, so by default it depends on no workspace crate but
+//! `chat`. The feature `load` adds clients that send in the background and check what was stored.
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
 mod cluster;
 mod home;
 pub mod http;
+#[cfg(feature = "load")]
+pub mod load;
 pub mod mls_framing;
 mod node;
 pub mod ports;
