@@ -4,17 +4,11 @@
 
 #![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
 
-use std::net::SocketAddr;
-
 use crate::load::{BackgroundLoad, assert_history};
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TestHome, eventually, stderr};
 use client::Config;
 use serde_json::Value;
-
-fn client_addresses(cluster: &TestCluster<'_>) -> Vec<SocketAddr> {
-    cluster.nodes.iter().map(|test_node| test_node.client).collect()
-}
 
 /// Stops these nodes gracefully and restarts them together on new ports. The nodes send their
 /// clients the other nodes' current addresses.
@@ -57,7 +51,7 @@ fn clients_follow_a_rolling_address_change() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let load = BackgroundLoad::start(&Config::new(client_addresses(&cluster), ca.clone()));
+    let load = BackgroundLoad::start(&Config::new(cluster.addresses(), ca.clone()));
     load.wait_for_acks(40);
     for node in 1..=3 {
         relocate(&home, &mut cluster, &[node]);
@@ -65,7 +59,7 @@ fn clients_follow_a_rolling_address_change() {
         load.wait_for_acks(40);
     }
     let (runtime, sent) = load.stop();
-    assert_history(&runtime, &sent, &client_addresses(&cluster), &ca);
+    assert_history(&runtime, &sent, &cluster.addresses(), &ca);
     let audit = cluster.run_ok(&["audit", "ls", "--addr", "1"]).to_string();
     assert!((1..=3).all(|node| audit.contains(&format!("node {node}: new addresses"))), "{audit}");
 }
@@ -86,7 +80,7 @@ fn clients_of_a_dead_node_fail_over_to_the_new_addresses() {
     cluster.kill(1);
     load.wait_for_acks(40);
     let (runtime, sent) = load.stop();
-    assert_history(&runtime, &sent, &client_addresses(&cluster)[1..], &ca);
+    assert_history(&runtime, &sent, &cluster.addresses()[1..], &ca);
 }
 
 #[test]
@@ -94,7 +88,7 @@ fn nodes_that_move_together_find_each_other_through_a_peer() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let load = BackgroundLoad::start(&Config::new(client_addresses(&cluster), ca.clone()));
+    let load = BackgroundLoad::start(&Config::new(cluster.addresses(), ca.clone()));
     load.wait_for_acks(40);
     let (runtime, sent) = load.stop();
 
@@ -112,7 +106,7 @@ fn nodes_that_move_together_find_each_other_through_a_peer() {
     cluster.nodes[2].add_seed_peer(first);
     start_nodes(&home, &mut cluster, &[1, 2, 3]);
     wait_for_addresses(&cluster, 3);
-    assert_history(&runtime, &sent, &client_addresses(&cluster), &ca);
+    assert_history(&runtime, &sent, &cluster.addresses(), &ca);
 
     // The operator's context is stale too, until one address is given with `--addr`.
     eventually("the context is updated", || cluster.try_run(&["status", "--addr", "3"]).is_some());

@@ -16,10 +16,6 @@ fn certificates(cluster: &TestCluster<'_>) -> Vec<Value> {
     cluster.get(&["certificates"])["nodes"].as_array().expect("nodes").clone()
 }
 
-fn addresses(cluster: &TestCluster<'_>) -> Vec<std::net::SocketAddr> {
-    cluster.nodes.iter().map(|node| node.client).collect()
-}
-
 fn wait_for_certificate_reports(cluster: &TestCluster<'_>) {
     eventually("every node has reported its certificate", || {
         certificates(cluster).iter().all(|node| node["caGeneration"] == 0)
@@ -36,7 +32,7 @@ fn certificates_and_ca_rotate_under_load_without_failed_sends() {
     std::fs::write(&old_ca, &pinned).expect("writable");
     cluster.ca.clone_from(&old_ca);
     wait_for_certificate_reports(&cluster);
-    let load = BackgroundLoad::start(&Config::new(addresses(&cluster), pinned.clone()));
+    let load = BackgroundLoad::start(&Config::new(cluster.addresses(), pinned.clone()));
     load.wait_for_acks(40);
 
     let before = certificates(&cluster);
@@ -67,8 +63,8 @@ fn certificates_and_ca_rotate_under_load_without_failed_sends() {
     let (runtime, sent) = load.stop();
     let new = cluster.run_ok(&["cert", "ca"])["certificate"].as_str().expect("PEM").to_owned();
     assert_ne!(new.trim(), String::from_utf8_lossy(&pinned).trim());
-    assert_history(&runtime, &sent, &addresses(&cluster), &pinned);
-    assert_history(&runtime, &sent, &addresses(&cluster), new.as_bytes());
+    assert_history(&runtime, &sent, &cluster.addresses(), &pinned);
+    assert_history(&runtime, &sent, &cluster.addresses(), new.as_bytes());
 
     let mut late = TestNode::prepare(&home, 4);
     late.start(&home, Some(&token));

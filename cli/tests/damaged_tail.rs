@@ -39,7 +39,7 @@ fn damaged_last_batch_makes_a_node_wait_for_voters_or_an_operator() {
         shards.iter().all(|shard| shard["votersInForce"].as_array().map(Vec::len) == Some(3))
     });
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let all = cluster.addresses();
     let operations = cluster.nodes[1].operations.to_string();
     let health = || stdout(&home.run(&["health", "--operations", &operations, "--json"]));
     let crash_and_restart_without_node_1 = |cluster: &mut TestCluster<'_>| {

@@ -50,7 +50,7 @@ fn push_files_traces_backups_and_restarts_work_on_the_shipped_defaults() {
     cluster.wait_for_voters(16);
     assert!(cluster.nodes[0].log().contains(env!("SYNOD_COMMIT")), "the log names the build");
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
-    let nodes: Vec<SocketAddr> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let nodes = cluster.addresses();
 
     let sent = runtime.block_on(async {
         let config = Config::new(nodes.clone(), ca.clone());

@@ -131,7 +131,7 @@ fn lost_row_is_detected_and_repaired_from_the_majority() {
     let mut cluster = TestCluster::start(&home, 3);
     cluster.wait_for_voters(4);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let all = cluster.addresses();
     let load = BackgroundLoad::start(&Config::new(all, ca));
     load.wait_for_acks(60);
     drop(load.stop());

@@ -34,7 +34,7 @@ fn clients_leave_drained_and_stopped_nodes_without_loss_or_duplicates() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let all = cluster.addresses();
     // Every client connects to the first node at first.
     let config = Config::new(all.clone(), ca.clone());
     let load = BackgroundLoad::start(&config);

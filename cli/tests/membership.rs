@@ -27,9 +27,7 @@ fn cluster_grows_and_shrinks_under_load_without_loss() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let addresses =
-        |cluster: &TestCluster<'_>| cluster.nodes.iter().map(|node| node.client).collect();
-    let config = Config::new(addresses(&cluster), ca.clone());
+    let config = Config::new(cluster.addresses(), ca.clone());
     wait_for_moves(&cluster);
     let load = BackgroundLoad::start(&config);
     load.wait_for_acks(40);

@@ -73,7 +73,7 @@ fn users_and_admins_can_defend_themselves() {
     let home = TestHome::new();
     let (cluster, apis) = start_default_cluster::<3>(&home);
     let key = create_api_key(&cluster, "backend", &[]);
-    let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let addresses = cluster.addresses();
     let config = Config::new(addresses.clone(), std::fs::read(&cluster.ca).expect("PEM"));
     let tls = config.tls().expect("PEM");
     let scenario = Box::pin(async {

@@ -15,7 +15,7 @@ fn survivor_recovers_with_all_its_data_and_new_nodes_join() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let all = cluster.addresses();
     let load = BackgroundLoad::start(&Config::new(all, ca.clone()));
     load.wait_for_acks(120);
     let (runtime, sent) = load.stop();

@@ -64,7 +64,7 @@ fn damaged_tables_are_quarantined_rebuilt_and_reported() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let all = cluster.addresses();
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(60);
     cluster.kill(2);
@@ -106,7 +106,7 @@ fn node_with_unreadable_rows_stops_for_repair_and_no_send_fails() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let all = cluster.addresses();
     cluster.wait_for_voters(4);
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(20);
@@ -134,7 +134,7 @@ fn node_with_a_damaged_journal_rejoins_under_a_new_id_without_loss() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let all = cluster.addresses();
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(60);
     cluster.kill(2);
@@ -195,7 +195,7 @@ fn copied_or_rolled_back_disk_cannot_act_as_the_original_node() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|node| node.client).collect();
+    let all = cluster.addresses();
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(60);
     cluster.kill(2);

@@ -60,7 +60,7 @@ fn shards_split_under_load_and_a_crash_without_failed_sends() {
     let home = TestHome::new();
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let addresses: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let addresses = cluster.addresses();
     let load = BackgroundLoad::start(&Config::new(addresses.clone(), ca.clone()));
     load.wait_for_acks(40);
 
@@ -169,7 +169,7 @@ fn shards_split_by_size_under_load_without_an_operator() {
     cluster.wait_for_voters(4);
     cluster.run_ok(&["settings", "set", &format!("shard_split_bytes={THRESHOLD}")]);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let addresses: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let addresses = cluster.addresses();
     let config = Config::new(addresses.clone(), ca.clone());
     let load = BackgroundLoad::start(&config);
     load.wait_for_acks(20);

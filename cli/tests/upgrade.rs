@@ -63,7 +63,7 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     let (old, new) = releases();
     let mut cluster = TestCluster::start_with_release(&home, 3, &old);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
-    let all: Vec<_> = cluster.nodes.iter().map(|test_node| test_node.client).collect();
+    let all = cluster.addresses();
     let config = Config::new(all.clone(), ca.clone());
     let load = BackgroundLoad::start(&config);
     let receivers = Receivers::start(&load, &config);
