@@ -1,22 +1,42 @@
-//! What the administration commands share: creating an admin API client with the operator's token,
-//! and printing its responses. Any node can answer an admin request.
+//! What the administration commands share: their options, creating an admin API client with the
+//! operator's token, and printing its responses. Any node can answer an admin request.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use api_types::cluster::{PlanStep, ShardMove};
-use client::{AdminClient, RestError};
+use clap::Args;
+use client::AdminClient;
+use common::address::Address;
+use common::args::{CONNECTION_HEADING, ClusterArgs};
+use common::context::{self, read_token};
+use common::exit::{CommandResult, Exit, Failure};
+use common::output::{join_ids, print_table};
+use common::{outln, row};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::args::AdminArgs;
-use crate::context;
-use crate::exit::{CommandResult, Exit, Failure, call_failure};
-use crate::output::print_table;
+/// Connection, authentication and output options of the commands that use the admin API.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct AdminArgs {
+    #[command(flatten)]
+    pub(crate) cluster: ClusterArgs,
+    /// Read the operator token from this file; by default, the token saved in the context
+    #[arg(long, value_name = "FILE", help_heading = CONNECTION_HEADING)]
+    pub(crate) token_file: Option<PathBuf>,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
 
-impl From<RestError> for Failure {
-    fn from(error: RestError) -> Self {
-        call_failure(&error)
-    }
+/// Options of the commands that query each node, through the admin API or its operations port.
+#[derive(Debug, Args)]
+pub(crate) struct OperationsArgs {
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+    /// Query this operations port (a node's plain HTTP port for metrics and health checks) instead
+    /// of the admin API; only backup commands need a token there. May be repeated
+    #[arg(long = "operations", value_name = "HOST:PORT", help_heading = CONNECTION_HEADING)]
+    pub(crate) operations: Vec<Address>,
 }
 
 /// Creates an admin API client that authenticates with the operator's token.
@@ -46,11 +66,6 @@ pub(crate) fn token_file(admin: &AdminArgs) -> Result<PathBuf, Failure> {
         Some(file) => Ok(file.clone()),
         None => context::operator_token_file(&context::selected_name(&admin.cluster)?),
     }
-}
-
-/// Reads a token file.
-pub(crate) fn read_token(file: &Path) -> std::io::Result<String> {
-    std::fs::read_to_string(file).map(|text| text.trim().to_owned())
 }
 
 /// Prints `response` as JSON with `--json`, and otherwise with `print_text`.
@@ -103,12 +118,4 @@ pub(crate) fn print_steps(steps: &[PlanStep]) {
             PlanStep::Remove { remove: node } => outln!("  remove node {node}"),
         }
     }
-}
-
-/// Formats node or group ids as a comma-separated list, or as `none`.
-pub(crate) fn join_ids(ids: &[impl ToString]) -> String {
-    if ids.is_empty() {
-        return "none".to_owned();
-    }
-    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }

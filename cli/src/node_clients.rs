@@ -1,26 +1,25 @@
 //! Queries each node of a cluster separately, for the status and metrics that only that node knows.
 //!
 //! The requests go to the admin API on the client port, which other machines can reach, and carry
-//! an operator token. [`crate::operations`] queries the operations port instead.
+//! an operator token. [`common::operations`] queries the operations port instead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use client::{AdminClient, RestError};
+use common::address::{self, Address};
+use common::context;
+use common::exit::{Exit, Failure};
+use common::operations::{
+    NodeRequestError, REQUEST_TIMEOUT, STATUS_TIMEOUT, StatusReply, StatusWithMetrics,
+};
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::address::{self, Address};
-use crate::admin::operator_token;
-use crate::args::AdminArgs;
-use crate::context;
-use crate::exit::{Exit, Failure};
-use crate::operations::{
-    NodeRequestError, REQUEST_TIMEOUT, STATUS_TIMEOUT, StatusReply, StatusWithMetrics,
-};
+use crate::admin::{AdminArgs, operator_token};
 
 /// How long [`responding_addresses`] waits. It is generous, because recovery permanently removes
 /// the nodes that do not respond.

@@ -12,7 +12,7 @@ use crate::tree::SourceTree;
 /// The layer of each crate. A crate may depend only on lower layers. Crates are listed by
 /// package name. `planted` is lowest, because any crate may have planted bugs behind a
 /// test-only feature.
-const LAYERS: [(&str, i8); 31] = [
+const LAYERS: [(&str, i8); 34] = [
     ("planted", -1),
     ("checkers", 0),
     ("chat", 0),
@@ -37,7 +37,10 @@ const LAYERS: [(&str, i8); 31] = [
     ("operator", 9),
     ("node", 10),
     ("harness", 11),
-    ("synod", 12),
+    ("common", 11),
+    ("demo", 12),
+    ("bench", 12),
+    ("synod", 13),
     ("tests", 12),
     ("sim", 12),
     ("fuzz", 12),

@@ -3,10 +3,10 @@
 
 use clap::builder::Styles;
 use clap::{Command, CommandFactory as _, FromArgMatches as _, Subcommand as _};
+use common::exit::EXIT_CODES_HELP;
 
 use super::examples::{EXAMPLES, Example, OVERVIEW_EXAMPLES};
 use super::{ChatGroup, Cli, ClusterGroup, DiagnosticsGroup, RecoveryGroup, RunGroup, ShellGroup};
-use crate::exit::EXIT_CODES_HELP;
 
 /// A titled section of the command list.
 pub(super) struct CommandGroup {

@@ -1,7 +1,7 @@
 // The sign-in links of `synod demo`, which end in `#demo=SECRET`.
 //
 // A page never takes credentials from its URL. It exchanges the secret for them at its own origin,
-// where only the demo's gateway answers (cli/src/commands/demo/gateway.rs). A node does not, so a link
+// where only the demo's gateway answers (cli/demo/src/gateway.rs). A node does not, so a link
 // to any other cluster signs nobody in.
 
 import type { Client } from '@synod/sdk'

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::Parser as _;
 use clap::error::ErrorKind;
 
-use crate::args::{Cli, ClusterGroup, Command, SettingsCommand};
+use crate::args::{Cli, ClusterGroup, Command};
+use crate::cluster::args::SettingsCommand;
 
 /// Directories that contain only operator documentation.
 const DOC_DIRS: [&str; 4] = ["docs", "docs/guides", "docs/operations", "docs/reference"];

@@ -1,0 +1,233 @@
+//! `synod node`: lists, adds, drains, replaces and removes nodes.
+//!
+//! The commands that change a node only set its desired state. The cluster plans the resulting
+//! moves and carries them out.
+
+use std::path::Path;
+
+use api_types::cluster::{
+    ClusterNode, ClusterNodeResponse, ClusterNodeState, CreateJoinTokenRequest, DryRunRequest,
+    SetNodeStateRequest, TargetNodeState,
+};
+use client::AdminClient;
+use common::exit::CommandResult;
+use common::node_config::load_config;
+use common::output::print_table;
+use common::scrape::Scrape;
+use common::{operations, outln, row};
+use serde::Serialize;
+
+use crate::admin::{
+    AdminArgs, OperationsArgs, admin_client, has_operator_token, print_fields, print_response,
+    print_steps,
+};
+use crate::cluster::args::{
+    DecommissionArgs, DrainNodeArgs, JoinTokenArgs, NodeChangeArgs, ReleaseReserveArgs,
+    ReplaceNodeArgs, ShowNodeArgs, WaitArgs,
+};
+use crate::cluster::{status, wait};
+use crate::node_clients::{self, NodeClients};
+
+/// Runs `synod node ls`. Lists the nodes in the cluster config or, with `--operations` or without
+/// an operator token, the nodes as the operations ports report them.
+pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
+    let OperationsArgs { admin, operations } = &args;
+    if !operations.is_empty() || !has_operator_token(admin) {
+        return status::list_nodes(args).await;
+    }
+    let mut list = admin_client(admin)?.list_nodes().await?;
+    list.nodes.iter_mut().for_each(mark_unreachable);
+    print_response(admin, &list, |list| {
+        let rows = list.nodes.iter().map(|node| {
+            let reachable = match (node.alive, node.slow_disk) {
+                (true, true) => "yes (slow disk)",
+                (true, false) => "yes",
+                (false, _) => "no",
+            };
+            let zone = node.zone.as_deref().unwrap_or("-");
+            row![node.node, node.state, reachable, node.votes.len(), node.client, zone]
+        });
+        print_table(&["node", "state", "reachable", "shards", "client address", "zone"], rows);
+    })
+}
+
+/// The replicated state of a dead node stays `ready` until `repair_after` has passed. Operators
+/// are shown `unreachable` instead.
+fn mark_unreachable(node: &mut ClusterNode) {
+    if node.state == ClusterNodeState::Ready && !node.alive {
+        node.state = ClusterNodeState::Unreachable;
+    }
+}
+
+/// The output of `synod node show`. The optional fields are known only to the node itself, and are
+/// null if it does not respond.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct NodeDetails<'a> {
+    #[serde(flatten)]
+    info: ClusterNodeResponse,
+    not_ready_reasons: Option<Vec<String>>,
+    damaged: Option<&'a [String]>,
+    disk_free_bytes: Option<u64>,
+    disk_low: Option<bool>,
+}
+
+/// Runs `synod node show`.
+pub(crate) async fn show_node(args: ShowNodeArgs) -> CommandResult {
+    let ShowNodeArgs { admin, node: id } = args;
+    let mut info = admin_client(&admin)?.node(id).await?;
+    mark_unreachable(&mut info.node);
+    let mut nodes = NodeClients::from_args(&admin)?;
+    let replies = nodes.statuses_with_metrics().await?;
+    let own = replies.iter().find_map(|((address, status), metrics)| {
+        let status = status.as_ref().ok().filter(|status| status.node == id)?;
+        Some((address, status, metrics.as_deref().unwrap_or_default()))
+    });
+    let ready = match own {
+        Some((address, ..)) => nodes.request(address, AdminClient::readiness).await.ok(),
+        None => None,
+    };
+    let metrics = Scrape::parse(own.map_or("", |(_, _, metrics)| metrics));
+    let details = NodeDetails {
+        info,
+        not_ready_reasons: ready.map(|ready| ready.reasons),
+        damaged: own.map(|(_, status, _)| status.damaged.as_slice()),
+        disk_free_bytes: metrics.sum("synod_disk_free_bytes").map(|free| free as u64),
+        disk_low: metrics.sum("synod_disk_low").map(|low| low > 0.0),
+    };
+    print_response(&admin, &details, print_fields)
+}
+
+/// Runs `synod node join-token`.
+pub(crate) async fn create_join_token(args: JoinTokenArgs) -> CommandResult {
+    let request = CreateJoinTokenRequest {
+        uses: Some(args.uses),
+        ttl_seconds: Some(args.ttl.as_secs()),
+        ..Default::default()
+    };
+    let response = admin_client(&args.admin)?.create_join_token(&request).await?;
+    print_response(&args.admin, &response, |response| {
+        outln!("{}", response.token.as_deref().unwrap_or_default())
+    })
+}
+
+/// Runs `synod node drain`.
+pub(crate) async fn drain_node(args: DrainNodeArgs) -> CommandResult {
+    let DrainNodeArgs { admin, node, config, dry_run, wait } = args;
+    if let Some(file) = config {
+        return drain_local_node(&admin, &file, wait).await;
+    }
+    let change = NodeChangeArgs {
+        admin,
+        node: node.expect("clap requires a node id without --config"),
+        dry_run,
+    };
+    set_node_state(&change, TargetNodeState::Draining, None).await?;
+    wait::until_drained(&change.admin, change.node, wait).await
+}
+
+/// Drains the local node configured in `file`. The drain lasts until the node restarts.
+async fn drain_local_node(admin: &AdminArgs, file: &Path, wait: WaitArgs) -> CommandResult {
+    let config = load_config(file)?;
+    let address = config.listen.operations.into();
+    let credential = operations::Credential::NodeKey(Box::new(config));
+    let response = operations::drain(&address, &credential).await?;
+    print_response(admin, &response, |response| {
+        outln!("node {} is draining until it restarts", response.node)
+    })?;
+    wait::until_drained_locally(&address, wait).await
+}
+
+/// Runs `synod node undrain`.
+pub(crate) async fn undrain_node(args: NodeChangeArgs) -> CommandResult {
+    set_node_state(&args, TargetNodeState::Ready, Some(TargetNodeState::Draining)).await
+}
+
+/// Runs `synod node decommission`.
+pub(crate) async fn decommission_node(args: DecommissionArgs) -> CommandResult {
+    let DecommissionArgs { change, undo, wait } = args;
+    if undo {
+        return set_node_state(&change, TargetNodeState::Ready, Some(TargetNodeState::Leaving))
+            .await;
+    }
+    set_node_state(&change, TargetNodeState::Leaving, None).await?;
+    node_clients::refresh_context(&change.admin).await;
+    wait::until_removed(&change.admin, change.node, wait).await
+}
+
+/// Sets a node's state. With `from`, only that state is reverted, so that a change which another
+/// operator has started since is not undone.
+async fn set_node_state(
+    args: &NodeChangeArgs,
+    state: TargetNodeState,
+    from: Option<TargetNodeState>,
+) -> CommandResult {
+    let NodeChangeArgs { admin, node, dry_run } = args;
+    let cluster = admin_client(admin)?;
+    let request = SetNodeStateRequest { state, from, dry_run: *dry_run };
+    let response = cluster.set_node_state(*node, &request).await?;
+    let paused = match response.moves.is_empty() {
+        true => None,
+        false => wait::paused_hint(&cluster).await,
+    };
+    print_response(admin, &response, |response| {
+        let verb = if *dry_run { "would be" } else { "is" };
+        outln!("node {node} {verb} {}", response.state);
+        print_steps(&response.moves);
+        if let Some(paused) = paused {
+            outln!("{paused}");
+        }
+        match response.voters_after {
+            1 => outln!(
+                "warning: a shard will have only one voter, and is lost if its disk fails; add a \
+                 node with `synod node join-token`"
+            ),
+            voters => outln!("every shard will have at least {voters} voters"),
+        }
+    })
+}
+
+/// Runs `synod node replace`: creates a join token for the node that replaces another.
+pub(crate) async fn replace_node(args: ReplaceNodeArgs) -> CommandResult {
+    let ReplaceNodeArgs { admin, node, dry_run, wait } = args;
+    let cluster = admin_client(&admin)?;
+    let request =
+        CreateJoinTokenRequest { uses: Some(1), ttl_seconds: None, replaces: Some(node), dry_run };
+    let response = cluster.create_join_token(&request).await?;
+    print_response(&admin, &response, |response| {
+        if dry_run {
+            outln!(
+                "node {node} can be replaced: it would be removed once its replacement has joined"
+            );
+            return;
+        }
+        outln!("On the new machine, with an empty data directory, run this within 24 hours:");
+        outln!(
+            "   synod start --config node.toml --join {}",
+            response.token.as_deref().unwrap_or_default()
+        );
+        outln!("Node {node} is removed once the new node has joined; its id is not reused.");
+    })?;
+    node_clients::refresh_context(&admin).await;
+    wait::until_removed(&admin, node, wait).await
+}
+
+/// Runs `synod node release-reserve`.
+pub(crate) async fn release_reserve(args: ReleaseReserveArgs) -> CommandResult {
+    let ReleaseReserveArgs { admin, node, dry_run } = args;
+    let cluster = admin_client(&admin)?;
+    let response = cluster.release_reserve(node, &DryRunRequest { dry_run }).await?;
+    print_response(&admin, &response, |response| {
+        if response.was_low && dry_run {
+            outln!("node {node} would be allowed to use half of its disk reserve for messages");
+        } else if response.was_low {
+            outln!("node {node} may now use half of its disk reserve for messages");
+            outln!(
+                "free disk space now: see `synod node show {node}` and the runbook of the \
+                 alert SynodDiskLow"
+            );
+        } else {
+            outln!("node {node} is not low on disk space: there is no need to release its reserve");
+        }
+    })
+}

@@ -1,0 +1,931 @@
+//! `synod status`, `health`, `node ls` and `shard ls`: query every node and combine the replies
+//! into one view of the cluster.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use api_types::cluster::{DiskStatus, NodeStatus};
+use common::address::Address;
+use common::exit::{CommandResult, Exit, Failure};
+use common::operations::{self, StatusReply};
+use common::output::{counted, format_bytes, join_ids, print_table};
+use common::{context, outln, row};
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::admin::{AdminArgs, OperationsArgs};
+use crate::node_clients::{NodeClients, missing_nodes};
+use crate::server::doctor::{CLOCK_SKEW_FIX, CLOCK_SKEW_MAX_MS};
+
+/// The next step when nodes cannot reach each other.
+const PARTITION_ADVICE: &str = "run `synod doctor --config FILE` on that node";
+
+/// Timeout for querying the nodes that the first replies reveal. Together with `STATUS_TIMEOUT` it
+/// stays below one second.
+const FOLLOW_UP_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// How long a group may be without a leader during a leadership transfer or an election.
+const ELECTION_GRACE: Duration = Duration::from_millis(200);
+/// A repeated query is abandoned this long after the first one started.
+const TOTAL_QUERY_TIMEOUT: Duration = Duration::from_millis(900);
+
+/// A node needs three round trips to connect to a peer, and gives up after one second. At this
+/// round-trip time or above, reconnecting may fail.
+const SLOW_ROUND_TRIP: Duration = Duration::from_millis(250);
+/// A read on a follower takes a round trip to the leader and one from there to a quorum, and is
+/// refused after one second. At this round-trip time or above, such reads fail.
+const FAILING_ROUND_TRIP: Duration = Duration::from_millis(500);
+
+/// The status replies of all queried nodes.
+pub(crate) struct ClusterStatus {
+    pub(crate) nodes: Vec<StatusReply>,
+    /// The first `port_count` entries of `nodes` came from operations ports, the rest from client
+    /// addresses.
+    port_count: usize,
+}
+
+/// The health of a cluster, ordered from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Health {
+    Healthy,
+    /// The cluster serves requests, but a node is down or has a disk or clock problem, or a shard
+    /// has only one voter.
+    Degraded,
+    /// A shard has no reachable leader, or messages are refused.
+    Unhealthy,
+}
+
+/// One reason why a cluster is not healthy.
+struct HealthProblem {
+    health: Health,
+    description: String,
+    /// What the operator should do next.
+    next_step: String,
+}
+
+impl Health {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Health::Healthy => "healthy",
+            Health::Degraded => "degraded",
+            Health::Unhealthy => "unhealthy",
+        }
+    }
+
+    fn exit(self) -> Exit {
+        match self {
+            Health::Healthy => Exit::Ok,
+            Health::Degraded => Exit::Degraded,
+            Health::Unhealthy => Exit::Unhealthy,
+        }
+    }
+}
+
+/// Returns the operations ports from the command line or the context. If neither has any, returns
+/// `None`, and the caller must use the admin API on the client ports.
+pub(crate) fn operations_ports(args: &OperationsArgs) -> Result<Option<Vec<Address>>, Failure> {
+    if !args.operations.is_empty() {
+        return Ok(Some(args.operations.clone()));
+    }
+    let (context, _) = context::resolve(&args.admin.cluster)?;
+    Ok(Some(context.operations).filter(|ports| !ports.is_empty()))
+}
+
+/// Queries the cluster's status, tolerating a leader change in progress.
+async fn query(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
+    retry_if_electing(async || query_once(args).await).await
+}
+
+/// Repeats the query once if it may have caught an election, so that a leadership transfer does not
+/// trigger an alert.
+async fn retry_if_electing(
+    fetch: impl AsyncFn() -> Result<ClusterStatus, Failure>,
+) -> Result<ClusterStatus, Failure> {
+    let deadline = Instant::now() + TOTAL_QUERY_TIMEOUT;
+    let first = fetch().await?;
+    if first.leaderless_group_count() == 0 || !first.responding().any(reaches_half) {
+        return Ok(first);
+    }
+    let retry = async {
+        sleep(ELECTION_GRACE).await;
+        fetch().await
+    };
+    timeout_at(deadline, retry).await.unwrap_or(Ok(first))
+}
+
+/// Returns whether a node reaches at least half of the cluster.
+fn reaches_half(node: &NodeStatus) -> bool {
+    node.nodes.iter().filter(|other| other.alive).count() * 2 >= node.nodes.len()
+}
+
+/// Returns whether a node runs `group`, other than as a replica that a move adds or removes.
+fn serves(node: &NodeStatus, group: u32) -> bool {
+    node.shards.iter().any(|shard| shard.group == group)
+        && node.remote_shards.iter().all(|shard| shard.group != group)
+}
+
+/// Queries the operations ports from the command line. Without any, it queries those of the context
+/// and then, through the admin API, all other nodes.
+async fn query_once(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
+    Ok(match operations_ports(args)? {
+        Some(ports) => {
+            let replies = join_all(ports.iter().map(operations::fetch_status_quickly)).await;
+            let mut cluster = ClusterStatus::from_ports(ports.into_iter().zip(replies).collect());
+            // The context lists the original nodes, but the membership may have changed since.
+            if args.operations.is_empty() {
+                cluster.query_remaining_nodes(&args.admin).await;
+                cluster.drop_stale_addresses();
+            }
+            cluster
+        }
+        None => ClusterStatus::from_cluster(NodeClients::from_args(&args.admin)?.statuses().await?),
+    })
+}
+
+/// Like [`query`], but fails if no node responds.
+async fn query_or_fail(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
+    let cluster = query(args).await?;
+    if cluster.responding().next().is_none() {
+        let errors: Vec<String> = cluster
+            .nodes
+            .iter()
+            .filter_map(|(_, result)| Some(result.as_ref().err()?.to_string()))
+            .collect();
+        let advice = "check that the nodes are running; if all their addresses changed, pass a \
+                      new one with --addr and --ca, and add --ctx to save it";
+        return Err(Failure::unavailable(format!("{}; {advice}", errors.join("; "))));
+    }
+    Ok(cluster)
+}
+
+impl ClusterStatus {
+    /// Builds the status from the replies of operations ports.
+    pub(crate) fn from_ports(nodes: Vec<StatusReply>) -> ClusterStatus {
+        ClusterStatus { port_count: nodes.len(), nodes }
+    }
+
+    /// Builds the status from the replies of the whole cluster, dropping the addresses of former
+    /// members.
+    pub(crate) fn from_cluster(nodes: Vec<StatusReply>) -> ClusterStatus {
+        let mut cluster = ClusterStatus { port_count: 0, nodes };
+        cluster.drop_stale_addresses();
+        cluster
+    }
+
+    /// Queries, through the admin API, the live nodes whose operations port did not reply. Without
+    /// an operator token, or if they do not respond, the status is unchanged.
+    async fn query_remaining_nodes(&mut self, admin: &AdminArgs) {
+        let Ok(nodes) = NodeClients::from_args(admin) else { return };
+        let deadline = Instant::now() + FOLLOW_UP_TIMEOUT;
+        let requests =
+            self.remaining_addresses().into_iter().map(|node| nodes.status(node, deadline));
+        let replies = join_all(requests).await.into_iter();
+        self.nodes.extend(replies.filter(|(_, result)| result.is_ok()));
+    }
+
+    /// Drops the failed addresses if every cluster member has responded, because they then belong
+    /// to no member.
+    fn drop_stale_addresses(&mut self) {
+        if self.responding().next().is_none() || !missing_nodes(self.nodes.iter()).is_empty() {
+            return;
+        }
+        let ports = self.nodes.iter().take(self.port_count);
+        self.port_count = ports.filter(|(_, result)| result.is_ok()).count();
+        self.nodes.retain(|(_, result)| result.is_ok());
+    }
+
+    /// Returns the client addresses of the nodes that their peers report alive but that have not
+    /// replied.
+    fn remaining_addresses(&self) -> BTreeSet<Address> {
+        let responding: BTreeSet<u64> = self.responding().map(|node| node.node).collect();
+        let reachable = self.responding().flat_map(|node| &node.nodes).filter(|other| other.alive);
+        let others = reachable.filter(|other| !responding.contains(&other.id));
+        others.filter_map(|other| other.client.parse().ok()).collect()
+    }
+
+    pub(crate) fn responding(&self) -> impl Iterator<Item = &NodeStatus> {
+        self.nodes.iter().filter_map(|(_, result)| result.as_ref().ok())
+    }
+
+    /// Returns, for each group, the highest reported term, the leader in that term, and the nodes
+    /// that host the group. A shard that no responding node serves is described by what they last
+    /// heard from its replicas.
+    pub(crate) fn shards(&self) -> BTreeMap<u32, (u64, Option<u64>, Vec<u64>)> {
+        let mut shards: BTreeMap<u32, (u64, Option<u64>, Vec<u64>)> = BTreeMap::new();
+        for node in self.responding() {
+            for shard in &node.shards {
+                let entry = shards.entry(shard.group).or_default();
+                entry.2.push(node.node);
+                let leader = shard.effective_leader();
+                if (shard.term, leader.is_some()) > (entry.0, entry.1.is_some()) {
+                    (entry.0, entry.1) = (shard.term, leader);
+                }
+            }
+        }
+        for remote in self.responding().flat_map(|node| &node.remote_shards) {
+            if !self.responding().any(|node| serves(node, remote.group)) {
+                let entry = shards.entry(remote.group).or_default();
+                entry.2.clone_from(&remote.replicas);
+                if (remote.term, remote.leader.is_some()) > (entry.0, entry.1.is_some()) {
+                    (entry.0, entry.1) = (remote.term, remote.leader);
+                }
+            }
+        }
+        shards
+    }
+
+    /// Returns the size of `group`. Every node knows it, whether or not it holds the shard.
+    fn size_bytes(&self, group: u32) -> Option<u64> {
+        self.responding().find_map(|node| {
+            let held = node.shards.iter().map(|shard| (shard.group, shard.size_bytes));
+            let remote = node.remote_shards.iter().map(|shard| (shard.group, shard.size_bytes));
+            held.chain(remote).find(|(id, _)| *id == group)?.1
+        })
+    }
+
+    /// Returns how many entries each responding replica of `group` has applied less than the one
+    /// that has applied most.
+    fn lag(&self, group: u32) -> BTreeMap<u64, u64> {
+        let applied = self.responding().filter_map(|node| {
+            Some((node.node, node.shards.iter().find(|shard| shard.group == group)?.applied))
+        });
+        let applied: BTreeMap<u64, u64> = applied.collect();
+        let highest = applied.values().copied().max().unwrap_or(0);
+        applied.into_iter().map(|(node, index)| (node, highest - index)).collect()
+    }
+
+    /// Counts the groups without a reachable leader.
+    ///
+    /// A leader is reachable if it responded or a responding node reports it alive, so one node's
+    /// reply can be enough. Replies of nodes that reach less than half of the cluster do not count:
+    /// a leader in that minority cannot commit, and the majority may have elected another.
+    fn leaderless_group_count(&self) -> usize {
+        let reachable = self.responding().filter(|node| reaches_half(node)).flat_map(|node| {
+            let others = node.nodes.iter().filter(|other| other.alive);
+            others.map(|other| other.id).chain([node.node])
+        });
+        let reachable: BTreeSet<u64> = reachable.collect();
+        let is_led = |leader: Option<u64>| leader.is_some_and(|leader| reachable.contains(&leader));
+        self.shards().values().filter(|(_, leader, _)| !is_led(*leader)).count()
+    }
+
+    /// Returns whether at least half of the nodes, or most replicas of one shard, are low on disk
+    /// space, so that new messages are refused.
+    fn is_out_of_space(&self) -> bool {
+        let low = self.responding().filter(|node| node.disk.low).count();
+        let node_count = self.responding().map(|node| node.nodes.len()).max().unwrap_or(0);
+        let is_low = |id: &&u64| self.responding().any(|node| node.node == **id && node.disk.low);
+        let mut remote_shards = self.responding().flat_map(|node| &node.remote_shards);
+        low > 0 && low * 2 >= node_count
+            || remote_shards.any(|shard| {
+                shard.replicas.iter().filter(is_low).count() * 2 > shard.replicas.len()
+            })
+    }
+
+    /// Returns the node that reports the most shards with a single voter, if there are any. Such a
+    /// shard is lost if that voter's disk fails.
+    fn single_voter_report(&self) -> Option<&NodeStatus> {
+        self.responding()
+            .filter(|node| node.single_voters > 0)
+            .max_by_key(|node| node.single_voters)
+    }
+
+    /// If the clock skew is too large, returns the node that is furthest ahead, the node that is
+    /// furthest behind, and the difference in seconds. All nodes were queried within one second.
+    fn excessive_clock_skew(&self) -> Option<(u64, u64, u64)> {
+        let with_time = || self.responding().filter(|node| node.now_ms > 0);
+        let ahead = with_time().max_by_key(|node| node.now_ms)?;
+        let behind = with_time().min_by_key(|node| node.now_ms)?;
+        let skew_ms = ahead.now_ms - behind.now_ms;
+        (skew_ms > CLOCK_SKEW_MAX_MS).then_some((ahead.node, behind.node, skew_ms / 1000))
+    }
+
+    /// Returns a problem if drains leave at most one node for clients.
+    fn drain_problem(&self) -> Option<HealthProblem> {
+        let members = || self.responding().flat_map(|node| &node.nodes);
+        let reachable = members().filter(|node| node.alive).map(|node| node.id);
+        let alive: BTreeSet<u64> =
+            reachable.chain(self.responding().map(|node| node.node)).collect();
+        let drained: BTreeSet<u64> =
+            members().filter(|node| node.draining).map(|node| node.id).collect();
+        let first = drained.first()?;
+        let (health, description) = match alive.difference(&drained).count() {
+            0 => (Health::Unhealthy, "all running nodes are drained: none is ready for clients"),
+            1 => (
+                Health::Degraded,
+                "all running nodes but one are drained: all clients depend on that node",
+            ),
+            _ => return None,
+        };
+        let next_step =
+            format!("synod node undrain {first}, or restart a node drained with --config");
+        Some(HealthProblem { health, description: description.to_owned(), next_step })
+    }
+
+    /// Returns one problem for each node with a high round-trip time to a peer.
+    fn latency_problems(&self) -> impl Iterator<Item = HealthProblem> {
+        self.responding().filter_map(|node| {
+            let measured = node.nodes.iter().filter_map(|peer| {
+                Some((Duration::from_micros(peer.round_trip_us.filter(|_| peer.alive)?), peer.id))
+            });
+            let mut measured: Vec<(Duration, u64)> = measured.collect();
+            measured.sort_unstable();
+            let (slowest, peer) = *measured.last().filter(|(time, _)| *time >= SLOW_ROUND_TRIP)?;
+            // With the node itself, half of the cluster (rounded down) makes a majority.
+            let to_majority = measured.get((node.nodes.len() / 2).saturating_sub(1));
+            let is_far = to_majority.is_some_and(|(time, _)| *time >= FAILING_ROUND_TRIP);
+            let (health, effect) =
+                match is_far && node.led_group_count() > 0 && node.single_voters == 0 {
+                    true => {
+                        (Health::Unhealthy, "reads of the shards that it leads fail on other nodes")
+                    }
+                    false => (Health::Degraded, "requests are slow and may time out"),
+                };
+            let (id, ms) = (node.node, slowest.as_millis());
+            let description =
+                format!("the round trip from node {id} to node {peer} is {ms} ms: {effect}");
+            let next_step = "check the network and the CPU load of both nodes".to_owned();
+            Some(HealthProblem { health, description, next_step })
+        })
+    }
+
+    fn service_problems(&self) -> impl Iterator<Item = HealthProblem> {
+        self.drain_problem().into_iter().chain(self.latency_problems())
+    }
+
+    pub(crate) fn health(&self) -> Health {
+        let problems = self.service_problems().map(|problem| problem.health);
+        problems.fold(self.replication_health(), Health::max)
+    }
+
+    fn replication_health(&self) -> Health {
+        if self.shards().is_empty() || self.leaderless_group_count() > 0 || self.is_out_of_space() {
+            return Health::Unhealthy;
+        }
+        let any_failed = self.nodes.iter().any(|(_, result)| result.is_err());
+        let any_peer_down =
+            self.responding().any(|node| node.nodes.iter().any(|other| !other.alive));
+        let is_healthy =
+            |node: &NodeStatus| node.damaged.is_empty() && node.disk == DiskStatus::default();
+        let has_fault = !self.responding().all(is_healthy) || self.excessive_clock_skew().is_some();
+        let is_redundant = !any_failed && !any_peer_down && self.single_voter_report().is_none();
+        if is_redundant && !has_fault { Health::Healthy } else { Health::Degraded }
+    }
+
+    /// Describes the nodes that respond to the CLI but that other responding nodes cannot reach,
+    /// which indicates a network partition. The reports of a fully isolated node do not count
+    /// against nodes that still reach a peer.
+    fn partition_descriptions(&self) -> Vec<String> {
+        let reaches_any =
+            |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);
+        let partitioned = self.responding().filter_map(|target| {
+            let cannot_reach = |other: &&NodeStatus| {
+                let reported_down =
+                    other.nodes.iter().any(|peer| peer.id == target.node && !peer.alive);
+                reported_down && (reaches_any(other) || !reaches_any(target))
+            };
+            let reporters: Vec<String> =
+                self.responding().filter(cannot_reach).map(|n| n.node.to_string()).collect();
+            let description = || {
+                format!(
+                    "node {} is running, but unreachable from node {}",
+                    target.node,
+                    reporters.join(", ")
+                )
+            };
+            (!reporters.is_empty()).then(description)
+        });
+        partitioned.collect()
+    }
+
+    /// Returns the reasons why the cluster is not healthy, each as a description and a next step.
+    fn reasons(&self) -> Vec<(String, String)> {
+        let mut reasons = Vec::new();
+        for error in self.nodes.iter().filter_map(|(_, result)| result.as_ref().err()) {
+            reasons.push((error.to_string(), "synod node ls".to_owned()));
+        }
+        let responding: BTreeSet<u64> = self.responding().map(|node| node.node).collect();
+        let down: BTreeSet<u64> = self
+            .responding()
+            .flat_map(|node| &node.nodes)
+            .filter(|other| !other.alive && !responding.contains(&other.id))
+            .map(|other| other.id)
+            .collect();
+        let down = down.iter().map(|node| format!("node {node} is unreachable"));
+        reasons.extend(down.map(|description| (description, "synod node ls".to_owned())));
+        reasons.extend(
+            self.partition_descriptions()
+                .into_iter()
+                .map(|description| (description, PARTITION_ADVICE.to_owned())),
+        );
+        let low = match self.is_out_of_space() {
+            true => {
+                "disk space is low here and on too many replicas of a shard: new messages are \
+                 refused"
+            }
+            false => "disk space is low, so the node does not lead any shard",
+        };
+        let slow = "its disk is slow, so the node does not lead any shard";
+        for node in self.responding() {
+            let disk = [(node.disk.low, low), (node.disk.slow, slow)].into_iter();
+            let disk = disk.filter(|(applies, _)| *applies).map(|(_, description)| description);
+            let problems = node.damaged.iter().map(String::as_str).chain(disk);
+            let next_step = || format!("synod node show {}", node.node);
+            reasons
+                .extend(problems.map(|description| {
+                    (format!("node {}: {description}", node.node), next_step())
+                }));
+        }
+        if let Some((ahead, behind, seconds)) = self.excessive_clock_skew() {
+            let description =
+                format!("the clock of node {ahead} is {seconds} s ahead of node {behind}'s");
+            reasons.push((description, CLOCK_SKEW_FIX.to_owned()));
+        }
+        if let Some(node) = self.single_voter_report() {
+            let single = node.single_voters;
+            let description =
+                format!("{single} shards have only one voter: they are lost if its disk fails");
+            reasons.push((description, node.single_voters_next.clone()));
+        }
+        reasons.extend(
+            self.service_problems().map(|problem| (problem.description, problem.next_step)),
+        );
+        let (leaderless, groups) = (self.leaderless_group_count(), self.shards().len());
+        if leaderless > 0 {
+            let description =
+                format!("{leaderless} of {groups} groups have no leader, or it is unreachable");
+            reasons.push((description, "synod shard ls".to_owned()));
+        }
+        if groups == 0 && !responding.is_empty() {
+            reasons
+                .push(("no node is running any Raft group".to_owned(), "synod status".to_owned()));
+        }
+        reasons
+    }
+
+    /// Returns which kind of address the reply at `index` came from: `operations` or `client`.
+    pub(crate) fn address_kind(&self, index: usize) -> &'static str {
+        if index < self.port_count { "operations" } else { "client" }
+    }
+
+    /// Describes each queried node for `--json`.
+    fn nodes_json(&self) -> Vec<Value> {
+        self.nodes
+            .iter()
+            .enumerate()
+            .map(|(index, (address, result))| (self.address_kind(index), address, result))
+            .map(|(kind, address, result)| match result {
+                Ok(status) => json!({
+                    kind: address, "up": true, "node": status.node,
+                    "connections": status.connections, "leads": status.led_group_count(),
+                    "shards": status.shards, "peers": status.nodes,
+                }),
+                Err(error) => json!({
+                    kind: address, "up": false, "error": error.to_string(),
+                }),
+            })
+            .collect()
+    }
+
+    fn to_json(&self) -> Value {
+        let cluster = self.responding().next().map(|node| node.cluster.clone());
+        json!({
+            "schema": "synod/cluster-status/v1",
+            "cluster": cluster,
+            "health": self.health().as_str(),
+            "nodes": self.nodes_json(),
+        })
+    }
+}
+
+/// Runs `synod status`.
+pub(crate) async fn run(args: OperationsArgs) -> CommandResult {
+    let status = query_or_fail(&args).await?;
+    if args.admin.json {
+        outln!("{}", status.to_json());
+        return Ok(Exit::Ok);
+    }
+    let shards = status.shards();
+    let cluster = status.responding().next().map_or("", |node| node.cluster.as_str());
+    outln!(
+        "cluster {cluster}: {}, {}",
+        status.health().as_str(),
+        counted(shards.len(), "Raft group")
+    );
+    print_nodes(&status);
+    Ok(Exit::Ok)
+}
+
+/// Runs `synod health`. The exit code reflects the cluster's health.
+pub(crate) async fn health(args: OperationsArgs) -> CommandResult {
+    let cluster = query(&args).await?;
+    let (health, reasons) = (cluster.health(), cluster.reasons());
+    if args.admin.json {
+        let reasons: Vec<Value> = reasons
+            .iter()
+            .map(|(description, next_step)| json!({ "problem": description, "next": next_step }))
+            .collect();
+        let health = health.as_str();
+        outln!("{}", json!({ "schema": "synod/health/v1", "health": health, "reasons": reasons }));
+    } else {
+        outln!("{}", health.as_str());
+        for (description, next_step) in reasons {
+            outln!("  {description}  → {next_step}");
+        }
+    }
+    Ok(health.exit())
+}
+
+/// Runs `synod node ls` from the nodes' own status replies.
+pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
+    let cluster = query_or_fail(&args).await?;
+    if args.admin.json {
+        let nodes = cluster.nodes_json();
+        outln!("{}", json!({ "schema": "synod/nodes/v1", "nodes": nodes }));
+    } else {
+        print_nodes(&cluster);
+    }
+    Ok(Exit::Ok)
+}
+
+fn print_nodes(cluster: &ClusterStatus) {
+    print_table(
+        &["node", "state", "leader of", "groups", "connections", "address"],
+        node_rows(cluster),
+    );
+}
+
+/// Returns a row for each node that responded or is down, ordered by id.
+fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
+    let reports =
+        |id| cluster.responding().flat_map(|node| &node.nodes).filter(move |node| node.id == id);
+    let (mut rows, mut failed) = (BTreeMap::new(), Vec::new());
+    for (address, result) in &cluster.nodes {
+        let Ok(node) = result else {
+            failed.push(address.to_string());
+            continue;
+        };
+        let state = if reports(node.node).any(|node| node.draining) { "drained" } else { "up" };
+        let (leads, groups) = (node.led_group_count(), node.shards.len());
+        rows.insert(node.node, row![node.node, state, leads, groups, node.connections, address]);
+    }
+    let mut down = missing_nodes(cluster.nodes.iter());
+    down.retain(|id, client| {
+        failed.iter().any(|address| address == client) || reports(*id).any(|node| !node.alive)
+    });
+    rows.extend(down.iter().map(|(id, client)| (*id, row![id, "down", "-", "-", "-", client])));
+    // Peers do not report operations ports, so a failed one cannot be matched to an id. It is
+    // listed only if the nodes that are down do not account for all failures.
+    let has_unknown = failed.len() > down.len();
+    failed.retain(|address| has_unknown && !down.values().any(|client| client == address));
+    let unknown = failed.iter().map(|address| row!["?", "down", "-", "-", "-", address]);
+    rows.into_values().chain(unknown).collect()
+}
+
+/// Runs `synod shard ls`.
+pub(crate) async fn list_shards(args: OperationsArgs) -> CommandResult {
+    let cluster = query_or_fail(&args).await?;
+    let shards = cluster.shards();
+    if args.admin.json {
+        let list: Vec<Value> = shards
+            .iter()
+            .map(|(group, (term, leader, nodes))| {
+                let lag = cluster.lag(*group).into_iter();
+                let lag: Vec<Value> = lag
+                    .map(|(node, entries)| json!({ "node": node, "entries": entries }))
+                    .collect();
+                json!({
+                    "group": group, "term": term, "leader": leader, "nodes": nodes,
+                    "sizeBytes": cluster.size_bytes(*group), "lag": lag,
+                })
+            })
+            .collect();
+        outln!("{}", json!({ "schema": "synod/shards/v1", "shards": list }));
+        return Ok(Exit::Ok);
+    }
+    let rows = shards.into_iter().map(|(group, (term, leader, nodes))| {
+        row![
+            group,
+            term,
+            join_ids(leader.as_slice()),
+            join_ids(&nodes),
+            format_bytes(cluster.size_bytes(group).map(|bytes| bytes as f64)),
+            format_lag(cluster.lag(group))
+        ]
+    });
+    print_table(&["group", "term", "leader", "hosted on", "size", "entries behind"], rows);
+    Ok(Exit::Ok)
+}
+
+/// Formats pairs of a node and its lag as `node 2: 17`, leaving out the nodes that do not lag.
+/// Returns `0` if none does, and `-` if there are no pairs.
+pub(crate) fn format_lag(lag: impl IntoIterator<Item = (u64, u64)>) -> String {
+    let lag: Vec<(u64, u64)> = lag.into_iter().collect();
+    let lagging = lag.iter().filter(|(_, entries)| *entries > 0);
+    let lagging: Vec<String> =
+        lagging.map(|(node, entries)| format!("node {node}: {entries}")).collect();
+    match (lag.is_empty(), lagging.is_empty()) {
+        (true, _) => "-".to_owned(),
+        (false, true) => "0".to_owned(),
+        (false, false) => lagging.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus};
+
+    use super::*;
+    use common::operations::NodeRequestError;
+
+    fn node(id: u64, shards: &[(u32, u64, Option<u64>)], alive: bool) -> NodeStatus {
+        let shard = |&(group, term, leader): &(u32, u64, Option<u64>)| ShardStatus {
+            group,
+            leader,
+            quorum: true,
+            role: ReplicaRole::Follower,
+            term,
+            applied: 1,
+            last: 1,
+            size_bytes: None,
+        };
+        let peer = |id, alive| PeerStatus { id, alive, ..PeerStatus::default() };
+        NodeStatus {
+            cluster: "c".into(),
+            node: id,
+            nodes: vec![peer(id, true), peer(9, alive)],
+            shards: shards.iter().map(shard).collect(),
+            ..NodeStatus::default()
+        }
+    }
+
+    fn cluster_of(nodes: Vec<NodeStatus>, with_failure: bool) -> ClusterStatus {
+        let address: Address = "127.0.0.1:1".parse().expect("an address");
+        let mut nodes: Vec<_> = nodes.into_iter().map(|node| (address.clone(), Ok(node))).collect();
+        if with_failure {
+            nodes.push((address.clone(), Err(NodeRequestError::Status(address, 503))));
+        }
+        ClusterStatus::from_ports(nodes)
+    }
+
+    /// Builds three nodes led by node 1. `peer_view` gives what one node reports about another.
+    fn three_nodes(peer_view: impl Fn(u64, u64) -> PeerStatus) -> ClusterStatus {
+        let status = |from| {
+            let nodes =
+                (1..=3).map(|id| PeerStatus { id, alive: true, ..peer_view(from, id) }).collect();
+            NodeStatus { nodes, ..node(from, &[(0, 1, Some(1))], true) }
+        };
+        cluster_of((1..=3).map(status).collect(), false)
+    }
+
+    #[test]
+    fn health_depends_on_how_many_nodes_are_not_drained() {
+        let drained = |count| {
+            three_nodes(|_, id| PeerStatus { draining: id <= count, ..PeerStatus::default() })
+        };
+        let health = [1, 2, 3].map(|count| drained(count).health());
+        assert_eq!(health, [Health::Healthy, Health::Degraded, Health::Unhealthy]);
+        assert!(drained(3).reasons()[0].0.contains("all running nodes are drained"));
+        let mut third_is_dead = drained(2);
+        third_is_dead.nodes.truncate(2);
+        for (_, status) in &mut third_is_dead.nodes {
+            status.as_mut().expect("the node responded").nodes[2].alive = false;
+        }
+        assert_eq!(third_is_dead.health(), Health::Unhealthy);
+    }
+
+    #[test]
+    fn slow_round_trips_degrade_and_a_leader_far_from_its_quorum_is_unhealthy() {
+        let with = |far: u64, ms: u64| {
+            three_nodes(|from, to| {
+                let ms = if from == far || to == far { ms } else { 1 };
+                PeerStatus {
+                    round_trip_us: (from != to).then_some(ms * 1000),
+                    ..PeerStatus::default()
+                }
+            })
+        };
+        assert_eq!(with(1, 100).health(), Health::Healthy);
+        assert_eq!(with(1, 300).health(), Health::Degraded);
+        assert_eq!(with(3, 600).health(), Health::Degraded, "the leader has a near quorum");
+        assert_eq!(with(1, 600).health(), Health::Unhealthy);
+        assert!(with(1, 600).reasons()[0].0.contains("from node 1 to node 3 is 600 ms"));
+    }
+
+    #[test]
+    fn stopped_node_is_listed_by_id_once_a_peer_reports_it_down() {
+        for (alive, id) in [(false, "9"), (true, "?")] {
+            let rows = node_rows(&cluster_of(vec![node(1, &[], alive)], true));
+            let states: Vec<_> = rows.iter().map(|row| &row[..2]).collect();
+            assert_eq!(states, [["1", "up"], [id, "down"]]);
+        }
+    }
+
+    #[test]
+    fn leader_comes_from_the_highest_term() {
+        let cluster = cluster_of(
+            vec![
+                node(1, &[(0, 3, Some(1)), (1, 5, None)], true),
+                node(2, &[(0, 4, Some(2)), (1, 5, Some(2))], true),
+            ],
+            false,
+        );
+        let shards = cluster.shards();
+        assert_eq!(shards[&0], (4, Some(2), vec![1, 2]));
+        assert_eq!(shards[&1].1, Some(2));
+    }
+
+    #[test]
+    fn shard_that_no_responding_node_serves_is_listed_and_counts_for_health() {
+        let with = |leader| {
+            let remote = RemoteShardStatus {
+                group: 1,
+                replicas: vec![7, 8, 9],
+                leader,
+                term: 4,
+                size_bytes: Some(5000),
+            };
+            let status = node(1, &[(0, 1, Some(1))], true);
+            cluster_of(vec![NodeStatus { remote_shards: vec![remote], ..status }], false)
+        };
+        assert_eq!(with(Some(9)).shards()[&1], (4, Some(9), vec![7, 8, 9]));
+        assert_eq!([0, 1].map(|group| with(None).size_bytes(group)), [None, Some(5000)]);
+        assert_eq!(with(Some(9)).health(), Health::Healthy);
+        assert_eq!(with(None).health(), Health::Unhealthy);
+    }
+
+    #[test]
+    fn lag_is_measured_from_the_replica_that_applied_most() {
+        let mut nodes = [1, 2].map(|id| node(id, &[(0, 1, Some(1))], true));
+        nodes[0].shards[0].applied = 18;
+        let cluster = cluster_of(nodes.into(), false);
+        assert_eq!([0, 1].map(|group| format_lag(cluster.lag(group))), ["node 2: 17", "-"]);
+    }
+
+    #[test]
+    fn leader_without_quorum_is_unhealthy() {
+        let shards = [(0, 4, Some(1)), (1, 4, Some(1))];
+        let health = |has_quorum: bool| {
+            let mut nodes = [1, 2].map(|id| node(id, &shards, true));
+            nodes.iter_mut().for_each(|node| node.shards[1].quorum = has_quorum);
+            cluster_of(nodes.into(), false).health()
+        };
+        assert_eq!((health(true), health(false)), (Health::Healthy, Health::Unhealthy));
+    }
+
+    #[test]
+    fn new_nodes_are_queried_and_stale_addresses_dropped() {
+        let peer = |id: u64, alive| PeerStatus {
+            id,
+            alive,
+            client: format!("127.0.0.1:{id}"),
+            ..PeerStatus::default()
+        };
+        let status_with_peers = |id, others: &[PeerStatus]| NodeStatus {
+            nodes: others.to_vec(),
+            ..node(id, &[(0, 1, Some(1))], true)
+        };
+        let all = [peer(1, true), peer(2, true), peer(4, true)];
+        let mut cluster =
+            cluster_of(vec![status_with_peers(1, &all), status_with_peers(2, &all)], true);
+        let fourth: Address = "127.0.0.1:4".parse().expect("an address");
+        assert_eq!(cluster.remaining_addresses(), BTreeSet::from([fourth.clone()]));
+        cluster.drop_stale_addresses();
+        assert_eq!(cluster.health(), Health::Degraded, "the failed address may belong to node 4");
+        cluster.nodes.push((fourth, Ok(status_with_peers(4, &all))));
+        cluster.drop_stale_addresses();
+        assert_eq!(cluster.health(), Health::Healthy);
+        assert_eq!([cluster.address_kind(1), cluster.address_kind(2)], ["operations", "client"]);
+        let with_dead_peer = [peer(1, true), peer(4, false)];
+        assert_eq!(
+            cluster_of(vec![status_with_peers(1, &with_dead_peer)], true).remaining_addresses(),
+            BTreeSet::new()
+        );
+    }
+
+    #[test]
+    fn one_reply_determines_health_unless_its_node_is_isolated() {
+        let health = |leader, reachable: [bool; 3]| {
+            let peer = |(id, alive)| PeerStatus { id, alive, ..PeerStatus::default() };
+            let nodes = (1..).zip(reachable).map(peer).collect();
+            let only = NodeStatus { nodes, ..node(1, &[(0, 7, leader)], true) };
+            cluster_of(vec![only], false).health()
+        };
+        assert_eq!(health(Some(3), [true, true, true]), Health::Healthy);
+        // The leader is killed, and then another one is elected.
+        assert_eq!(health(Some(3), [true, true, false]), Health::Unhealthy);
+        assert_eq!(health(None, [true, true, false]), Health::Unhealthy);
+        assert_eq!(health(Some(2), [true, true, false]), Health::Degraded);
+        // The node led before it was partitioned, and knows of no newer leader.
+        assert_eq!(health(Some(1), [true, false, false]), Health::Unhealthy);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn leader_change_is_tolerated_within_the_one_second_limit() {
+        let health = async |led_after_ms, query_ms| {
+            let started = Instant::now();
+            let fetch = async || {
+                let leader = (started.elapsed().as_millis() >= led_after_ms).then_some(1);
+                sleep(Duration::from_millis(query_ms)).await;
+                Ok(cluster_of(vec![node(1, &[(0, 1, leader)], true)], false))
+            };
+            let cluster = retry_if_electing(fetch).await.expect("the query succeeds");
+            assert!(started.elapsed() < Duration::from_secs(1));
+            cluster.health()
+        };
+        assert_eq!(health(50, 10).await, Health::Healthy);
+        assert_eq!(health(5_000, 10).await, Health::Unhealthy);
+        assert_eq!(health(50, 800).await, Health::Unhealthy);
+    }
+
+    #[test]
+    fn lost_redundancy_is_degraded_and_lost_leader_is_unhealthy() {
+        let good = || vec![node(1, &[(0, 1, Some(1))], true), node(2, &[(0, 1, Some(1))], true)];
+        assert_eq!(cluster_of(good(), false).health(), Health::Healthy);
+        assert_eq!(cluster_of(good(), true).health(), Health::Degraded);
+        let missing = vec![node(1, &[(0, 1, Some(1))], false)];
+        assert_eq!(cluster_of(missing, false).health(), Health::Degraded);
+        let mut damaged = good();
+        damaged[1].damaged = vec!["slot 7: a row is missing".to_owned()];
+        let damaged = cluster_of(damaged, false);
+        assert_eq!(damaged.health(), Health::Degraded);
+        assert_eq!(damaged.reasons()[0].0, "node 2: slot 7: a row is missing");
+        let leaderless = vec![node(1, &[(0, 1, Some(3))], true)];
+        assert_eq!(cluster_of(leaderless, true).health(), Health::Unhealthy);
+        assert_eq!(cluster_of(vec![node(1, &[], true)], false).health(), Health::Unhealthy);
+    }
+
+    #[test]
+    fn health_names_a_node_that_is_partitioned_from_its_peers() {
+        let reaching = |id, reachable: &[u64]| {
+            let peer =
+                |id| PeerStatus { id, alive: reachable.contains(&id), ..PeerStatus::default() };
+            NodeStatus { nodes: (1..=3).map(peer).collect(), ..node(id, &[(0, 1, Some(1))], true) }
+        };
+        let cluster =
+            cluster_of(vec![reaching(1, &[1, 2]), reaching(2, &[1, 2]), reaching(3, &[3])], false);
+        let reasons: Vec<String> =
+            cluster.reasons().into_iter().map(|(description, _)| description).collect();
+        assert_eq!(cluster.health(), Health::Degraded);
+        assert_eq!(reasons, ["node 3 is running, but unreachable from node 1, 2"]);
+    }
+
+    #[test]
+    fn single_voter_shards_degrade_health() {
+        let shards = [(0, 1, Some(1)), (1, 1, Some(1))];
+        let with = |single_voters| {
+            let single_voters_next = "synod rebalance pause --off".to_owned();
+            let status = NodeStatus { single_voters, single_voters_next, ..node(1, &shards, true) };
+            cluster_of(vec![status], false)
+        };
+        assert_eq!(with(0).health(), Health::Healthy);
+        let status = with(1);
+        assert_eq!(status.health(), Health::Degraded);
+        assert_eq!(
+            status.reasons()[0].1,
+            "synod rebalance pause --off",
+            "the next step comes from the node"
+        );
+    }
+
+    #[test]
+    fn large_clock_skew_is_reported_with_its_size() {
+        let with = |clocks: [u64; 3]| {
+            let node = |(id, now_ms)| NodeStatus { now_ms, ..node(id, &[(0, 1, Some(1))], true) };
+            cluster_of((1..).zip(clocks).map(node).collect(), false)
+        };
+        // One node runs a release that does not report its time.
+        assert_eq!(with([100_000, 0, 100_900]).health(), Health::Healthy);
+        let cluster = with([100_000, 100_200, 39_000]);
+        assert_eq!(cluster.health(), Health::Degraded);
+        let (description, next_step) = &cluster.reasons()[0];
+        assert_eq!(description, "the clock of node 2 is 61 s ahead of node 3's");
+        assert!(next_step.contains("time service"), "{next_step}");
+    }
+
+    #[test]
+    fn one_bad_disk_degrades_and_most_disks_full_is_unhealthy() {
+        let with = |disks: [DiskStatus; 3]| {
+            let peer = |id| PeerStatus { id, alive: true, ..PeerStatus::default() };
+            let nodes: Vec<PeerStatus> = (1..=3).map(peer).collect();
+            let node = |(id, disk)| {
+                let nodes = nodes.clone();
+                NodeStatus { nodes, disk, ..node(id, &[(0, 1, Some(1))], true) }
+            };
+            cluster_of((1..).zip(disks).map(node).collect(), false)
+        };
+        let (healthy, slow) = (DiskStatus::default(), DiskStatus { low: false, slow: true });
+        let full = DiskStatus { low: true, slow: false };
+        for bad in [slow, full] {
+            let cluster = with([healthy, bad, healthy]);
+            assert_eq!(cluster.health(), Health::Degraded);
+            assert_eq!(cluster.reasons()[0].1, "synod node show 2");
+        }
+        let cluster = with([healthy, full, full]);
+        assert_eq!(cluster.health(), Health::Unhealthy);
+        assert!(cluster.reasons()[0].0.contains("messages are refused"), "{:?}", cluster.reasons());
+    }
+}

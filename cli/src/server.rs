@@ -1,0 +1,14 @@
+//! The commands that work on this machine's configuration file or data directory: preparing,
+//! running, checking and recovering one node.
+//!
+//! `start` runs the node. `inspect`, `rotate_key`, `restore` and `recover` need it to be stopped.
+
+pub(crate) mod args;
+pub(crate) mod config;
+pub(crate) mod doctor;
+pub(crate) mod init;
+pub(crate) mod inspect;
+pub(crate) mod recover;
+pub(crate) mod restore;
+pub(crate) mod rotate_key;
+pub(crate) mod start;

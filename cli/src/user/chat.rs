@@ -1,0 +1,139 @@
+//! `synod chat`: the terminal chat client.
+//!
+//! On a terminal it runs a full-screen UI with recent messages and an input line. Otherwise it
+//! sends each line of stdin as a message and prints incoming messages.
+//!
+//! The UI always displays what is in the device's local store, so the conversation list, history
+//! and outbox are available offline.
+
+mod actions;
+mod editor;
+mod input;
+mod interactive;
+mod keys;
+mod line_mode;
+mod list;
+mod raw_terminal;
+mod transcript;
+mod view;
+
+use std::{path::Path, time::Duration};
+
+use chat::ConversationId;
+use client::{
+    Client, Inbox, Recipient, StartError,
+    store::{OutboxMessage, SqliteStore, Store as _, StoreError, StoreOwner},
+};
+use common::context::{self, ClientProfile};
+use common::exit::{CommandResult, Exit, Failure, call_failure, request_failure};
+use common::style::sanitize;
+
+use crate::user::args::ChatArgs;
+use crate::user::input::{parse_group, parse_user};
+use crate::user::session::run_saving_tokens;
+
+/// How long to wait for the cluster before falling back to local data.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Unsent messages of an earlier login that are listed in the error.
+const UNSENT_SHOWN_MAX: usize = 20;
+
+/// `synod chat`.
+pub(crate) async fn chat(args: ChatArgs) -> CommandResult {
+    let profile = ClientProfile::from_args(&args.client)?;
+    let (client, inbox) = start_client(&profile)?;
+    let work = async {
+        match args.conversation.as_deref() {
+            with if raw_terminal::is_interactive() => interactive::run(&client, inbox, with).await,
+            Some(name) => {
+                line_mode::run(&client, inbox, resolve_recipient(&client, name).await?).await
+            }
+            None => list::print(&client).await,
+        }
+    };
+    run_saving_tokens(&client, &profile, work).await
+}
+
+/// Opens the local store and starts a client that resumes from it.
+pub(super) fn start_client(profile: &ClientProfile) -> Result<(Client, Inbox), Failure> {
+    let (session, file) = (profile.load_session()?, profile.store_file()?);
+    let owner = StoreOwner { user: session.user.clone(), device: session.device };
+    let store = open_store(&file, &owner)?;
+    // `synod send` may use the same session concurrently.
+    let config = client::Config { exclusive_sender: false, ..profile.config.clone() };
+    let started = Client::connect_with_store(config, session, Box::new(store));
+    started.map_err(|error| match error {
+        StartError::Config(error) => call_failure(&error),
+        StartError::Store(error) => store_failure(&file, &error),
+    })
+}
+
+/// Opens this device's local store.
+///
+/// A store from an earlier login is reset for the new device, unless it has unsent messages.
+/// Messages that it has decrypted stay available to the same user.
+fn open_store(file: &Path, owner: &StoreOwner) -> Result<SqliteStore, Failure> {
+    let failed = |error: StoreError| store_failure(file, &error);
+    // Create the file first, because SQLite would make it world-readable.
+    context::open_private(file).map_err(|error| failed(StoreError::Failed(error.to_string())))?;
+    let mut store = SqliteStore::open(file).map_err(failed)?;
+    match store.load(owner) {
+        Ok(_) => return Ok(store),
+        Err(StoreError::OtherAccount { .. } | StoreError::OtherDevice { .. }) => {}
+        Err(error) => return Err(failed(error)),
+    }
+    let unsent = store.pending().map_err(failed)?;
+    if !unsent.is_empty() {
+        return Err(unsent_messages_failure(file, &unsent));
+    }
+    store.transfer_to(owner).map_err(failed)?;
+    store.load(owner).map_err(failed)?;
+    Ok(store)
+}
+
+fn store_failure(file: &Path, error: &StoreError) -> Failure {
+    let hint = match error {
+        StoreError::InUse => {
+            ". Quit the other `synod chat`, or log in with a different --token-file"
+        }
+        StoreError::OtherAccount { .. } => {
+            ". It holds that user's decrypted messages, which cannot be downloaded again: log \
+             in with a different --token-file"
+        }
+        _ => "",
+    };
+    Failure::new(Exit::Rejected, format!("{}: {error}{hint}", file.display()))
+}
+
+/// Returns the failure for a store with unacknowledged messages. Only the earlier login could find
+/// out whether the cluster stored them, so the user has to decide what to resend.
+fn unsent_messages_failure(file: &Path, unsent: &[OutboxMessage]) -> Failure {
+    let lines = unsent.iter().take(UNSENT_SHOWN_MAX).map(|send| {
+        let to = list::recipient_name(&send.request.to);
+        format!("\n  to {to}: {}", sanitize(&send.request.body.text))
+    });
+    let problem =
+        "messages from an earlier login were never acknowledged, and this login cannot send them";
+    let hint = "Resend those that did not arrive, then delete this file";
+    let (count, lines) = (unsent.len(), lines.collect::<String>());
+    Failure::new(Exit::Rejected, format!("{}: {count} {problem}. {hint}:{lines}", file.display()))
+}
+
+/// Resolves a name to a user or a group, which share one namespace. Checks the local store first,
+/// then asks the cluster, and assumes a user if the cluster does not confirm a group in time.
+async fn resolve_recipient(client: &Client, name: &str) -> Result<Recipient, Failure> {
+    let (user, group) = (parse_user(name)?, parse_group(name)?);
+    let stored = client.stored_conversations().await.map_err(|error| request_failure(&error))?;
+    let is_known = |id: ConversationId| {
+        stored.iter().any(|stored| {
+            stored.conversation == id && (stored.last_message.is_some() || stored.pending > 0)
+        })
+    };
+    if is_known(ConversationId::group(&group)) {
+        return Ok(Recipient::Group(group));
+    }
+    if is_known(ConversationId::direct(client.user(), &user)) {
+        return Ok(Recipient::User(user));
+    }
+    let response = tokio::time::timeout(LOOKUP_TIMEOUT, client.group(&group)).await;
+    Ok(if matches!(response, Ok(Ok(_))) { Recipient::Group(group) } else { Recipient::User(user) })
+}

@@ -1,0 +1,646 @@
+//! The event loop of the full-screen chat UI.
+//!
+//! It handles key presses, incoming events and responses from the cluster one at a time, and
+//! redraws the screen whenever no input is waiting.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use api_types::conversations::ConversationPage;
+use api_types::groups::{Group, GroupKind};
+use chat::{ConversationId, Seq, UnreadableRanges, UserId};
+use client::{
+    Client, ClientEvent, Consistency, HistoryQuery, Inbox, MessagePage, OutgoingMessage, Recipient,
+    RequestError, RestError, SendError,
+};
+use common::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
+use common::signals::ShutdownSignals;
+use common::style::{self, Painter};
+use futures::{StreamExt as _, future::LocalBoxFuture, stream::FuturesUnordered};
+use proto::frames::Message;
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    actions::{self, NO_CONVERSATION},
+    editor::LineEditor,
+    keys::{self, Key},
+    list,
+    raw_terminal::{self, RawTerminal},
+    resolve_recipient,
+    transcript::{self, LocalHistory},
+    view::{self, ChatPane, Pane, UiState},
+};
+use crate::user::encryption;
+use crate::user::session::fatal_event;
+
+/// Messages loaded at once: more than any screen has rows.
+const PAGE_SIZE: u32 = 100;
+/// Concurrent requests to the cluster. A skipped request is made after the next reconnect.
+const REQUESTS_MAX: usize = 16;
+/// Users whose presence is watched. A node refuses more.
+const WATCHED_MAX: usize = 500;
+/// Events within this delay share one reload from the store.
+const RELOAD_DELAY: Duration = Duration::from_millis(20);
+/// How often the store is reloaded while a send or the encryption state is pending.
+const PENDING_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Shown while a command runs in the background.
+const WORKING_NOTICE: &str = "working…";
+/// Output of `/help`. Any input that is not a command is sent as a message.
+const HELP: [&str; 13] = [
+    "/to NAME         open the conversation with a user or group",
+    "/list            list your conversations",
+    "/members         list the members of this conversation",
+    "/more, PageUp    show older messages; PageDown shows newer ones",
+    "/edit TEXT       replace the text of your last message",
+    "/react [EMOJI]   react to the last message, or remove your reaction",
+    "/search WORDS    search this conversation or, in the list, all of them",
+    "/encrypt         turn on end-to-end encryption here; this cannot be undone",
+    "/safety [NAME]   show the safety number, to compare with the other user",
+    "/verify [NAME] NUMBER, /unverify [NAME]   pause sending if they add a device",
+    "/backup [create | restore KEY | replace | delete]   back up encrypted history",
+    "/quit, Ctrl-D    quit; unsent messages are kept and sent next time",
+    "//…              send a message that starts with /",
+];
+
+enum ClusterResponse {
+    List(Result<ConversationPage, RestError>),
+    /// A history page of the named conversation. The client has already stored its messages.
+    Page(String, Result<MessagePage, RequestError>),
+    Group(Result<Group, RestError>),
+    /// The output of a command that ran in the background.
+    Notice(Vec<String>),
+}
+
+struct ChatApp<'a> {
+    client: &'a Client,
+    ui: UiState,
+    /// For each conversation, up to which seq all other members have received and read messages.
+    receipts: BTreeMap<ConversationId, (Seq, Seq)>,
+    /// For each conversation, the messages that a member could not decrypt.
+    unreadable: BTreeMap<ConversationId, UnreadableRanges>,
+    /// The seq up to which a read receipt was sent for the open conversation.
+    confirmed_read: Seq,
+    requests: FuturesUnordered<LocalBoxFuture<'a, ClusterResponse>>,
+    /// When to reload the open conversation from the store.
+    reload_at: Option<Instant>,
+    /// Set when `/encrypt` fails. Input that was typed ahead must be dropped, because it was meant
+    /// to be encrypted.
+    discard_typeahead: bool,
+}
+
+/// Runs the UI until the user quits.
+pub(super) async fn run(client: &Client, mut inbox: Inbox, with: Option<&str>) -> CommandResult {
+    let signals = ShutdownSignals::listen()?;
+    let mut app = ChatApp::new(client).await?;
+    match with {
+        Some(name) => app.open_conversation(name).await?,
+        None => app.show_list().await,
+    }
+    let paint = Painter::detect(&std::io::stdout());
+    let failed = |error| Failure::internal(format!("cannot use the terminal: {error}"));
+    let mut tty = RawTerminal::enter().map_err(failed)?;
+    loop {
+        if tty.events.is_empty() {
+            tty.draw(|frame| view::render(&app.ui, frame, paint)).map_err(failed)?;
+        }
+        let reload_at = app.reload_at;
+        tokio::select! {
+            event = tty.events.recv() => {
+                let Some(event) = event else { return Ok(Exit::Ok) };
+                for key in keys::from_event(event) {
+                    if app.on_key(key).await {
+                        return Ok(Exit::Ok);
+                    }
+                }
+                if std::mem::take(&mut app.discard_typeahead) {
+                    tty.discard_typeahead().await.map_err(failed)?;
+                }
+            }
+            incoming = inbox.next() => match incoming {
+                Some(incoming) => app.on_incoming(incoming)?,
+                None => return Err(send_failure(&SendError::Stopped)),
+            },
+            Some(response) = app.requests.next() => app.on_response(response).await,
+            () = sleep_until(reload_at.unwrap_or_else(Instant::now)), if reload_at.is_some() => {
+                app.reload().await;
+            }
+            () = signals.graceful.cancelled() => return Ok(Exit::Ok),
+        }
+    }
+}
+
+impl<'a> ChatApp<'a> {
+    async fn new(client: &'a Client) -> Result<ChatApp<'a>, Failure> {
+        let stored =
+            client.stored_conversations().await.map_err(|error| request_failure(&error))?;
+        let ui = UiState {
+            offline_reason: Some("connecting to a node".to_owned()),
+            pane: Pane::List(Vec::new()),
+            new_messages: BTreeMap::new(),
+            notice: Vec::new(),
+            input: LineEditor::default(),
+            utc_offset_ms: raw_terminal::utc_offset_ms(),
+        };
+        Ok(ChatApp {
+            client,
+            ui,
+            receipts: stored.iter().map(|stored| (stored.conversation, stored.status)).collect(),
+            unreadable: stored.into_iter().map(|it| (it.conversation, it.unreadable)).collect(),
+            confirmed_read: Seq(0),
+            requests: FuturesUnordered::new(),
+            reload_at: None,
+            discard_typeahead: false,
+        })
+    }
+
+    /// Shows the conversation list from the local store, and requests the current one from the
+    /// cluster.
+    async fn show_list(&mut self) {
+        // Ignore the error: a stopped client reports the reason through its inbox.
+        let summaries = list::from_local_store(self.client).await.unwrap_or_default();
+        self.ui.pane = Pane::List(summaries);
+        self.request_pane_data();
+    }
+
+    async fn open_conversation(&mut self, name: &str) -> Result<(), Failure> {
+        let to = resolve_recipient(self.client, name).await?;
+        let members =
+            if matches!(to, Recipient::User(_)) { vec![name.to_owned()] } else { Vec::new() };
+        self.ui.new_messages.remove(name);
+        self.ui.pane = Pane::Chat(ChatPane {
+            to,
+            id: name.to_owned(),
+            members,
+            channel_size: None,
+            presence: BTreeMap::new(),
+            entries: Vec::new(),
+            page_stack: Vec::new(),
+            is_encrypted: false,
+            paused_notice: None,
+        });
+        self.confirmed_read = Seq(0);
+        self.watch_presence().await;
+        self.request_pane_data();
+        self.reload().await;
+        Ok(())
+    }
+
+    /// Opens a conversation, showing any error as a notice instead of exiting.
+    async fn switch_to(&mut self, name: &str) {
+        if let Err(failure) = self.open_conversation(name).await {
+            self.ui.notice = vec![failure.message];
+        }
+    }
+
+    /// Replaces the presence watch list with the members of the open conversation.
+    async fn watch_presence(&self) {
+        let Pane::Chat(chat_pane) = &self.ui.pane else { return };
+        let users = chat_pane.members.iter().filter_map(|member| UserId::parse(member).ok());
+        // Ignore the error: a stopped client reports the reason through its inbox.
+        let _ = self.client.watch_presence(users.take(WATCHED_MAX).collect()).await;
+    }
+
+    /// Requests the data for the current pane from the cluster, since the local store may be
+    /// incomplete.
+    fn request_pane_data(&mut self) {
+        let client = self.client;
+        let Pane::Chat(chat_pane) = &self.ui.pane else { return self.request_list() };
+        if self.requests.len() >= REQUESTS_MAX {
+            return;
+        }
+        let query = HistoryQuery {
+            conversation: chat_pane.to.clone(),
+            after: Seq(0),
+            // The highest possible seq selects the newest page.
+            before: Some(chat_pane.page_stack.last().copied().unwrap_or(Seq(u64::MAX))),
+            limit: PAGE_SIZE,
+            consistency: Consistency::Linearizable,
+        };
+        let id = chat_pane.id.clone();
+        self.requests
+            .push(Box::pin(async move { ClusterResponse::Page(id, client.history(query).await) }));
+        if let (Recipient::Group(group), true) = (&chat_pane.to, chat_pane.members.is_empty()) {
+            let group = group.clone();
+            self.requests
+                .push(Box::pin(async move { ClusterResponse::Group(client.group(&group).await) }));
+        }
+    }
+
+    fn request_list(&mut self) {
+        let client = self.client;
+        if self.requests.len() < REQUESTS_MAX {
+            let request =
+                async move { ClusterResponse::List(client.conversations(list::LISTED_MAX).await) };
+            self.requests.push(Box::pin(request));
+        }
+    }
+
+    async fn on_response(&mut self, response: ClusterResponse) {
+        match response {
+            ClusterResponse::List(Ok(response)) => {
+                let stored = self.client.stored_conversations().await.unwrap_or_default();
+                if let Pane::List(summaries) = &mut self.ui.pane {
+                    *summaries = list::from_cluster(&response, &stored);
+                }
+            }
+            ClusterResponse::Page(id, Err(RequestError::Refused(problem))) if self.is_open(&id) => {
+                self.ui.notice = vec![problem.detail];
+            }
+            ClusterResponse::Group(Ok(group)) => self.set_members(&group).await,
+            // Appended, so that it does not replace a recovery key that is being shown.
+            ClusterResponse::Notice(lines) => {
+                self.ui.notice.retain(|line| line != WORKING_NOTICE);
+                self.ui.notice.extend(lines);
+            }
+            // Failed requests are repeated after the next reconnect.
+            ClusterResponse::List(_) | ClusterResponse::Page(..) | ClusterResponse::Group(_) => {}
+        }
+        self.schedule_reload();
+    }
+
+    fn is_open(&self, id: &str) -> bool {
+        matches!(&self.ui.pane, Pane::Chat(chat_pane) if chat_pane.id == id)
+    }
+
+    /// Stores the group's member list, if that group is still open.
+    async fn set_members(&mut self, group: &Group) {
+        let Pane::Chat(chat_pane) = &mut self.ui.pane else { return };
+        if group.group_id.0 == chat_pane.id.as_str() {
+            let names = group.members.iter().map(|member| member.user_id.0.as_str());
+            chat_pane.members = names.map(str::to_owned).collect();
+            chat_pane.channel_size =
+                (group.kind == GroupKind::Channel).then_some(group.member_count);
+            // Sharing a channel shows nobody's presence.
+            if group.kind == GroupKind::Group {
+                self.watch_presence().await;
+            }
+        }
+    }
+
+    fn on_incoming(&mut self, incoming: ClientEvent) -> Result<(), Failure> {
+        if let Some(failure) = fatal_event(&incoming) {
+            return Err(failure);
+        }
+        match incoming {
+            ClientEvent::Message(message) => self.on_message(&message),
+            ClientEvent::DeliveryStatus { conversation, delivered, read, unreadable } => {
+                self.unreadable.insert(conversation, unreadable);
+                self.receipts.insert(conversation, (delivered, read));
+            }
+            ClientEvent::Presence { user, online, last_seen, allowed } => {
+                let name = user.to_string();
+                if let Pane::Chat(chat_pane) = &mut self.ui.pane
+                    && chat_pane.members.contains(&name)
+                {
+                    if allowed {
+                        chat_pane.presence.insert(name, (online, last_seen));
+                    } else {
+                        chat_pane.presence.remove(&name);
+                    }
+                }
+            }
+            ClientEvent::Connected { .. } => {
+                self.ui.offline_reason = None;
+                self.request_pane_data();
+                if matches!(self.ui.pane, Pane::Chat(_)) {
+                    // Fetching the list makes a new device join all encrypted conversations, not
+                    // just the open one.
+                    self.request_list();
+                }
+            }
+            // The node sends no earlier posts, and the store may have discarded its own.
+            ClientEvent::ChannelHead(head) if self.is_open(head.group.as_str()) => {
+                self.request_pane_data();
+            }
+            ClientEvent::NewGroup { .. } => self.request_list(),
+            ClientEvent::Disconnected { reason } => self.ui.offline_reason = Some(reason),
+            ClientEvent::HistoryRewritten { .. } | ClientEvent::Left { .. } => {
+                self.request_pane_data()
+            }
+            // Send the read receipt again: in an encrypted conversation, only messages that arrived
+            // in order were confirmed.
+            ClientEvent::CaughtUp => self.confirmed_read = Seq(0),
+            ClientEvent::KeyBackupStopped => {
+                self.ui.notice.push(encryption::BACKUP_STOPPED_NOTICE.to_owned());
+            }
+            // The reload shows these.
+            ClientEvent::Change(_)
+            | ClientEvent::NewDevices { .. }
+            | ClientEvent::SendingPaused { .. }
+            | ClientEvent::MessagesRestored { .. }
+            | ClientEvent::ChannelHead(_)
+            | ClientEvent::Partial(_)
+            | ClientEvent::WatchRefused { .. }
+            | ClientEvent::StoreFailed { .. }
+            | ClientEvent::SessionEnded { .. } => {}
+        }
+        self.schedule_reload();
+        Ok(())
+    }
+
+    /// Handles an incoming message, counting it as new if its conversation is not open.
+    fn on_message(&mut self, message: &Message) {
+        let own_user = self.client.user();
+        let id = list::conversation_name(own_user, message);
+        if self.is_open(id) {
+            self.confirmed_read = Seq(0);
+        } else if message.sender != own_user.as_str() && transcript::display_text(message).is_some()
+        {
+            *self.ui.new_messages.entry(id.to_owned()).or_default() += 1;
+        }
+        if matches!(self.ui.pane, Pane::List(_)) && self.requests.is_empty() {
+            self.request_pane_data();
+        }
+    }
+
+    fn schedule_reload(&mut self) {
+        let at = Instant::now() + RELOAD_DELAY;
+        self.reload_at = Some(self.reload_at.map_or(at, |before| before.min(at)));
+    }
+
+    /// Reloads the open conversation from the store, and sends a read receipt for its newest
+    /// message.
+    async fn reload(&mut self) {
+        self.reload_at = None;
+        let Pane::Chat(chat_pane) = &mut self.ui.pane else { return };
+        let (client, own_user) = (self.client, self.client.user());
+        let conversation = chat_pane.to.conversation(own_user);
+        let page_end = chat_pane.page_stack.last().copied();
+        // Read the outbox before the history. A message that is acknowledged in between then shows
+        // up in both, rather than in neither.
+        let (pending, refused) = (client.pending_sends().await, client.refused_sends().await);
+        let page = client.stored_history(conversation, page_end, PAGE_SIZE as usize).await;
+        // Ignore errors: a stopped client reports the reason through its inbox.
+        let (Ok(page), Ok(mut pending), Ok(mut refused)) = (page, pending, refused) else { return };
+        pending.retain(|send| send.conversation == conversation);
+        refused.retain(|refusal| refusal.message.conversation == conversation);
+        let last = page.messages.last().map_or(Seq(0), |message| Seq(message.seq));
+        let is_encrypted = client.is_encrypted(&chat_pane.to).await.unwrap_or_default();
+        chat_pane.is_encrypted = is_encrypted == Some(true);
+        // Poll while an acknowledgement or the encryption state is outstanding.
+        if (!pending.is_empty() || is_encrypted.is_none()) && self.ui.offline_reason.is_none() {
+            self.reload_at = Some(Instant::now() + PENDING_POLL_INTERVAL);
+        }
+        let is_stored = |id: &str| page.messages.iter().any(|stored| stored.message_id == id);
+        pending.retain(|send| !is_stored(send.request.message_id.as_str()));
+        let receipts = self.receipts.get(&conversation).copied().unwrap_or_default();
+        let unreadable = self.unreadable.get(&conversation).cloned().unwrap_or_default();
+        let changed = client.changed_contacts(&chat_pane.to).await.unwrap_or_default();
+        chat_pane.paused_notice =
+            (!changed.is_empty()).then(|| encryption::paused_notice(&changed));
+        let (messages, is_older_page) = (page.messages, page_end.is_some());
+        chat_pane.entries =
+            LocalHistory { messages, pending, refused, receipts, unreadable, is_older_page }
+                .entries(own_user);
+        if !is_older_page && last > self.confirmed_read {
+            self.confirmed_read = last;
+            let client = client.clone();
+            // The result is not needed: the next receipt covers this one too.
+            tokio::spawn(async move { client.confirm(conversation, last, true).await });
+        }
+    }
+
+    /// Handles a key press. Returns `true` to quit.
+    async fn on_key(&mut self, key: Key) -> bool {
+        match key {
+            Key::Interrupt => return true,
+            Key::EndOfInput if self.ui.input.is_empty() => return true,
+            Key::EndOfInput => self.ui.input.handle_key(Key::Delete),
+            Key::PageUp => self.page_up().await,
+            Key::PageDown => {
+                if let Pane::Chat(chat_pane) = &mut self.ui.pane {
+                    chat_pane.page_stack.pop();
+                }
+                self.reload().await;
+            }
+            Key::Enter => {
+                let text = self.ui.input.take();
+                match text.strip_prefix('/') {
+                    _ if text.trim().is_empty() => self.ui.notice.clear(),
+                    Some(command) if !command.starts_with('/') => {
+                        return self.run_command(command).await;
+                    }
+                    Some(text) => self.submit_input(text).await,
+                    None => self.submit_input(&text).await,
+                }
+            }
+            key => self.ui.input.handle_key(key),
+        }
+        false
+    }
+
+    async fn page_up(&mut self) {
+        let oldest = view::oldest_visible_seq(&self.ui, style::size());
+        self.ui.notice.clear();
+        match (&mut self.ui.pane, oldest) {
+            (Pane::Chat(chat_pane), Some(oldest)) if oldest > Seq(1) => {
+                chat_pane.page_stack.push(oldest)
+            }
+            _ => return self.ui.notice.push("no older messages".to_owned()),
+        }
+        self.request_pane_data();
+        self.reload().await;
+    }
+
+    /// Runs a slash command. Returns `true` to quit.
+    async fn run_command(&mut self, line: &str) -> bool {
+        let (command, name) = line.split_once(' ').unwrap_or((line, ""));
+        if command == "more" {
+            self.page_up().await;
+            return false;
+        }
+        self.ui.notice.clear();
+        match (command, name.trim()) {
+            ("quit", _) => return true,
+            ("to", name) if !name.is_empty() => self.switch_to(name).await,
+            ("list", _) => self.show_list().await,
+            ("members", _) => self.ui.notice = vec![self.members_text()],
+            ("encrypt", _) => self.ui.notice = vec![self.encrypt().await],
+            // This one needs no request to the cluster.
+            ("safety", _) => {
+                let notice = self.run_action(line).await;
+                self.ui.notice = notice;
+            }
+            _ if actions::is_command(line) => self.start_action(line),
+            ("help", _) => self.ui.notice = HELP.map(str::to_owned).into(),
+            _ => self.ui.notice = vec![format!("unknown command /{command}: type /help")],
+        }
+        false
+    }
+
+    /// Enables encryption in the open conversation. Returns the confirmation or error to show.
+    async fn encrypt(&mut self) -> String {
+        let Pane::Chat(chat_pane) = &self.ui.pane else { return NO_CONVERSATION.to_owned() };
+        let result = encryption::enable(self.client, &chat_pane.to).await;
+        self.discard_typeahead = result.is_err();
+        self.reload().await;
+        result.unwrap_or_else(|failure| failure.message)
+    }
+
+    /// Returns a future for the output or error of a command, in the conversation that is open now.
+    fn run_action(&self, line: &str) -> LocalBoxFuture<'a, Vec<String>> {
+        let to = match &self.ui.pane {
+            Pane::Chat(chat_pane) => Some(chat_pane.to.clone()),
+            Pane::List(_) => None,
+        };
+        let (client, line) = (self.client, line.to_owned());
+        Box::pin(async move {
+            let result = actions::run(client, to.as_ref(), &line).await;
+            result.unwrap_or_else(|failure| vec![failure.message])
+        })
+    }
+
+    /// Runs a command in the background, so that messages keep arriving meanwhile.
+    fn start_action(&mut self, line: &str) {
+        if self.requests.len() >= REQUESTS_MAX {
+            self.ui.notice = vec!["too many requests are pending: try again".to_owned()];
+            return;
+        }
+        self.ui.notice = vec![WORKING_NOTICE.to_owned()];
+        let action = self.run_action(line);
+        self.requests.push(Box::pin(async move { ClusterResponse::Notice(action.await) }));
+    }
+
+    fn members_text(&self) -> String {
+        let Pane::Chat(chat_pane) = &self.ui.pane else { return NO_CONVERSATION.to_owned() };
+        let member = |name: &String| match chat_pane.presence.get(name) {
+            Some((true, _)) => format!("{name} (online)"),
+            _ => name.clone(),
+        };
+        let names = chat_pane.members.iter().map(member).collect::<Vec<_>>().join(", ");
+        match chat_pane.channel_size {
+            Some(count) => format!("{count} members; owners and admins: {names}"),
+            None if names.is_empty() => {
+                "the member list has not been loaded from a node yet".to_owned()
+            }
+            None => names,
+        }
+    }
+
+    /// Sends `text` to the open conversation. In the list pane, opens the conversation with that
+    /// number or name instead.
+    async fn submit_input(&mut self, text: &str) {
+        self.ui.notice.clear();
+        let chat_pane = match &mut self.ui.pane {
+            Pane::Chat(chat_pane) => chat_pane,
+            Pane::List(summaries) => {
+                let number = text.trim().parse::<usize>().ok();
+                let summary = number.and_then(|number| summaries.get(number.checked_sub(1)?));
+                let name = summary.map_or(text.trim(), |summary| summary.id.as_str()).to_owned();
+                return self.switch_to(&name).await;
+            }
+        };
+        chat_pane.page_stack.clear();
+        // The message's further status is read from the store.
+        if let Err(error) =
+            self.client.enqueue(OutgoingMessage::text(chat_pane.to.clone(), text)).await
+        {
+            self.ui.notice = vec![format!("not sent: {error}")];
+            self.ui.input.before = text.to_owned();
+        }
+        self.reload().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{net::SocketAddr, sync::Arc};
+
+    use chat::DeviceId;
+    use client::{
+        Config, Connector, Credentials,
+        store::{CommitMode, MemoryStore, Record, Store as _, StoreOwner},
+    };
+    use futures::future::BoxFuture;
+    use proto::frames::MessageBody;
+    use transport::{DialError, FramedConnection};
+
+    use super::*;
+
+    /// A connector for which every node is unreachable.
+    struct OfflineConnector;
+
+    impl Connector for OfflineConnector {
+        fn dial(&self, _: SocketAddr) -> BoxFuture<'static, Result<FramedConnection, DialError>> {
+            Box::pin(async { Err(DialError::Refused { status: 503 }) })
+        }
+
+        fn refresh(&self, _: Credentials) -> BoxFuture<'static, Result<Credentials, RestError>> {
+            Box::pin(async { Err(RestError::Unavailable("nowhere".to_owned())) })
+        }
+    }
+
+    fn user(name: &str) -> UserId {
+        UserId::parse(name).expect("a valid ID")
+    }
+
+    /// Returns a store of alice's with one message from bob.
+    fn store_with_message() -> MemoryStore {
+        let mut store = MemoryStore::new();
+        store
+            .load(&StoreOwner { user: user("alice"), device: DeviceId(1) })
+            .expect("an empty store loads");
+        let conversation = ConversationId::direct(&user("alice"), &user("bob"));
+        let body = MessageBody { text: "are you there?".to_owned(), ..MessageBody::default() };
+        let message = Message {
+            conversation: bytes::Bytes::copy_from_slice(conversation.as_bytes()),
+            seq: 1,
+            sender: "bob".to_owned(),
+            receiver: "alice".to_owned(),
+            body: Some(body),
+            ..Message::default()
+        };
+        store
+            .commit(&[Record::Message(Box::new(message))], CommitMode::Durable)
+            .expect("an in-memory commit succeeds");
+        store
+    }
+
+    async fn type_line(app: &mut ChatApp<'_>, text: &str) -> bool {
+        for c in text.chars() {
+            app.on_key(Key::Char(c)).await;
+        }
+        app.on_key(Key::Enter).await
+    }
+
+    fn screen_text(app: &ChatApp<'_>) -> String {
+        view::tests::screen_text(&app.ui, (80, 20))
+    }
+
+    #[tokio::test]
+    async fn offline_chat_shows_history_and_queues_messages() {
+        let config = Config::new(vec![([127, 0, 0, 1], 9).into()], Vec::new());
+        let credentials = Credentials {
+            user: user("alice"),
+            device: DeviceId(1),
+            access_token: "good".to_owned(),
+            refresh_token: "none".to_owned(),
+            expires_at: None,
+        };
+        let started = Client::connect_with_connector_and_store(
+            &config,
+            credentials,
+            Arc::new(OfflineConnector),
+            Box::new(store_with_message()),
+        );
+        let (client, _inbox) = started.expect("the client starts with its own store");
+        let mut app = ChatApp::new(&client).await.expect("the client has a store");
+        app.open_conversation("bob").await.expect("a valid name");
+        assert!(screen_text(&app).contains("bob: are you there?"), "{}", screen_text(&app));
+        assert!(!type_line(&mut app, "//yes").await);
+        assert!(screen_text(&app).contains("alice: /yes  … sending"), "{}", screen_text(&app));
+        type_line(&mut app, "/list").await;
+        assert!(screen_text(&app).contains("1 waiting"), "{}", screen_text(&app));
+        type_line(&mut app, "1").await;
+        assert!(screen_text(&app).contains("alice: /yes"), "{}", screen_text(&app));
+        type_line(&mut app, "/frobnicate").await;
+        assert!(screen_text(&app).contains("unknown command /frobnicate"), "{}", screen_text(&app));
+        type_line(&mut app, "/safety").await;
+        assert!(screen_text(&app).contains("not encrypted"), "{}", screen_text(&app));
+        assert!(!app.discard_typeahead);
+        type_line(&mut app, "/encrypt").await;
+        assert!(screen_text(&app).contains("nothing was changed"), "{}", screen_text(&app));
+        assert!(app.discard_typeahead, "typed-ahead input must not be sent unencrypted");
+        assert!(type_line(&mut app, "/quit").await);
+        client.stop().await;
+    }
+}

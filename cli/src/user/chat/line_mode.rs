@@ -1,0 +1,178 @@
+//! `synod chat` without a terminal.
+//!
+//! Each line of stdin is sent as a message, except for `/encrypt` and the commands of [`actions`].
+//! Incoming messages are printed as by `synod tail`. The command exits once stdin has ended and
+//! every message is acknowledged.
+
+use std::{pin::pin, time::Duration};
+
+use chat::ConversationId;
+use client::{Client, ClientEvent, Inbox, OutgoingMessage, Recipient, SendError, SendFuture};
+use common::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
+use common::outln;
+use common::style::sanitize;
+use futures::{StreamExt as _, stream::FuturesUnordered};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::actions;
+use super::input::{self, LineReader};
+use crate::user::encryption;
+use crate::user::message_output::print_event;
+
+/// How long to wait without any acknowledgement, while no more input is being read.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Reading pauses at this many unacknowledged messages, just below the outbox's capacity.
+const IN_FLIGHT_MAX: usize = 4000;
+/// How often the outbox is polled. Messages left by an earlier run have no future to wait on.
+const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Sends each line of stdin and prints incoming messages.
+pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> CommandResult {
+    let conversation = to.conversation(client.user());
+    let mut lines = LineReader::new(input::spawn_reader());
+    let mut in_flight: FuturesUnordered<SendFuture> = FuturesUnordered::new();
+    let mut interrupted = pin!(tokio::signal::ctrl_c());
+    let (mut stdin_ended, mut first_error) = (false, None);
+    let (mut last_progress, mut fewest_pending) = (Instant::now(), usize::MAX);
+    let mut poll_timer = interval(OUTBOX_POLL_INTERVAL);
+    poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // If the conversation is encrypted, this makes a new device join it, so that it can decrypt
+    // later messages.
+    client.is_encrypted(&to).await.map_err(|error| request_failure(&error))?;
+    loop {
+        let is_reading = !stdin_ended && in_flight.len() < IN_FLIGHT_MAX;
+        tokio::select! {
+            line = lines.next_line(), if is_reading => {
+                match line {
+                    Some(Ok(line)) if line == "/encrypt" => {
+                        // Exit on failure: the following lines would otherwise be sent unencrypted.
+                        let output = encryption::enable(client, &to).await?;
+                        outln!("{output}");
+                    }
+                    Some(Ok(line)) if line.strip_prefix('/').is_some_and(actions::is_command) => {
+                        run_command(client, &mut inbox, &to, &line[1..], &mut first_error).await?;
+                    }
+                    Some(Ok(line)) => {
+                        let message = OutgoingMessage::text(to.clone(), unescape(&line));
+                        let sending = client.enqueue(message).await;
+                        in_flight.push(sending.map_err(|error| send_failure(&error))?);
+                    }
+                    Some(Err(failure)) => report_error(&mut first_error, failure),
+                    None => stdin_ended = true,
+                }
+                last_progress = Instant::now();
+            }
+            Some(result) = in_flight.next() => {
+                if let Err(error) = result {
+                    report_error(&mut first_error, send_failure(&error));
+                }
+                last_progress = Instant::now();
+            }
+            incoming = inbox.next() => print_incoming(conversation, incoming)?,
+            // Unacknowledged messages stay in the outbox.
+            _ = &mut interrupted => return Ok(Exit::Ok),
+            _ = poll_timer.tick(), if !is_reading => {
+                let pending = client.pending_sends().await.map_err(|error| request_failure(&error))?;
+                let pending_count = pending.len();
+                // Also wait for `in_flight`: a result that is still to be collected may be a
+                // refusal.
+                if stdin_ended && pending_count == 0 && in_flight.is_empty() {
+                    return Ok(first_error.unwrap_or(Exit::Ok));
+                }
+                if pending_count < fewest_pending {
+                    (last_progress, fewest_pending) = (Instant::now(), pending_count);
+                }
+                if last_progress.elapsed() > ACK_TIMEOUT {
+                    return Err(ack_timeout_failure(pending_count, stdin_ended));
+                }
+            }
+        }
+    }
+}
+
+/// Runs a command and prints its output. Incoming messages are printed meanwhile, because a full
+/// inbox would block the command's requests.
+async fn run_command(
+    client: &Client,
+    inbox: &mut Inbox,
+    to: &Recipient,
+    line: &str,
+    first_error: &mut Option<Exit>,
+) -> Result<(), Failure> {
+    let mut command = Box::pin(async {
+        if line.starts_with("edit") || line.starts_with("react") {
+            wait_for_outbox(client).await?;
+        }
+        actions::run(client, Some(to), line).await
+    });
+    let result = loop {
+        tokio::select! {
+            result = &mut command => break result,
+            incoming = inbox.next() => print_incoming(to.conversation(client.user()), incoming)?,
+        }
+    };
+    match result {
+        Ok(lines) => {
+            for line in lines {
+                outln!("{}", sanitize(&line));
+            }
+        }
+        Err(failure) => report_error(first_error, failure),
+    }
+    Ok(())
+}
+
+/// Waits until the earlier lines are acknowledged, so that a command finds the last message.
+async fn wait_for_outbox(client: &Client) -> Result<(), Failure> {
+    let deadline = Instant::now() + ACK_TIMEOUT;
+    while !client.pending_sends().await.map_err(|error| request_failure(&error))?.is_empty() {
+        if Instant::now() > deadline {
+            return Err(Failure::unavailable("nothing was changed: earlier messages are not sent"));
+        }
+        sleep(OUTBOX_POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn print_incoming(conversation: ConversationId, event: Option<ClientEvent>) -> Result<(), Failure> {
+    let event = event.ok_or_else(|| send_failure(&SendError::Stopped))?;
+    if belongs_to(conversation, &event) {
+        print_event(event, false)?;
+    }
+    Ok(())
+}
+
+/// Unescapes a line: an extra leading `/` sends a command as text.
+fn unescape(line: &str) -> &str {
+    match line.strip_prefix("//") {
+        Some(command) if command == "encrypt" || actions::is_command(command) => &line[1..],
+        _ => line,
+    }
+}
+
+/// Prints an error immediately. The first error determines the exit code.
+fn report_error(first_error: &mut Option<Exit>, failure: Failure) {
+    eprintln!("synod: {failure}");
+    first_error.get_or_insert(failure.exit);
+}
+
+fn ack_timeout_failure(pending_count: usize, stdin_ended: bool) -> Failure {
+    let unread = if stdin_ended { "" } else { ". The rest of stdin was not read" };
+    let hint =
+        "They stay in the outbox and the next `synod chat` will send them, so do not resend them";
+    Failure::unavailable(format!(
+        "{pending_count} messages are not acknowledged yet. {hint}{unread}"
+    ))
+}
+
+fn belongs_to(conversation: ConversationId, incoming: &ClientEvent) -> bool {
+    let id = match incoming {
+        ClientEvent::Message(message) => &message.conversation,
+        ClientEvent::Change(change) => &change.conversation,
+        ClientEvent::ChannelHead(head) => return head.conversation == conversation,
+        ClientEvent::NewDevices { conversation: id, .. }
+        | ClientEvent::SendingPaused { conversation: id, .. } => return *id == conversation,
+        _ => return true,
+    };
+    id.as_ref() == conversation.as_bytes()
+}

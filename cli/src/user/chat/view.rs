@@ -1,0 +1,425 @@
+//! Renders the chat UI's state into a ratatui frame. Does no IO.
+
+use std::collections::BTreeMap;
+
+use chat::{Seq, Timestamp};
+use client::Recipient;
+use common::style::{Painter, Span, TextStyle, char_width, display_width, sanitize};
+use proto::time::rfc3339;
+use ratatui::{Frame, style::Style};
+
+use super::{
+    editor::LineEditor,
+    list,
+    transcript::{SendStatus, TranscriptEntry},
+};
+
+/// Rows that do not show messages: the header, the footer and the input line.
+const RESERVED_ROWS: usize = 3;
+/// Conversations with new messages that are named in the footer. `/list` shows all of them.
+const FOOTER_CONVERSATIONS_MAX: usize = 4;
+/// Width of the time prefix `12:34 `, and the indent of continuation lines.
+const INDENT: usize = 6;
+/// Narrower terminals are rendered at this width.
+const WIDTH_MIN: usize = 20;
+
+/// Everything that the UI displays.
+pub(super) struct UiState {
+    /// Why the client is disconnected, or `None` while it is connected.
+    pub(super) offline_reason: Option<String>,
+    pub(super) pane: Pane,
+    /// New messages in other conversations, by conversation name.
+    pub(super) new_messages: BTreeMap<String, usize>,
+    /// Temporary lines, such as an error or a command's output.
+    pub(super) notice: Vec<String>,
+    pub(super) input: LineEditor,
+    /// The local time zone's offset from UTC.
+    pub(super) utc_offset_ms: i64,
+}
+
+/// What the main area shows.
+pub(super) enum Pane {
+    List(Vec<list::ConversationSummary>),
+    Chat(ChatPane),
+}
+
+/// The open conversation.
+pub(super) struct ChatPane {
+    pub(super) to: Recipient,
+    /// ID of the other user or of the group.
+    pub(super) id: String,
+    /// All members of a group, including this user; for a direct conversation, only the other user.
+    pub(super) members: Vec<String>,
+    /// The number of all members of a channel, whose `members` are only the owners and admins.
+    pub(super) channel_size: Option<usize>,
+    /// Online state and last-seen time of the members whose presence is visible.
+    pub(super) presence: BTreeMap<String, (bool, Option<Timestamp>)>,
+    pub(super) entries: Vec<TranscriptEntry>,
+    /// A stack with the exclusive upper seq bound of each page that the user has scrolled back to.
+    pub(super) page_stack: Vec<Seq>,
+    /// The conversation is end-to-end encrypted.
+    pub(super) is_encrypted: bool,
+    /// Why nothing is sent, while a verified contact has an unverified device.
+    pub(super) paused_notice: Option<String>,
+}
+
+/// Renders the UI and places the cursor in the input row.
+pub(super) fn render(ui: &UiState, frame: &mut Frame<'_>, paint: Painter) {
+    let area = frame.area();
+    let Some(last_row) = area.height.checked_sub(1) else { return };
+    let (width, height) = (usize::from(area.width).max(WIDTH_MIN), usize::from(area.height));
+    let notice = notice_rows(ui, width);
+    let rows = height.saturating_sub(RESERVED_ROWS);
+    let content_rows = rows.saturating_sub(notice.len());
+    let mut lines = vec![header(ui)];
+    match &ui.pane {
+        Pane::List(summaries) => {
+            lines.extend(list_rows(ui, summaries).into_iter().take(content_rows))
+        }
+        Pane::Chat(chat_pane) => {
+            let message_rows = entry_blocks(ui, chat_pane, width).concat();
+            let hidden = message_rows.len().saturating_sub(content_rows);
+            lines.extend(message_rows.into_iter().skip(hidden));
+        }
+    }
+    lines.extend(notice);
+    lines.resize(rows + 1, Vec::new());
+    lines.push(footer(ui));
+    let buffer = frame.buffer_mut();
+    for (row, line) in (0..last_row).zip(&lines) {
+        buffer.set_line(0, row, &paint.frame_line(line, width), area.width);
+    }
+    let prompt = input_before_cursor(&ui.input, width);
+    let (column, _) = buffer.set_stringn(0, last_row, prompt, width, Style::new());
+    buffer.set_string(column, last_row, sanitize(&ui.input.after), Style::new());
+    frame.set_cursor_position((column, last_row));
+}
+
+/// Returns the seq of the oldest fully visible message. The previous page ends just before it.
+pub(super) fn oldest_visible_seq(ui: &UiState, (width, height): (usize, usize)) -> Option<Seq> {
+    let Pane::Chat(chat_pane) = &ui.pane else { return None };
+    let width = width.max(WIDTH_MIN);
+    let mut free_rows = height.saturating_sub(RESERVED_ROWS + notice_rows(ui, width).len());
+    let blocks = entry_blocks(ui, chat_pane, width);
+    let mut oldest = None;
+    for (entry, block) in chat_pane.entries.iter().zip(&blocks).rev() {
+        // Count the newest message even if it is taller than the screen, so that paging advances.
+        if block.len() > free_rows && oldest.is_some() {
+            break;
+        }
+        free_rows = free_rows.saturating_sub(block.len());
+        oldest = entry.seq.or(oldest);
+    }
+    oldest
+}
+
+fn notice_rows(ui: &UiState, width: usize) -> Vec<Vec<Span>> {
+    let paused = match &ui.pane {
+        Pane::Chat(chat_pane) => chat_pane.paused_notice.as_ref(),
+        Pane::List(_) => None,
+    };
+    let lines =
+        paused.into_iter().chain(&ui.notice).flat_map(|line| wrap(line, width.saturating_sub(2)));
+    lines.map(|line| vec![(TextStyle::Accent, line)]).collect()
+}
+
+fn header(ui: &UiState) -> Vec<Span> {
+    let (title, encryption_label, status) = match &ui.pane {
+        Pane::List(_) => ("conversations", "", String::new()),
+        Pane::Chat(chat_pane) => {
+            let encryption_label = if chat_pane.is_encrypted { "   encrypted" } else { "" };
+            (chat_pane.id.as_str(), encryption_label, presence_text(ui, chat_pane))
+        }
+    };
+    let status = match &ui.offline_reason {
+        Some(reason) => {
+            (TextStyle::Warning, format!("   offline, messages will be sent later: {reason}"))
+        }
+        None => (TextStyle::Faint, status),
+    };
+    vec![
+        (TextStyle::Strong, title.to_owned()),
+        (TextStyle::Good, encryption_label.to_owned()),
+        status,
+    ]
+}
+
+fn presence_text(ui: &UiState, chat_pane: &ChatPane) -> String {
+    if let Some(members) = chat_pane.channel_size {
+        return format!("   channel, {members} members");
+    }
+    let online = chat_pane.presence.values().filter(|(online, _)| *online).count();
+    if matches!(chat_pane.to, Recipient::Group(_)) {
+        return match chat_pane.members.len() {
+            0 => String::new(),
+            members => format!("   {members} members, {online} online"),
+        };
+    }
+    match chat_pane.presence.get(&chat_pane.id) {
+        Some((true, _)) => "   online".to_owned(),
+        Some((false, Some(last))) => {
+            let (day, time) = local_date_time(ui, last.0);
+            format!("   last seen {day} {time}")
+        }
+        Some((false, None)) | None => String::new(),
+    }
+}
+
+fn footer(ui: &UiState) -> Vec<Span> {
+    let mut spans = Vec::new();
+    if matches!(&ui.pane, Pane::Chat(chat_pane) if !chat_pane.page_stack.is_empty()) {
+        spans.push((TextStyle::Warning, "older messages: PageDown for newer   ".to_owned()));
+    }
+    let shown = ui.new_messages.iter().take(FOOTER_CONVERSATIONS_MAX);
+    let shown: Vec<String> = shown.map(|(name, count)| format!("{name} ({count})")).collect();
+    match shown.is_empty() {
+        true => spans.push((TextStyle::Faint, "/help".to_owned())),
+        false => spans.push((TextStyle::Good, format!("unread: {}", shown.join(", ")))),
+    }
+    spans
+}
+
+fn list_rows(ui: &UiState, summaries: &[list::ConversationSummary]) -> Vec<Vec<Span>> {
+    if summaries.is_empty() {
+        return vec![vec![(
+            TextStyle::Faint,
+            "no conversations yet: type a user's name to start one".to_owned(),
+        )]];
+    }
+    let item = |(number, item): (usize, &list::ConversationSummary)| {
+        let (day, time) = local_date_time(ui, item.at_ms);
+        vec![
+            (TextStyle::Faint, format!("{number:>3}  {day} {time}  ")),
+            (TextStyle::Strong, item.id.clone()),
+            (TextStyle::Good, item.details()),
+            (TextStyle::Plain, format!("  {}", item.last_text)),
+        ]
+    };
+    (1..).zip(summaries).map(item).collect()
+}
+
+/// Returns the rows of each entry, preceded by a date row whenever the day changes.
+fn entry_blocks(ui: &UiState, chat_pane: &ChatPane, width: usize) -> Vec<Vec<Vec<Span>>> {
+    let mut last_day = String::new();
+    let block = |entry: &TranscriptEntry| {
+        let (day, time) = local_date_time(ui, entry.at_ms);
+        let mut rows = Vec::new();
+        if day != last_day {
+            rows.push(vec![(TextStyle::Faint, format!("{:INDENT$}{day}", ""))]);
+            last_day = day;
+        }
+        rows.extend(entry_rows(entry, &time, width));
+        rows
+    };
+    chat_pane.entries.iter().map(block).collect()
+}
+
+/// Renders one message: time, sender, wrapped text and, for the user's own messages, the status.
+fn entry_rows(entry: &TranscriptEntry, time: &str, width: usize) -> Vec<Vec<Span>> {
+    let status = entry.status.as_ref().map(SendStatus::label).unwrap_or_default();
+    let tone = match &entry.status {
+        Some(SendStatus::Failed(_)) => TextStyle::Bad,
+        Some(SendStatus::Read) => TextStyle::Accent,
+        _ => TextStyle::Faint,
+    };
+    let text = format!("{}: {}  {status}", entry.sender, entry.text);
+    let lines = wrap(text.trim_end(), width.saturating_sub(INDENT + 2));
+    let last = lines.len().saturating_sub(1);
+    let row = |(number, line): (usize, String)| {
+        let (time, sender) = if number == 0 { (time, entry.sender.as_str()) } else { ("", "") };
+        let (sender, rest) =
+            line.strip_prefix(sender).map_or(("", line.as_str()), |rest| (sender, rest));
+        let end = if number == last { status.as_str() } else { "" };
+        let (text, end) = rest.strip_suffix(end).map_or((rest, ""), |text| (text, end));
+        vec![
+            (TextStyle::Faint, format!("{time:INDENT$}")),
+            (TextStyle::Strong, sender.to_owned()),
+            (TextStyle::Plain, text.to_owned()),
+            (tone, end.to_owned()),
+        ]
+    };
+    lines.into_iter().enumerate().map(row).collect()
+}
+
+/// Returns the prompt and as much of the text before the cursor as fits.
+fn input_before_cursor(line: &LineEditor, width: usize) -> String {
+    let mut remaining = width.saturating_sub(3);
+    let fits = |c: &char| {
+        let fits = char_width(*c) <= remaining;
+        remaining = remaining.saturating_sub(char_width(*c));
+        fits
+    };
+    let mut before: Vec<char> = sanitize(&line.before).chars().rev().take_while(fits).collect();
+    before.extend([' ', '>']);
+    before.iter().rev().collect()
+}
+
+/// Returns the local date and time of day.
+fn local_date_time(ui: &UiState, at_ms: u64) -> (String, String) {
+    let at = rfc3339(Timestamp(at_ms.saturating_add_signed(ui.utc_offset_ms)));
+    let part = |range: std::ops::Range<usize>| at.get(range).unwrap_or_default().to_owned();
+    (part(0..10), part(11..16))
+}
+
+/// Replaces control characters and wraps the text to `width` cells, at word boundaries where
+/// possible.
+fn wrap(text: &str, width: usize) -> Vec<String> {
+    let mut lines = Vec::new();
+    for part in text.split('\n') {
+        let (mut line, mut used) = (String::new(), 0);
+        for word in sanitize(part).split_inclusive(' ') {
+            if used > 0 && used + display_width(word.trim_end()) > width {
+                lines.push(std::mem::take(&mut line));
+                used = 0;
+            }
+            for c in word.chars() {
+                if used + char_width(c) > width {
+                    lines.push(std::mem::take(&mut line));
+                    used = 0;
+                }
+                line.push(c);
+                used += char_width(c);
+            }
+        }
+        lines.push(line);
+    }
+    lines
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use chat::UserId;
+    use ratatui::{Terminal, backend::TestBackend};
+
+    use super::*;
+
+    fn entry(seq: u64, text: &str) -> TranscriptEntry {
+        let (sender, text) = ("bob".to_owned(), text.to_owned());
+        TranscriptEntry { seq: Some(Seq(seq)), at_ms: seq * 60_000, sender, text, status: None }
+    }
+
+    fn ui_with(entries: Vec<TranscriptEntry>) -> UiState {
+        let chat_pane = ChatPane {
+            paused_notice: None,
+            to: Recipient::User(UserId::parse("bob").expect("a valid ID")),
+            id: "bob".to_owned(),
+            members: Vec::new(),
+            channel_size: None,
+            presence: BTreeMap::from([("bob".to_owned(), (true, None))]),
+            entries,
+            page_stack: Vec::new(),
+            is_encrypted: false,
+        };
+        UiState {
+            offline_reason: None,
+            pane: Pane::Chat(chat_pane),
+            new_messages: BTreeMap::new(),
+            notice: Vec::new(),
+            input: LineEditor::default(),
+            utc_offset_ms: 0,
+        }
+    }
+
+    /// Returns the screen with one symbol for each cell, and `|` before the cell with the cursor.
+    pub(crate) fn screen_text(ui: &UiState, (width, height): (usize, usize)) -> String {
+        let (width, height) = (width as u16, height as u16);
+        let Ok(mut terminal) = Terminal::new(TestBackend::new(width, height));
+        let Ok(_) = terminal.draw(|frame| render(ui, frame, Painter(false)));
+        let Ok(cursor) = terminal.get_cursor_position();
+        let buffer = terminal.backend().buffer();
+        let mark = |x, y| if (x, y) == (cursor.x, cursor.y) { "|" } else { "" };
+        let row = |y: u16| {
+            let cells = (0..width).flat_map(|x| [mark(x, y), buffer[(x, y)].symbol()]);
+            cells.collect::<String>().trim_end().to_owned()
+        };
+        (0..height).map(row).collect::<Vec<_>>().join("\n")
+    }
+
+    #[test]
+    fn conversation_shows_sender_time_text_and_status() {
+        let mut own = entry(3, "fine");
+        (own.sender, own.status) = ("alice".to_owned(), Some(SendStatus::Delivered));
+        let mut ui = ui_with(vec![entry(1, "how are\nyou?"), own]);
+        ui.new_messages.insert("carol".to_owned(), 2);
+        ui.input = LineEditor { before: "and y".to_owned(), after: "ou?".to_owned() };
+        ui.utc_offset_ms = 3_600_000;
+        let expected = [
+            " bob   online",
+            "       1970-01-01",
+            " 01:01 bob: how are",
+            "       you?",
+            " 01:03 alice: fine  ✓✓ delivered",
+            "",
+            " unread: carol (2)",
+            "> and y|ou?",
+        ];
+        assert_eq!(screen_text(&ui, (40, 8)), expected.join("\n"));
+        ui.offline_reason = Some("no route".to_owned());
+        assert!(
+            screen_text(&ui, (80, 8)).contains("offline, messages will be sent later: no route")
+        );
+    }
+
+    #[test]
+    fn encryption_is_shown_only_in_the_header() {
+        let mut ui = ui_with(vec![entry(1, "one"), entry(2, "two")]);
+        assert!(!screen_text(&ui, (60, 8)).contains("encrypted"));
+        let Pane::Chat(chat_pane) = &mut ui.pane else { panic!("expected an open conversation") };
+        chat_pane.is_encrypted = true;
+        let shown = screen_text(&ui, (60, 8));
+        assert!(shown.starts_with(" bob   encrypted   online\n"), "{shown}");
+        assert_eq!(shown.matches("encrypted").count(), 1, "{shown}");
+        ui.offline_reason = Some("no route".to_owned());
+        assert!(screen_text(&ui, (60, 8)).starts_with(" bob   encrypted   offline"));
+    }
+
+    #[test]
+    fn untrusted_text_cannot_inject_escapes_or_break_the_layout() {
+        let hostile = "\u{1b}[2J\u{9b}H\r漢字漢字漢字漢字漢字漢字 ".repeat(9) + &"x".repeat(300);
+        let mut ui = ui_with(vec![entry(1, &hostile), entry(2, &hostile)]);
+        ui.notice.push(hostile.clone());
+        ui.offline_reason = Some(hostile.clone());
+        ui.input.before = hostile;
+        for size in [(0, 0), (1, 1), (20, 5), (80, 24), (200, 60)] {
+            let shown = screen_text(&ui, size);
+            assert!(!shown.contains(['\u{1b}', '\u{9b}', '\r']), "{size:?}");
+            assert_eq!(shown.lines().count(), size.1, "{size:?}");
+            let is_intact = shown.contains("\n /help\n> x") && shown.ends_with("x|");
+            assert!(is_intact || size.0 < WIDTH_MIN, "{shown}");
+        }
+    }
+
+    #[test]
+    fn paging_back_shows_every_message_in_full() {
+        let size = (40, 12);
+        let long = |seq: u64| "word ".repeat(seq as usize % 20);
+        let all: Vec<TranscriptEntry> = (1..=50).map(|seq| entry(seq, &long(seq))).collect();
+        let (mut below, mut seen) = (51, Vec::new());
+        while below > 1 {
+            let before = all.iter().filter(|entry| entry.seq < Some(Seq(below)));
+            let ui = ui_with(before.cloned().collect());
+            let oldest = oldest_visible_seq(&ui, size).expect("a message is visible").0;
+            let shown = screen_text(&ui, size);
+            for seq in (oldest..below).rev() {
+                assert!(shown.contains(&format!(" 00:{seq:02} bob:")), "{seq} in\n{shown}");
+                seen.push(seq);
+            }
+            below = oldest;
+        }
+        assert_eq!(seen, (1..=50).rev().collect::<Vec<u64>>());
+    }
+
+    #[test]
+    fn list_shows_numbered_conversations_or_a_hint() {
+        let bob = list::ConversationSummary {
+            id: "bob".to_owned(),
+            unread: 2,
+            ..list::ConversationSummary::default()
+        };
+        let mut ui = ui_with(Vec::new());
+        ui.pane = Pane::List(vec![bob]);
+        assert!(screen_text(&ui, (60, 6)).contains("  1  1970-01-01 00:00  bob  2 unread"));
+        ui.pane = Pane::List(Vec::new());
+        assert!(screen_text(&ui, (60, 6)).contains("no conversations yet"));
+    }
+}

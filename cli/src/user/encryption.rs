@@ -1,0 +1,183 @@
+//! The terminal client's side of end-to-end encryption: enabling it, showing safety numbers, and
+//! the texts for notices and for messages that cannot be decrypted. The `client` crate decides what
+//! is encrypted and for which devices.
+
+use std::time::Duration;
+
+use chat::UserId;
+use client::{
+    Client, EncryptError, EncryptionStatus, KeyBackupError, NewDevice, Recipient, UnreadableReason,
+    Verification,
+};
+use common::exit::{Exit, Failure, call_failure, request_failure};
+use proto::frames::Message;
+
+/// How long to wait for each step of enabling encryption. If the key change takes longer, it
+/// continues in the background.
+const ENCRYPT_TIMEOUT: Duration = Duration::from_secs(3);
+const ENABLED_NOTICE: &str =
+    "encryption is on permanently: only the members of this conversation can read new messages";
+/// The error when no other member has a device with keys, or the cluster refuses the handshake.
+const NO_RECIPIENT_KEYS: &str = "no other member has a device that supports encryption: ask them to run `synod chat` once \
+     or to sign in with a browser. If they have, the cluster's policy or hook has refused it";
+/// The placeholder for an encrypted message in commands that have no keys.
+pub(crate) const NO_KEYS_PLACEHOLDER: &str = "(encrypted: read it with `synod chat`)";
+/// The placeholder for a message sent before this device had the keys. The user's other devices may
+/// be able to read it.
+pub(crate) const BEFORE_JOINING_PLACEHOLDER: &str = "(encrypted before this device had the keys)";
+/// Shown when the backup that this device used is gone.
+pub(crate) const BACKUP_STOPPED_NOTICE: &str =
+    "another device replaced or deleted the key backup: use /backup restore KEY or /backup create";
+
+/// Returns the announcement of devices that have joined a conversation.
+pub(crate) fn new_devices_text(devices: &[NewDevice]) -> String {
+    let names: Vec<String> =
+        devices.iter().map(|new| format!("{} ({})", new.user, new.device)).collect();
+    format!("new device of {}: it can read messages from here on", names.join(", "))
+}
+
+/// Returns the notice that messages wait because these verified contacts have new devices.
+pub(crate) fn paused_notice(users: &[UserId]) -> String {
+    let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
+    format!(
+        "sending is paused, because the devices of {} have changed: compare /safety and /verify \
+         again, or /unverify",
+        names.join(", ")
+    )
+}
+
+pub(crate) fn backup_failure(error: KeyBackupError) -> Failure {
+    match &error {
+        KeyBackupError::Rest(error) => call_failure(error),
+        KeyBackupError::Request(error) => request_failure(error),
+        KeyBackupError::InvalidKey => Failure::usage(error),
+        KeyBackupError::NotFound => Failure::new(Exit::NotFound, error),
+        KeyBackupError::WrongKey => Failure::new(Exit::NotAllowed, error),
+        KeyBackupError::NoKeys | KeyBackupError::AlreadyExists | KeyBackupError::Replaced => {
+            Failure::new(Exit::Rejected, error)
+        }
+    }
+}
+
+/// Returns the text to show for a message, or `None` for a key change, an edit or a reaction.
+/// `untried` is the placeholder for a message that the client has not tried to decrypt.
+pub(crate) fn display_text(message: &Message, untried: &str) -> Option<String> {
+    let text = match EncryptionStatus::of(message) {
+        EncryptionStatus::Plaintext | EncryptionStatus::Decrypted => {
+            return Some(message.body.as_ref().map(|body| body.text.clone()).unwrap_or_default());
+        }
+        EncryptionStatus::Handshake | EncryptionStatus::Relation => return None,
+        _ if EncryptionStatus::is_edit_or_reaction(message) => return None,
+        EncryptionStatus::Unreadable(UnreadableReason::NotAttempted) => untried,
+        EncryptionStatus::Unreadable(UnreadableReason::BeforeJoining) => BEFORE_JOINING_PLACEHOLDER,
+        EncryptionStatus::Unreadable(UnreadableReason::KeysUnavailable) => {
+            "(encrypted, and its keys are gone from this device)"
+        }
+        EncryptionStatus::Unreadable(UnreadableReason::AuthenticationFailed) => {
+            "(hidden: could not verify that it came from its sender)"
+        }
+        EncryptionStatus::Unreadable(UnreadableReason::UnexpectedPlaintext) => {
+            "(hidden: it should be encrypted, but is not)"
+        }
+        EncryptionStatus::Unreadable(UnreadableReason::InvalidHandshake) => {
+            return Some(format!(
+                "({} broke the encryption with an invalid key change: the keys are replaced \
+                 automatically)",
+                message.sender
+            ));
+        }
+    };
+    Some(text.to_owned())
+}
+
+/// Enables encryption for a conversation and returns the notice to show.
+pub(crate) async fn enable(client: &Client, to: &Recipient) -> Result<String, Failure> {
+    let is_encrypted = client.is_encrypted(to).await.map_err(|error| request_failure(&error))?;
+    if is_encrypted != Some(true) {
+        let allowed = tokio::time::timeout(ENCRYPT_TIMEOUT, client.check_can_encrypt(to)).await;
+        allowed.unwrap_or(Err(EncryptError::Unreachable)).map_err(encrypt_failure)?;
+    }
+    let result = tokio::time::timeout(ENCRYPT_TIMEOUT, client.encrypt(to.clone())).await;
+    result.unwrap_or(Err(EncryptError::Pending)).map_err(encrypt_failure)?;
+    Ok(ENABLED_NOTICE.to_owned())
+}
+
+fn encrypt_failure(error: EncryptError) -> Failure {
+    match error {
+        EncryptError::NoRecipients => Failure::new(Exit::Rejected, NO_RECIPIENT_KEYS),
+        EncryptError::Pending => {
+            Failure::unavailable(format!("{error}. New messages are queued until then"))
+        }
+        EncryptError::Unreachable => Failure::unavailable(error),
+        EncryptError::NoKeys | EncryptError::TooManyMembers | EncryptError::Channel => {
+            Failure::new(Exit::Rejected, error)
+        }
+        EncryptError::NotAllowed | EncryptError::Stopped => Failure::new(Exit::NotAllowed, error),
+    }
+}
+
+/// Returns the safety number to compare with a member of the conversation, with instructions.
+pub(crate) async fn safety_number(
+    client: &Client,
+    to: &Recipient,
+    other: &UserId,
+) -> Result<String, Failure> {
+    let is_encrypted = client.is_encrypted(to).await.map_err(|error| request_failure(&error))?;
+    let number =
+        client.member_safety_number(to, other).await.map_err(|error| request_failure(&error))?;
+    match (number, is_encrypted) {
+        (Some(number), _) => {
+            let state = client.verification(to, other).await;
+            let instruction = match state.map_err(|error| request_failure(&error))? {
+                Verification::Verified => "You have verified it",
+                Verification::Changed => "It has changed since you verified it: compare it again",
+                Verification::Unverified => "Compare it in person or on the phone, then /verify it",
+            };
+            Ok(format!(
+                "{number}  if {other} sees the same number, the conversation is private. \
+                 {instruction}"
+            ))
+        }
+        (None, Some(false)) => Err(Failure::new(
+            Exit::Rejected,
+            "this conversation is not encrypted: enable encryption with /encrypt",
+        )),
+        (None, _) => Err(Failure::unavailable(format!(
+            "{other} has no device here, or this device is still receiving the keys: try again"
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use proto::frames::{Handshake, MessageBody, Sealed, sealed::Content};
+
+    use super::*;
+
+    fn message(text: &str, sealed: Option<Option<Content>>) -> Message {
+        let sealed = sealed.map(|content| Sealed { epoch: 1, content, silent: false });
+        let body = MessageBody { text: text.to_owned(), sealed, ..MessageBody::default() };
+        Message { body: Some(body), ..Message::default() }
+    }
+
+    #[test]
+    fn unreadable_message_gets_a_placeholder_and_key_change_gets_none() {
+        let text_of = |message: &Message| display_text(message, NO_KEYS_PLACEHOLDER);
+        assert_eq!(text_of(&message("hello", None)).as_deref(), Some("hello"));
+        assert_eq!(text_of(&message("hello", Some(None))).as_deref(), Some("hello"), "opened");
+        let keys = Content::Handshake(Handshake::default());
+        assert_eq!(text_of(&message("", Some(Some(keys)))), None);
+        // The client replaces an unreadable payload with a one-byte reason. The last payload is
+        // untouched ciphertext, as the node delivered it.
+        let marks: [&'static [u8]; 5] = [&[1], &[2], &[3], &[4], b"a PrivateMessage"];
+        let shown = marks.map(|mark| {
+            text_of(&message("", Some(Some(Content::Message(Bytes::from_static(mark))))))
+        });
+        let expected =
+            ["before this device", "keys are gone", "sender", "should be", "`synod chat`"];
+        for (shown, expected) in shown.into_iter().flatten().zip(expected) {
+            assert!(shown.contains(expected), "`{shown}` does not contain `{expected}`");
+        }
+    }
+}

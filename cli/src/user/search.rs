@@ -1,0 +1,56 @@
+//! `synod search`: runs a full-text search over the user's conversations.
+
+use api_types::messages::SearchPage;
+use client::Recipient;
+use common::exit::{CommandResult, Exit, call_failure};
+use common::outln;
+use common::style::sanitize;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::user::args::SearchArgs;
+use crate::user::input::{parse_group, parse_user};
+use crate::user::message_output::to_safe_json;
+use crate::user::session::{connect, stop_and_save};
+
+/// The output of `synod search --json`.
+#[derive(Serialize)]
+#[serde(tag = "schema", rename = "synod/search/v1")]
+struct SearchOutput {
+    #[serde(flatten)]
+    page: SearchPage,
+}
+
+/// Runs `synod search`.
+pub(crate) async fn run(args: SearchArgs) -> CommandResult {
+    let scope = match (&args.group, &args.with) {
+        (Some(name), _) => Some(Recipient::Group(parse_group(name)?)),
+        (None, Some(name)) => Some(Recipient::User(parse_user(name)?)),
+        (None, None) => None,
+    };
+    let (client, _inbox, profile) = connect(&args.client, false)?;
+    let response = client.search(&args.words.join(" "), scope, args.limit).await;
+    stop_and_save(&client, &profile).await;
+    let page = response.map_err(|e| call_failure(&e))?;
+    if args.json {
+        outln!("{}", to_safe_json(&json!(SearchOutput { page })));
+        return Ok(Exit::Ok);
+    }
+    if page.indexed_through.is_none() {
+        eprintln!("synod: the node is still building its search index: results may be incomplete");
+    }
+    if !page.unavailable.is_empty() {
+        eprintln!(
+            "synod: some conversations are unavailable and were not searched: try again later"
+        );
+    }
+    if !page.left_out.is_empty() {
+        eprintln!("synod: encrypted conversations were not searched: use /search in `synod chat`");
+    }
+    for message in page.messages.iter().flat_map(|batch| &batch.payload) {
+        let (at, sender) = (&*message.server_timestamp, &*message.sender_id);
+        let to = message.group_id.as_deref().or(message.receiver_id.as_deref()).unwrap_or_default();
+        outln!("{}", sanitize(&format!("{at}  {sender} → {to}  {}", message.message_text)));
+    }
+    Ok(Exit::Ok)
+}

@@ -1,0 +1,71 @@
+//! Connects the chat commands as the logged-in user, and saves the session's tokens when the client
+//! refreshes them.
+
+use std::time::Duration;
+
+use client::{Client, ClientEvent, Inbox};
+use common::args::ClientArgs;
+use common::context::ClientProfile;
+use common::exit::{CommandResult, Exit, Failure, call_failure};
+
+/// Timeout for a send. It is short, because a person is waiting and a script can retry.
+const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Connects with the saved session. With `auto_confirm`, the client sends delivery receipts.
+pub(crate) fn connect(
+    args: &ClientArgs,
+    auto_confirm: bool,
+) -> Result<(Client, Inbox, ClientProfile), Failure> {
+    let profile = ClientProfile::from_args(args)?;
+    let session = profile.load_session()?;
+    let mut config = profile.config.clone();
+    config.send_timeout = SEND_TIMEOUT;
+    config.auto_confirm = auto_confirm;
+    let (client, inbox) = Client::connect(config, session).map_err(|e| call_failure(&e))?;
+    Ok((client, inbox, profile))
+}
+
+/// Runs `work`, saving the session's tokens whenever they are refreshed, and then stops the client.
+/// Other commands share these tokens, and reusing an old refresh token ends the session.
+pub(crate) async fn run_saving_tokens(
+    client: &Client,
+    profile: &ClientProfile,
+    work: impl Future<Output = CommandResult>,
+) -> CommandResult {
+    let mut tokens = client.watch_credentials();
+    let save_on_refresh = async {
+        while tokens.changed().await.is_ok() {
+            save_session(client, profile);
+        }
+        std::future::pending::<CommandResult>().await
+    };
+    let result = tokio::select! {
+        result = work => result,
+        result = save_on_refresh => result,
+    };
+    stop_and_save(client, profile).await;
+    result
+}
+
+/// Stops the client and saves its tokens, which may have been refreshed.
+pub(crate) async fn stop_and_save(client: &Client, profile: &ClientProfile) {
+    client.stop().await;
+    save_session(client, profile);
+}
+
+fn save_session(client: &Client, profile: &ClientProfile) {
+    if let Err(failure) = profile.save_session(&client.credentials()) {
+        eprintln!("synod: cannot save the session: {failure}");
+    }
+}
+
+/// Returns the failure if this event permanently stops the client.
+pub(crate) fn fatal_event(incoming: &ClientEvent) -> Option<Failure> {
+    match incoming {
+        ClientEvent::SessionEnded { reason } => {
+            Some(Failure::new(Exit::NotAllowed, format!("the session has ended: {reason}")))
+        }
+        ClientEvent::StoreFailed { reason } => Some(Failure::internal(reason)),
+        _ => None,
+    }
+}

@@ -1,0 +1,38 @@
+//! `synod tail`: prints incoming messages as they arrive and confirms their delivery.
+
+use chat::ConversationId;
+use client::{ClientEvent, EncryptionStatus, Inbox};
+use common::exit::{CommandResult, Exit};
+
+use crate::user::args::TailArgs;
+use crate::user::message_output::print_event;
+use crate::user::session::{connect, run_saving_tokens};
+
+/// Runs `synod tail`.
+pub(crate) async fn run(args: TailArgs) -> CommandResult {
+    let (client, inbox, profile) = connect(&args.client, true)?;
+    run_saving_tokens(&client, &profile, follow(inbox, &args)).await
+}
+
+/// Prints incoming events until `--count` messages have arrived, or until Ctrl-C.
+async fn follow(mut inbox: Inbox, args: &TailArgs) -> CommandResult {
+    let mut remaining = args.count.unwrap_or(u64::MAX);
+    while remaining > 0 {
+        let incoming = tokio::select! {
+            incoming = inbox.next() => incoming,
+            // Ctrl-C is the normal way to stop, not a failure.
+            _ = tokio::signal::ctrl_c() => None,
+        };
+        let Some(incoming) = incoming else { break };
+        if let ClientEvent::Message(message) = &incoming
+            && EncryptionStatus::of(message) != EncryptionStatus::Plaintext
+            && let Ok(conversation) = ConversationId::from_bytes(&message.conversation)
+        {
+            // Leave encrypted messages unconfirmed. Only `synod chat` has this device's keys, and
+            // it would not receive what is confirmed here.
+            inbox.stop_confirming(conversation);
+        }
+        remaining -= u64::from(print_event(incoming, args.json)?);
+    }
+    Ok(Exit::Ok)
+}
