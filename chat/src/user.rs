@@ -462,14 +462,14 @@ pub enum UserEvent {
     /// [`User::cleanup`] changed and has pending work. Published by the caller of [`apply_user`].
     CleanupPending,
     /// A conversation was added to the list.
-    Linked {
+    AddedToList {
         /// The added conversation.
         conversation: ConversationId,
         /// The peer or group that the conversation is with.
         to: ListTarget,
     },
     /// A conversation was removed from the list.
-    Unlinked {
+    RemovedFromList {
         /// The removed conversation.
         conversation: ConversationId,
     },
@@ -746,7 +746,7 @@ fn add_to_list(
     }
     user.conversations
         .insert(id, ConversationListEntry { to: to.clone(), at, joined, muted: false });
-    let event = UserEvent::Linked { conversation: id, to: to.clone() };
+    let event = UserEvent::AddedToList { conversation: id, to: to.clone() };
     accepted(at, Some(event), list_entry_changed(id))
 }
 
@@ -763,7 +763,7 @@ fn remove_from_list(
         return no_op(at);
     }
     user.conversations.remove(&id);
-    let event = UserEvent::Unlinked { conversation: id };
+    let event = UserEvent::RemovedFromList { conversation: id };
     let push = push::forget_conversation(user, id);
     accepted(at, Some(event), UserWriteSet { push, ..list_entry_changed(id) })
 }

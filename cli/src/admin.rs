@@ -1,4 +1,4 @@
-//! What the administration commands share: their options, creating an admin API client with the
+//! What the administration commands share: their options, creating a cluster API client with the
 //! operator's token, and printing its responses. Any node can answer an admin request.
 
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use common::{outln, row};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// Connection, authentication and output options of the commands that use the admin API.
+/// Connection, authentication and output options of the commands that use the cluster API.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AdminArgs {
     #[command(flatten)]
@@ -28,18 +28,18 @@ pub(crate) struct AdminArgs {
     pub(crate) json: bool,
 }
 
-/// Options of the commands that query each node, through the admin API or its operations port.
+/// Options of the commands that query each node, through the cluster API or its operations port.
 #[derive(Debug, Args)]
 pub(crate) struct OperationsArgs {
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
     /// Query this operations port (a node's plain HTTP port for metrics and health checks) instead
-    /// of the admin API; only backup commands need a token there. May be repeated
+    /// of the cluster API; only backup commands need a token there. May be repeated
     #[arg(long = "operations", value_name = "HOST:PORT", help_heading = CONNECTION_HEADING)]
     pub(crate) operations: Vec<Address>,
 }
 
-/// Creates an admin API client that authenticates with the operator's token.
+/// Creates a cluster API client that authenticates with the operator's token.
 pub(crate) fn admin_client(admin: &AdminArgs) -> Result<AdminClient, Failure> {
     let (context, _) = context::resolve(&admin.cluster)?;
     Ok(AdminClient::new(&context.client_config()?, Some(operator_token(admin)?))?)

@@ -7,6 +7,7 @@
 //! * `server` works on this machine's configuration file or data directory.
 //! * `cluster` operates a running cluster.
 //! * `user` chats as a user.
+//! * `admin` and `node_clients` find a cluster and connect to its nodes, for several of these.
 //! * The crates `demo` and `bench` are one command each.
 //!
 //! A command returns its exit code or a `Failure`. Those, and whatever else `demo` and `bench` also

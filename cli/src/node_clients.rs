@@ -1,6 +1,6 @@
 //! Queries each node of a cluster separately, for the status and metrics that only that node knows.
 //!
-//! The requests go to the admin API on the client port, which other machines can reach, and carry
+//! The requests go to the cluster API on the client port, which other machines can reach, and carry
 //! an operator token. [`common::operations`] queries the operations port instead.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,7 +25,7 @@ use crate::admin::{AdminArgs, operator_token};
 /// the nodes that do not respond.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Admin API clients for all known nodes. Connections are reused between queries.
+/// Cluster API clients for all known nodes. Connections are reused between queries.
 pub(crate) struct NodeClients {
     /// The CA certificate that the nodes are verified against.
     ca_pem: Vec<u8>,

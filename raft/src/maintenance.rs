@@ -189,7 +189,7 @@ fn purge_log(replica: &Arc<Replica>) {
     };
     let by_count = (snapshot + 1).saturating_sub(replica.config.retain_entries);
     let by_bytes = replica.log.tail_start_index(replica.config.retain_bytes);
-    let retain_from = by_count.max(by_bytes).min(snapshot + 1).min(replica.first_retained_index());
+    let retain_from = by_count.max(by_bytes).min(snapshot + 1).min(replica.first_held_index());
     if retain_from < purged + PURGE_ENTRIES_MIN.min(replica.config.retain_entries.max(1)) {
         return;
     }

@@ -331,7 +331,7 @@ impl Raft {
         let replicas: Vec<_> = self.inner.groups.read().values().cloned().collect();
         for replica in replicas {
             let Some(end) = ends.get(&replica.id).copied() else { continue };
-            let end = end.min(replica.first_retained_index().saturating_sub(1));
+            let end = end.min(replica.first_held_index().saturating_sub(1));
             let purged = self.inner.journal.group(replica.id.0).state().purged;
             if purged.is_none_or(|purged| purged.index < end) {
                 // `watch_engine` reports it if openraft has stopped.

@@ -32,7 +32,7 @@
 //!
 //! This crate treats frames as opaque bytes and does not authenticate users. Malformed input closes
 //! the connection with a typed error and never panics. No other product crate depends directly on a
-//! TLS stack, a QUIC stack or an HTTP server.
+//! TLS stack, a QUIC stack or an HTTP server; some use axum's router and types.
 
 mod admission;
 pub mod ca;

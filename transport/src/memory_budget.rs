@@ -125,7 +125,8 @@ impl ClientMemory {
     }
 
     /// Returns false if this request or connection should be refused, because its address or
-    /// account holds more than its share, or the whole budget is used.
+    /// account holds more than its share, or the whole budget is used. Always true within its
+    /// guaranteed bytes.
     #[must_use]
     pub fn is_within_budget(&self) -> bool {
         self.0.as_ref().is_none_or(|charge| {

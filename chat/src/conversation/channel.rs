@@ -310,7 +310,8 @@ fn end_membership(
     applied
 }
 
-/// Deletes those rows of `members` that a deleted channel still has, and updates their users' lists.
+/// Deletes those rows of `members` that a deleted channel still has, and removes it from their
+/// conversation lists.
 pub(super) fn purge_members(
     conversation: &mut Conversation,
     id: ConversationId,

@@ -207,7 +207,7 @@ pub(super) fn remove_member(
 }
 
 /// Deletes a group. It records no change, because nobody is left to read one. The members of a
-/// channel are unlinked later, by [`channel::purge_members`].
+/// channel lose their list entries later, in [`channel::purge_members`].
 pub(super) fn delete_group(
     conversation: &mut Conversation,
     id: ConversationId,

@@ -21,7 +21,7 @@ pub(crate) fn applied_user(applied: &UserApplyResult) -> Vec<String> {
     rows.extend(applied.writes.account.then(|| "account".to_owned()));
     rows.extend(applied.writes.settings.then(|| "settings".to_owned()));
     rows.extend(applied.writes.devices.iter().map(|device| format!("device {}", device.0)));
-    rows.extend(applied.writes.list_entry.map(|_| "link".to_owned()));
+    rows.extend(applied.writes.list_entry.map(|_| "list-entry".to_owned()));
     let push = &applied.writes.push;
     rows.extend(push.registrations.iter().map(|id| format!("registration {}", id.0)));
     rows.extend(
@@ -186,8 +186,8 @@ fn user_event(event: &UserEvent) -> String {
         }
         UserEvent::Deleted { ended } => format!("  event: deleted, {} sessions ended", ended.len()),
         UserEvent::CleanupPending => "  event: cleanup pending".to_owned(),
-        UserEvent::Linked { to, .. } => format!("  event: linked to {}", list_target(to)),
-        UserEvent::Unlinked { .. } => "  event: unlinked".to_owned(),
+        UserEvent::AddedToList { to, .. } => format!("  event: listed {}", list_target(to)),
+        UserEvent::RemovedFromList { .. } => "  event: unlisted".to_owned(),
         UserEvent::PushAdded { push } => format!("  event: push registration {} added", push.0),
         UserEvent::PushRemoved { push } => format!("  event: push registration {} removed", push.0),
     }
@@ -229,7 +229,7 @@ fn change_rows(writes: &ChangeWriteSet) -> Vec<String> {
 fn outbox_op(op: &OutboxOp) -> String {
     match op {
         OutboxOp::AddToList { user, to, .. } => {
-            format!("  outbox: {user} links {}", list_target(to))
+            format!("  outbox: {user} lists {}", list_target(to))
         }
         OutboxOp::ListBlock { user, other, entry, .. } => {
             format!("  outbox: {user} lists {other} as blocked={}", entry.blocked)
@@ -237,7 +237,7 @@ fn outbox_op(op: &OutboxOp) -> String {
         OutboxOp::ReportUsage { user, report, .. } => {
             format!("  outbox: {user} stores {} bytes", report.bytes)
         }
-        OutboxOp::RemoveFromList { user, .. } => format!("  outbox: {user} unlinks"),
+        OutboxOp::RemoveFromList { user, .. } => format!("  outbox: {user} unlists"),
     }
 }
 

@@ -463,13 +463,13 @@ impl World {
             "publishes-key-package" => {
                 UserCommand::SetKeyPackage { device, key_package: words.word().into_bytes() }
             }
-            "links" => {
+            "lists" => {
                 let peer = user(&words.word());
                 let conversation = ConversationId::direct(id, &peer);
                 let joined = change_after("joined", words);
                 UserCommand::AddToList { conversation, to: ListTarget::Peer(peer), joined }
             }
-            "unlinks" => {
+            "unlists" => {
                 let conversation = ConversationId::direct(id, &user(&words.word()));
                 UserCommand::RemoveFromList { conversation, left: change_after("left", words) }
             }

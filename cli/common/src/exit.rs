@@ -120,7 +120,7 @@ pub fn exit_for_store_error(error: &StoreError) -> Exit {
     }
 }
 
-/// Maps the error of a REST or admin API call to a failure that says whether the call may have
+/// Maps the error of a REST or cluster API call to a failure that says whether the call may have
 /// taken effect.
 pub fn call_failure(error: &RestError) -> Failure {
     match error {

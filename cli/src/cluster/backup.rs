@@ -30,7 +30,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client for one node's backup endpoints, authenticated as an operator.
 enum BackupClient {
-    /// Uses the admin API on the client port.
+    /// Uses the cluster API on the client port.
     AdminApi(Box<client::AdminClient>),
     OperationsPort(Address, Credential),
 }

@@ -110,7 +110,7 @@ pub(crate) async fn bundle(args: BundleArgs) -> CommandResult {
 type NodeResponses = (Address, Vec<Result<String, NodeRequestError>>);
 
 /// Fetches all endpoints from all nodes concurrently, so that several hanging nodes cost no more
-/// time than one. Also returns the operations ports that were queried: none if the admin API was
+/// time than one. Also returns the operations ports that were queried: none if the cluster API was
 /// used.
 async fn query_nodes(args: &OperationsArgs) -> Result<(Vec<NodeResponses>, Vec<Address>), Failure> {
     if let Some(ports) = status::operations_ports(args)? {

@@ -85,7 +85,7 @@ impl Health {
 }
 
 /// Returns the operations ports from the command line or the context. If neither has any, returns
-/// `None`, and the caller must use the admin API on the client ports.
+/// `None`, and the caller must use the cluster API on the client ports.
 pub(crate) fn operations_ports(args: &OperationsArgs) -> Result<Option<Vec<Address>>, Failure> {
     if !args.operations.is_empty() {
         return Ok(Some(args.operations.clone()));
@@ -128,7 +128,7 @@ fn serves(node: &NodeStatus, group: u32) -> bool {
 }
 
 /// Queries the operations ports from the command line. Without any, it queries those of the context
-/// and then, through the admin API, all other nodes.
+/// and then, through the cluster API, all other nodes.
 async fn query_once(args: &OperationsArgs) -> Result<ClusterStatus, Failure> {
     Ok(match operations_ports(args)? {
         Some(ports) => {
@@ -175,7 +175,7 @@ impl ClusterStatus {
         cluster
     }
 
-    /// Queries, through the admin API, the live nodes whose operations port did not reply. Without
+    /// Queries, through the cluster API, the live nodes whose operations port did not reply. Without
     /// an operator token, or if they do not respond, the status is unchanged.
     async fn query_remaining_nodes(&mut self, admin: &AdminArgs) {
         let Ok(nodes) = NodeClients::from_args(admin) else { return };

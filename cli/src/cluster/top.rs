@@ -106,7 +106,7 @@ impl TopScreen {
 enum SampleSource {
     /// The nodes behind these operations ports.
     Ports(Vec<Address>),
-    /// All nodes of the cluster, through the admin API. Connections are reused between samples.
+    /// All nodes of the cluster, through the cluster API. Connections are reused between samples.
     Cluster(NodeClients),
 }
 

@@ -139,14 +139,14 @@ impl<'a> TestCluster<'a> {
         token.expect("the operator token exists").trim().to_owned()
     }
 
-    /// Returns an admin API client with that token.
+    /// Returns a cluster API client with that token.
     pub fn admin_client(&self) -> AdminClient {
         let token = self.operator_token();
         let ca = std::fs::read(&self.ca).expect("the CA certificate is readable");
         AdminClient::new(&Config::new(self.addresses(), ca), Some(token)).expect("usable")
     }
 
-    /// Reads `path` below `/v1/cluster` from the admin API. Returns null on failure. For polling,
+    /// Reads `path` below `/v1/cluster` from the cluster API. Returns null on failure. For polling,
     /// this is cheaper than starting a command.
     pub fn get(&self, path: &[&str]) -> Value {
         blocking_get(&self.admin_client(), path)

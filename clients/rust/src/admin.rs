@@ -1,4 +1,4 @@
-//! Client for the admin API under `/v1/cluster`.
+//! Client for the cluster API under `/v1/cluster`.
 //!
 //! Any node answers cluster-wide requests, so the nodes are tried in turn. For node-local
 //! endpoints, select the node with [`AdminClient::for_node`].
@@ -16,7 +16,7 @@ use transport::http::Method;
 use crate::rest::{RestClient, encode_segment};
 use crate::{Config, RestError};
 
-/// A client for the admin API, authenticated by an operator token. Paths are given as unencoded
+/// A client for the cluster API, authenticated by an operator token. Paths are given as unencoded
 /// segments under `/v1/cluster`.
 #[derive(Debug, Clone)]
 pub struct AdminClient {

@@ -125,9 +125,9 @@ impl RequestThrottle {
         let (limits, now) = (&self.state.limits, Instant::now());
         cost::set_budget(limits.budgets.of(payer));
         match payer {
-            Payer::User(user) => self.authenticate(user.as_str())?,
+            Payer::User(user) => self.charge_to_account(user.as_str())?,
             // No user id contains a space.
-            Payer::AssetLinks(user) => self.authenticate(&format!("links {user}"))?,
+            Payer::AssetLinks(user) => self.charge_to_account(&format!("links {user}"))?,
             Payer::ApiKey(name) => self.authenticate_backend(&format!("key {name}")),
             Payer::Operator(name) => self.authenticate_backend(&format!("operator {name}")),
             Payer::Address(_) | Payer::NewConnections(_) => {}
@@ -156,7 +156,7 @@ impl RequestThrottle {
         Ok(())
     }
 
-    fn authenticate(&self, account: &str) -> Result<(), Problem> {
+    fn charge_to_account(&self, account: &str) -> Result<(), Problem> {
         self.connection.iter().try_for_each(|connection| connection.authenticate(account))?;
         self.memory.charge_to_account(account);
         Ok(())
@@ -215,11 +215,11 @@ impl RequestThrottle {
 /// Writes the headers that list all applied policies and the limit that is closest to exhaustion.
 fn write_headers(headers: &mut HeaderMap, decisions: &[RateLimitDecision]) {
     let policies: Vec<String> = decisions.iter().map(format_policy).collect();
-    let fraction_left = |decisions: &RateLimitDecision| match decisions.remaining {
-        Ok(left) => left.count.saturating_mul(1 << 20) / u64::from(decisions.rate.burst),
+    let fraction_left = |decision: &RateLimitDecision| match decision.remaining {
+        Ok(left) => left.count.saturating_mul(1 << 20) / u64::from(decision.rate.burst),
         Err(_) => 0,
     };
-    let Some(tightest) = decisions.iter().min_by_key(|decisions| fraction_left(decisions)) else {
+    let Some(tightest) = decisions.iter().min_by_key(|decision| fraction_left(decision)) else {
         return;
     };
     for (name, value) in

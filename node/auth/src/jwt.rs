@@ -58,7 +58,8 @@ pub(crate) fn parse_key_set(text: &str) -> serde_json::Result<JwkSet> {
 
 /// Refuses a header with a key that `serde_json` reserves. Removing it would break the signature.
 fn check_header(token: &str) -> Result<()> {
-    // The library splits the token from the right, and then cannot decode a header with a dot in it.
+    // The first segment is enough: with extra dots, the library's header contains a dot and fails
+    // base64 decoding.
     let header = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default())?;
     match proto::json::remove_reserved_keys(&mut proto::json::from_slice(&header)?) {
         0 => Ok(()),

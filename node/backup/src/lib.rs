@@ -81,7 +81,7 @@ pub fn default_key_path(dir: &std::path::Path) -> PathBuf {
     dir.parent().unwrap_or(std::path::Path::new(".")).join("backup.key")
 }
 
-/// Describes the backup directory `dir` for the admin API and the CLI. `listed` holds its backups.
+/// Describes the backup directory `dir` for the cluster API and the CLI. `listed` holds its backups.
 ///
 /// # Errors
 /// If the directory cannot be read.

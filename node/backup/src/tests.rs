@@ -235,12 +235,12 @@ fn slots_that_are_not_held_are_neither_checked_nor_expected() {
 async fn scrub_rechecks_before_reporting() {
     let tables: Arc<dyn Tables> = valid_tables();
     let (slot, recheck_delay) = (direct().slot(), std::time::Duration::from_secs(60));
-    let (local, damages) = (ClusterView::for_test(), CorruptionReports::default());
-    super::scrub::scrub_slot(&tables, &local, slot, recheck_delay, &damages).await;
+    let (cluster, damages) = (ClusterView::for_test(), CorruptionReports::default());
+    super::scrub::scrub_slot(&tables, &cluster, slot, recheck_delay, &damages).await;
     assert!(damages.descriptions().is_empty());
     remove(&*tables, keys::message(direct(), Seq(5)));
     let started = tokio::time::Instant::now();
-    super::scrub::scrub_slot(&tables, &local, slot, recheck_delay, &damages).await;
+    super::scrub::scrub_slot(&tables, &cluster, slot, recheck_delay, &damages).await;
     assert!(
         damages.descriptions()[0].starts_with(&format!("slot {slot}: ")),
         "{:?}",
@@ -259,14 +259,14 @@ async fn scrub_reports_nothing_during_a_slow_snapshot_install() {
     let row = tables.get(&head).expect("readable").expect("the head row exists");
     remove(&*tables, head.clone());
     put(&*tables, marker.clone(), Bytes::new());
-    let (local, recheck_delay) = (ClusterView::for_test(), std::time::Duration::from_secs(60));
+    let (cluster, recheck_delay) = (ClusterView::for_test(), std::time::Duration::from_secs(60));
     let installed = async {
         tokio::time::sleep(10 * recheck_delay).await;
         put(&*tables, head, row);
         remove(&*tables, marker);
     };
     tokio::join!(
-        super::scrub::scrub_slot(&tables, &local, direct().slot(), recheck_delay, &damages),
+        super::scrub::scrub_slot(&tables, &cluster, direct().slot(), recheck_delay, &damages),
         installed
     );
     assert_eq!(damages.descriptions(), Vec::<String>::new());

@@ -27,7 +27,6 @@ use shard::state::{Audience, ShardEvent, ShardListener};
 pub use cursor_update::CursorUpdate;
 pub use delivery::SharedMessage;
 pub use mailbox::MailboxLag;
-#[cfg(any(test, feature = "testing"))]
 pub use registry::HINTS_MAX;
 pub use registry::MailboxConfig;
 pub(crate) use registry::UserChanges;
@@ -194,8 +193,10 @@ impl Fanout {
             UserEvent::Deleted { .. } => {
                 self.registry.end_user_sessions(user, ProblemCode::SessionEnded)
             }
-            UserEvent::Unlinked { .. } if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
-            UserEvent::Linked { conversation, .. } | UserEvent::Unlinked { conversation } => {
+            UserEvent::RemovedFromList { .. }
+                if planted::bug(planted::Bug::FanoutToRemovedMember) => {}
+            UserEvent::AddedToList { conversation, .. }
+            | UserEvent::RemovedFromList { conversation } => {
                 self.registry.post(user, &Hint::MembershipChanged(*conversation));
             }
             UserEvent::Created

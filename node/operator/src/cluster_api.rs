@@ -158,7 +158,7 @@ pub fn router(admin: Arc<AdminState>) -> Router {
         .with_state(admin)
 }
 
-/// Answers the requests that other nodes make on behalf of their admin API, from now on.
+/// Answers the requests that other nodes make on behalf of their cluster API, from now on.
 pub fn serve_peers(handlers: &RpcHandlers, admin: &Arc<AdminState>) {
     shard_status::serve_diagnoses(handlers, Arc::clone(admin));
     health::serve_reports(handlers, Arc::clone(admin));

@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::clock::Entropy;
 
 /// Returns the delay after `attempts` failures. It starts at the lower bound of `range_ms` and
-/// doubles with each failure, less jitter. It is at least the `retry_after` that the other side
-/// requested, but never above the upper bound.
+/// doubles with each failure, less jitter. A `retry_after` from the other side raises it, up to
+/// the upper bound.
 pub fn delay(
     range_ms: RangeInclusive<u64>,
     attempts: u32,

@@ -11,7 +11,7 @@
 //!    chunk of a body and shard query. No lock that another payer needs may be held there.
 //!
 //! Memory is charged to the same payers by `transport::ClientMemory`, and work that waits rather
-//! than computes takes a slot of a [`FairPool`](super::pool::FairPool).
+//! than computes takes a permit of a [`FairPool`](super::pool::FairPool).
 
 mod budget;
 mod http_connection;

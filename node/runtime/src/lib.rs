@@ -21,7 +21,7 @@
 //!
 //! One request can cost thousands of times as much as another, so counting them is not enough.
 //! `cost` measures the CPU time of each request and connection and charges it to the caller, who
-//! waits off any debt in `pace`. Work that waits rather than computes takes a slot in a `pool`.
+//! waits off any debt in `pace`. Work that waits rather than computes takes a permit of a `pool`.
 //!
 //! # Invariants
 //!
@@ -30,7 +30,7 @@
 //! * Timestamps follow a step of the system clock only once a majority of nodes confirms it.
 //! * Corrupt tables are quarantined, and rebuilt from the log or from peers. A node with a corrupt
 //!   journal rejoins under a new id. If only the last batch is damaged, it is truncated and the
-//!   node withholds any vote that could lose it (decision 0046).
+//!   node votes for no leader that may lack that batch (decision 0046).
 //! * A build that does not support the cluster's feature level refuses to start (`upgrade`).
 //! * No blocking lock is held across an `await`.
 

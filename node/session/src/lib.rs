@@ -35,7 +35,7 @@
 //!
 //! * Within a conversation, older messages are delivered first, also during catch-up.
 //! * A change, such as an edit, is sent after all messages that preceded it.
-//! * A send that waits for approval holds back only its own conversation's later proposals.
+//! * A send that waits for a policy check or the hook holds back only later sends to its conversation.
 //! * A session subscribes to events before it reads its position, so it misses none in between.
 
 mod admission;

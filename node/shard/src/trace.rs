@@ -49,7 +49,7 @@ pub enum Stage {
 }
 
 impl Stage {
-    /// Returns the stable name used in the admin API.
+    /// Returns the stable name used in the cluster API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Arrived => "arrived",

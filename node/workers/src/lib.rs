@@ -8,7 +8,7 @@
 //!
 //! * `push` notifies offline users through Web Push, APNs, FCM or a webhook.
 //! * `retention` proposes `Expire` when a conversation's oldest message is due.
-//! * `cleanup` visits the conversations of deleted users and ended devices (`clean_up` in
+//! * `cleanup` visits the conversations of deleted users and signed-out devices (`clean_up` in
 //!   `cleanup/pass.rs`), and purges replaced or deleted key backups.
 //! * `feed` serves events to an application's backend, in pages or by webhook. `chat/src/feed.rs`
 //!   derives the events of a command, and each shard stores them with its other rows.

@@ -1,4 +1,4 @@
-//! The admin API under `/v1/cluster`, and the operations port.
+//! The cluster API under `/v1/cluster`, and the operations port.
 //!
 //! Most responses carry a `schema` field that names their format, such as `synod/cluster/v1`. It is
 //! declared with `#[serde(tag = "schema")]`, so it is written but ignored when reading.

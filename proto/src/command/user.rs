@@ -170,12 +170,15 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             UserCommand::EndSession { device: convert::device("end_session.device", end.device)? }
         }
         Wire::AddToList(add) => UserCommand::AddToList {
-            conversation: convert::conversation("list_entry.conversation", &add.conversation)?,
-            to: convert::list_target("list_entry.to", &add.peer, &add.group)?,
+            conversation: convert::conversation("add_to_list.conversation", &add.conversation)?,
+            to: convert::list_target("add_to_list.to", &add.peer, &add.group)?,
             joined: ChangeNumber(add.joined),
         },
         Wire::RemoveFromList(remove) => UserCommand::RemoveFromList {
-            conversation: convert::conversation("removal.conversation", &remove.conversation)?,
+            conversation: convert::conversation(
+                "remove_from_list.conversation",
+                &remove.conversation,
+            )?,
             left: ChangeNumber(remove.left),
         },
         Wire::SetMuted(set) => UserCommand::SetMuted {

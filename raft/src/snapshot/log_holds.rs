@@ -76,7 +76,7 @@ impl LogHolds {
 
 impl Replica {
     /// Returns the first index that must not be purged, or `u64::MAX` if nothing is held.
-    pub(crate) fn first_retained_index(&self) -> u64 {
+    pub(crate) fn first_held_index(&self) -> u64 {
         if self.log.holds.0.lock().is_empty() || planted::bug(planted::Bug::SnapshotLogNotHeld) {
             return u64::MAX;
         }

@@ -230,8 +230,9 @@ impl Sender {
             self.record(result);
         }
         if interval.is_some() {
-            // Concurrent sends complete in any order.
-            self.sent.receipts.sort_by_key(|(receipt, _)| receipt.seq);
+            // Concurrent sends complete in any order, but must be stored in the order of their numbers.
+            let number = |text: &str| text.split(['.', '-']).nth(1)?.parse::<u64>().ok();
+            self.sent.receipts.sort_by_key(|(_, text)| number(text));
         }
         self.sent.sender = client.credentials();
         client.stop().await;

@@ -226,12 +226,15 @@ impl TestNode {
         signal(self.pid(), "TERM");
     }
 
-    /// Sends SIGTERM and waits for the process to exit, unless it already has.
+    /// Sends SIGTERM and waits for the process to exit with 0, unless it has exited already.
     pub fn stop(&mut self, polling: Polling) -> Result<(), String> {
         if !self.has_exited() {
             self.terminate();
+            polling.until("the node stops", || Ok(self.has_exited()))?;
+            if self.exit_code() != Some(0) {
+                return Err(format!("the node did not stop gracefully:\n{}", self.log()));
+            }
         }
-        polling.until("the node stops gracefully", || Ok(self.has_exited()))?;
         self.child = None;
         Ok(())
     }

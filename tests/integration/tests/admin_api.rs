@@ -1,4 +1,4 @@
-//! Tests of the admin API and node admission: unauthorised requests are refused without writing to
+//! Tests of the cluster API and node admission: unauthorised requests are refused without writing to
 //! the log, and operators can claim a cluster and rotate its keys and certificates.
 
 use std::collections::BTreeSet;
@@ -139,7 +139,7 @@ async fn claimed_cluster_without_its_ca_key_refuses_to_issue_join_tokens() {
     cluster.stop().await;
 }
 
-/// Asserts that the admin API, which other machines can reach, serves the node's own readiness and
+/// Asserts that the cluster API, which other machines can reach, serves the node's own readiness and
 /// all metrics of its operations port.
 async fn assert_metrics_and_readiness_served(cluster: &Cluster, node: u64, token: &str) {
     let described = |page: &str| -> BTreeSet<String> {

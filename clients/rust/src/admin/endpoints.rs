@@ -1,4 +1,4 @@
-//! One typed method for each endpoint of the admin API.
+//! One typed method for each endpoint of the cluster API.
 
 use api_types::cluster::{
     AdmissionSecretList, ApiKeyList, AppliedPlan, ApplyPlanRequest, AuditLog, AuditQuery,

@@ -1,5 +1,5 @@
 //! Operator actions under load: draining a node, transferring leadership, and moving voters off a
-//! node and back. They use the admin API and should be harmless by themselves.
+//! node and back. They use the cluster API and should be harmless by themselves.
 
 use std::time::Duration;
 

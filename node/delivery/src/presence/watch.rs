@@ -236,7 +236,7 @@ impl ShardListener for WatchRegistry {
                     check(lost, slice::from_ref(user));
                     check(gained, slice::from_ref(user));
                 }
-                ShardEvent::User { user, event: UserEvent::Linked { .. } } => {
+                ShardEvent::User { user, event: UserEvent::AddedToList { .. } } => {
                     check(gained, slice::from_ref(user))
                 }
                 ShardEvent::Message { message, .. } if message.seq == Seq(1) => {

@@ -153,7 +153,7 @@ fn conversation(index: u64) -> ConversationId {
 fn apply(listener: &dyn ShardListener, group: GroupId, name: &str, indexes: &[u64]) {
     let event = |index: &u64| ShardEvent::User {
         user: user(name),
-        event: UserEvent::Unlinked { conversation: conversation(*index) },
+        event: UserEvent::RemovedFromList { conversation: conversation(*index) },
     };
     let events: Vec<ShardEvent> = indexes.iter().map(event).collect();
     listener.on_batch(&EventBatch { group, events: &events, indexes });

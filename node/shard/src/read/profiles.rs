@@ -169,8 +169,8 @@ impl Default for ProfileCache {
 impl ProfileCache {
     /// Drops the profile of `user` if `event` may have changed it.
     pub fn on_event(&self, user: &UserId, event: &UserEvent) {
-        use UserEvent::{Linked, Unlinked, VisibilityChanged};
-        if !matches!(event, Linked { .. } | Unlinked { .. } | VisibilityChanged) {
+        use UserEvent::{AddedToList, RemovedFromList, VisibilityChanged};
+        if !matches!(event, AddedToList { .. } | RemovedFromList { .. } | VisibilityChanged) {
             self.remove(user);
         }
     }

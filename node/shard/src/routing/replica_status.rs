@@ -1,5 +1,5 @@
 //! Asks other nodes for the Raft status of their replicas. Routing finds the leader of a remote
-//! shard this way, the remote event stream notices a source that lags, and the admin API and the operations
+//! shard this way, the remote event stream notices a source that lags, and the cluster API and the operations
 //! port report on such shards.
 
 use std::collections::{BTreeMap, BTreeSet};

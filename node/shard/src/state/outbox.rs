@@ -13,7 +13,7 @@
 //! (`shard::read::conversation_lists`), so users need not wait for this task.
 //!
 //! A proposal from a partitioned leader whose response was lost may take effect after later items.
-//! Each item therefore carries the change number of the conversation as of which it holds, so that
+//! Each proposal therefore carries a change number, read from the current rows, so that
 //! a late removal does not affect a member who was removed and added again in the meantime. One
 //! anomaly is accepted: after a late addition, the user's list names a conversation that the user has
 //! left. The membership check in the conversation's own log still refuses access. The same can
@@ -331,8 +331,7 @@ impl Outbox {
     /// Returns the number of the change that added the user, and of the last change as of which the
     /// user was not a member. Each is 0 if there is no such change.
     ///
-    /// For a channel they are membership epochs: one that is not before the user joined, and one
-    /// that is before it.
+    /// For a channel they are membership epochs: one at or after the user's join, and one before it.
     fn membership_bounds(
         &self,
         user: &UserId,

@@ -1,4 +1,4 @@
-//! Lists and looks up dead letters (failed push notifications) for the admin API.
+//! Lists and looks up dead letters (failed push notifications) for the cluster API.
 //!
 //! A dead letter is identified by slot, registration and number, which does not reveal the user.
 
@@ -17,7 +17,7 @@ pub const LISTED_MAX: usize = 1000;
 /// A query ends with the slot in which it has read this many slots and users.
 const QUERY_READS_MAX: usize = 1024;
 
-/// The id of a dead letter in the admin API. As a query, it finds the letter's recipient.
+/// The id of a dead letter in the cluster API. As a query, it finds the letter's recipient.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeadLetterId {
     /// The recipient's slot, which narrows the lookup.

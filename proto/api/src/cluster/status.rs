@@ -1,4 +1,4 @@
-//! A node's own status and readiness, served by both the admin API and the operations port.
+//! A node's own status and readiness, served by both the cluster API and the operations port.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

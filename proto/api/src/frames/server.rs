@@ -1,7 +1,7 @@
 //! The frames that a node sends.
 //!
-//! A frame with another subject than messages still has an empty `payload`, because a client that
-//! supports only messages expects one and ignores the other keys.
+//! A frame that a client has not asked for, such as a typing indicator, has an empty `payload`,
+//! because a client that supports only messages expects one and ignores the other keys.
 
 use std::marker::PhantomData;
 
@@ -213,7 +213,7 @@ impl ServerItem {
     }
 }
 
-/// The error for a message, with those of its ids that were valid.
+/// The error for a message, with its ids as they were sent, unless mistyped or too long.
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RejectedMessage {
@@ -229,7 +229,8 @@ pub struct RejectedMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 128, nullable = false)]
     message_id: Option<String>,
-    /// Always false, as are `delivered` and `read`.
+    /// Always false, as are `delivered` and `read`. After `unknown_outcome` the message may still have
+    /// been stored.
     received_server: bool,
     delivered: bool,
     read: bool,
@@ -563,6 +564,7 @@ struct Error {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     retry_after_ms: Option<u64>,
+    /// The number that the node expected instead, such as the next `orderNumber`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     expected: Option<u64>,

@@ -107,7 +107,7 @@ fn forged_claim() -> String {
     serde_json::json!({ "claim": claim, "signature": "AAAA" }).to_string()
 }
 
-/// The admin API on the client port must refuse every user's token.
+/// The cluster API on the client port must refuse every user's token.
 async fn check_admin_api(
     world: &World,
     matrix: &AuthzMatrix,

@@ -44,7 +44,7 @@ async fn wait_for_registration(user: &ExternalClient, predicate: impl Fn(&Value)
 
 const DEAD_LETTERS_PATH: &str = "/v1/cluster/dead-letters";
 
-/// Returns the only dead letter of a registration, from the admin API of `node`.
+/// Returns the only dead letter of a registration, from the cluster API of `node`.
 async fn fetch_dead_letter(
     cluster: &Cluster,
     node: u64,

@@ -295,7 +295,7 @@ async fn readd_bob_before_a_late_unlink(create: Command) {
     let submitted = route.submitted.lock().clone();
     let of_bob = submitted.into_iter().filter(|(target, _)| *target == user("bob"));
     let mut commands: Vec<_> = of_bob.map(|(_, command)| command).collect();
-    assert_eq!(commands.len(), 3, "listed, unlinked and listed");
+    assert_eq!(commands.len(), 3, "added, removed and added");
     // The removal, as proposed by a partitioned leader, finally takes effect.
     commands.push(commands[1].clone());
     let mut bob = None;
