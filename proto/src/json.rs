@@ -9,14 +9,14 @@
 //! for fields, and a debug assertion for collections.
 
 use std::any::{Any, TypeId, type_name};
-use std::collections::BTreeMap;
 use std::fmt;
 
-use serde::de::{DeserializeOwned, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
+/// The name under which `serde_json` passes JSON text through a serializer.
+const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
 /// The length of a `\uXXXX` escape.
 const ESCAPE_BYTES: usize = 6;
 
@@ -137,13 +137,17 @@ pub fn remove_reserved_keys(value: &mut Value) -> usize {
 /// # Errors
 /// If `text` is not valid JSON, or the serializer fails.
 pub fn serialize_raw<S: Serializer>(text: &str, serializer: S) -> Result<S::Ok, S::Error> {
-    use serde::ser::Error as _;
-    // `json!` and `to_value` would parse a `RawValue` with the `Deserialize` of `Value`. `S::Ok` is
+    use serde::ser::{Error as _, SerializeStruct as _};
+    // `json!` and `to_value` would parse the text with the `Deserialize` of `Value`. `S::Ok` is
     // not `'static`, so it has no `TypeId`.
     if type_name::<S::Ok>() == type_name::<Value>() {
         return from_str::<Value>(text).map_err(S::Error::custom)?.serialize(serializer);
     }
-    serde_json::from_str::<&RawValue>(text).map_err(S::Error::custom)?.serialize(serializer)
+    serde_json::from_str::<IgnoredAny>(text).map_err(S::Error::custom)?;
+    // This is how a `RawValue` serializes. That type refuses a document that has the key itself.
+    let mut raw = serializer.serialize_struct(RAW_VALUE_KEY, 1)?;
+    raw.serialize_field(RAW_VALUE_KEY, text)?;
+    raw.end()
 }
 
 /// Parses a client's JSON, reading each unpaired UTF-16 surrogate escape as U+FFFD.
@@ -163,14 +167,24 @@ pub fn parse(bytes: &[u8]) -> serde_json::Result<Value> {
 /// it keeps the order of keys and the spelling of numbers.
 pub fn raw_field(object: &[u8], name: &str) -> Option<String> {
     let object = replace_unpaired_surrogates(strip_byte_order_mark(object));
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(&object).ok()?;
-    fields.get(name).map(|value| value.get().to_owned())
+    let texts = raw_items(str::from_utf8(&object).ok()?);
+    // Of several fields with one name the last counts, as in `parse`.
+    let is_named =
+        |field: &&[&str]| serde_json::from_str::<String>(field[0]).is_ok_and(|key| key == name);
+    texts.chunks_exact(2).rfind(is_named).map(|field| field[1].to_owned())
 }
 
-/// Returns the text of each item of a JSON array, or nothing if `array` is not one.
-pub fn raw_items(array: &str) -> Vec<&str> {
-    let items: Vec<&RawValue> = serde_json::from_str(array).unwrap_or_default();
-    items.into_iter().map(RawValue::get).collect()
+/// Returns the text of each item of a valid JSON array, or of each key and value of an object.
+pub fn raw_items(mut container: &str) -> Vec<&str> {
+    let mut texts = Vec::new();
+    while let Some(rest) = container.trim_start().strip_prefix(['[', '{', ',', ':']) {
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter::<IgnoredAny>();
+        let Some(Ok(_)) = values.next() else { break };
+        let (text, rest) = rest.split_at(values.byte_offset());
+        texts.push(text.trim_start());
+        container = rest;
+    }
+    texts
 }
 
 fn strip_byte_order_mark(bytes: &[u8]) -> &[u8] {
@@ -216,12 +230,34 @@ mod tests {
                     assert_eq!(parse(text.as_bytes()).expect("valid"), expected);
                     let converted = serialize_raw(&text, serde_json::value::Serializer);
                     assert_eq!(converted.expect("valid"), expected);
+                    let mut written = Vec::new();
+                    serialize_raw(&text, &mut serde_json::Serializer::new(&mut written))
+                        .expect("valid");
+                    assert_eq!(written, text.as_bytes());
+                    let outer = format!(r#"{{"{key}":{text},"custom":{text}}}"#);
+                    assert_eq!(raw_field(outer.as_bytes(), "custom").as_ref(), Some(&text));
+                    assert_eq!(raw_items(&format!("[{text},{text}]")), [&text, &text]);
                     assert_eq!(chat::CustomData::parse(&text).expect("valid").as_str(), text);
                 }
                 assert_eq!(from_value::<Value>(expected.clone()).expect("valid"), expected);
                 assert_eq!(from_value::<AnyValue>(expected.clone()).expect("valid").0, expected);
             }
         }
+    }
+
+    #[test]
+    fn raw_texts_keep_their_spelling_and_lose_the_space_around_them() {
+        let items = r#" [ 1e2 ,true,"a,\"]" , {"b": [ ]},null, -0.50] "#;
+        assert_eq!(
+            raw_items(items),
+            ["1e2", "true", r#""a,\"]""#, r#"{"b": [ ]}"#, "null", "-0.50"]
+        );
+        for empty in ["[]", "{ }", "", "7", r#""[1]""#] {
+            assert!(raw_items(empty).is_empty(), "{empty}");
+        }
+        let object = br#"{"a": 1, "b":"a", "\u0061" : 2.0, "c":3}"#;
+        assert_eq!(raw_field(object, "a").as_deref(), Some("2.0"));
+        assert_eq!(raw_field(object, "d"), None);
     }
 
     #[test]
