@@ -95,23 +95,23 @@ impl Disk {
     /// If mounting fails, or another process still holds the shut-down file system after ten
     /// seconds.
     pub fn mount(&mut self) -> Result<(), HarnessError> {
-        let (Some(device), false) = (&self.device, self.mounted) else { return Ok(()) };
-        let mount = self.mount.to_string_lossy();
+        let (Some(device), false) = (self.device.clone(), self.mounted) else { return Ok(()) };
+        let mount = self.mount.to_string_lossy().into_owned();
         let mut last_error = HarnessError::new("mount was not attempted");
         let mounted = poll_until(RELEASE_TIMEOUT, RETRY_INTERVAL, || {
-            let args = ["-t", "ext4", "-o", "noatime", device, &mount];
+            let args = ["-t", "ext4", "-o", "noatime", &device, &mount];
             if let Err(error) = shell::run("mount", &args) {
                 return Some(Err(error));
             }
+            self.mounted = true;
             last_error = match check_writable(&self.mount) {
                 Ok(()) => return Some(Ok(())),
                 Err(error) => error,
             };
-            shell::run("umount", &[&*mount]).err().map(Err)
+            // Busy for a moment if another thread forked while the check had its file open.
+            self.unmount().err().map(Err)
         });
-        mounted.unwrap_or(Err(last_error))?;
-        self.mounted = true;
-        Ok(())
+        mounted.unwrap_or(Err(last_error))
     }
 
     /// Unmounts the image, retrying while it is busy.
