@@ -15,6 +15,8 @@ use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
+/// The start of every key that `serde_json` gives a meaning.
+const RESERVED_PREFIX: &str = "$serde_json::private::";
 /// The name under which `serde_json` passes JSON text through a serializer.
 const RAW_VALUE_KEY: &str = "$serde_json::private::RawValue";
 /// The length of a `\uXXXX` escape.
@@ -118,18 +120,30 @@ fn is_value<T: 'static>() -> bool {
     is_value
 }
 
-/// Removes the keys that `serde_json` reserves, at any depth, and returns how many there were. The
-/// result is safe to pass to a library whose types contain a [`Value`].
-pub fn remove_reserved_keys(value: &mut Value) -> usize {
+/// Removes the keys that `serde_json` reserves, at any depth. The result is safe to pass to a library
+/// whose types contain a [`Value`].
+pub fn remove_reserved_keys(value: &mut Value) {
     match value {
-        Value::Array(items) => items.iter_mut().map(remove_reserved_keys).sum(),
+        Value::Array(items) => items.iter_mut().for_each(remove_reserved_keys),
         Value::Object(fields) => {
-            let count = fields.len();
-            fields.retain(|key, _| !key.starts_with("$serde_json::private::"));
-            count - fields.len() + fields.values_mut().map(remove_reserved_keys).sum::<usize>()
+            fields.retain(|key, _| !key.starts_with(RESERVED_PREFIX));
+            fields.values_mut().for_each(remove_reserved_keys);
         }
-        _ => 0,
+        _ => {}
     }
+}
+
+/// Returns whether `text` is safe to pass to such a library as it is: valid JSON in which no string is
+/// a reserved key. Checking a [`Value`] would miss all but the last of several fields with one name.
+pub fn is_safe_for_value(text: &str) -> bool {
+    fn is_safe(text: &str) -> bool {
+        match serde_json::from_str::<String>(text) {
+            Ok(string) => !string.starts_with(RESERVED_PREFIX),
+            Err(_) => raw_items(text).into_iter().all(is_safe),
+        }
+    }
+    // Parsing first bounds the depth of the recursion.
+    from_str::<Value>(text).is_ok() && is_safe(text)
 }
 
 /// Serializes the JSON document `text`. A serializer that writes text copies it unchanged.

@@ -61,9 +61,9 @@ fn check_header(token: &str) -> Result<()> {
     // The first segment is enough: with extra dots, the library's header contains a dot and fails
     // base64 decoding.
     let header = URL_SAFE_NO_PAD.decode(token.split('.').next().unwrap_or_default())?;
-    match proto::json::remove_reserved_keys(&mut proto::json::from_slice(&header)?) {
-        0 => Ok(()),
-        _ => Err(ErrorKind::InvalidToken.into()),
+    match str::from_utf8(&header).is_ok_and(proto::json::is_safe_for_value) {
+        true => Ok(()),
+        false => Err(ErrorKind::InvalidToken.into()),
     }
 }
 
@@ -153,6 +153,16 @@ mod tests {
                 assert!(decode::<()>(&token, &key, &validation).is_err());
             }
         }
+    }
+
+    #[test]
+    fn a_later_field_of_the_same_name_does_not_hide_a_reserved_key() {
+        let token = |key| {
+            let header = format!(r#"{{"alg":"EdDSA","x":[{{"{key}":"1"}}],"x":1}}"#);
+            format!("{}.e30.AA", URL_SAFE_NO_PAD.encode(header))
+        };
+        assert!(decode_header(&token("other")).is_ok());
+        assert!(KEYS.iter().all(|key| decode_header(&token(key)).is_err()));
     }
 
     #[test]
