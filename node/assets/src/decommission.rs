@@ -16,7 +16,7 @@ use super::sweep::SLOTS_PER_STEP;
 /// timeout must allow for checking a whole page.
 const ASSETS_PER_PAGE: usize = 64;
 
-/// Lists the assets whose records name `node` as a holder, in a few slots from `first_slot`.
+/// Lists the assets whose records name `node` as a holder, in a few occupied slots from `first_slot`.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ListLocalAssets {
     node: u64,
@@ -34,17 +34,22 @@ impl Query for ListLocalAssets {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        let end = self.first_slot.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
-        let mut ids = Vec::new();
-        for slot in shard.occupied_slots(self.first_slot..end) {
-            if ids.len() >= ASSETS_PER_PAGE {
-                return Ok((ids, slot));
+        let (mut ids, mut next, mut slots_read) = (Vec::new(), self.first_slot, 0);
+        // Empty slots do not count, so a small shard takes one query.
+        while next < shard.slots().end && slots_read < SLOTS_PER_STEP {
+            let end = next.saturating_add(SLOTS_PER_STEP).min(shard.slots().end);
+            for slot in shard.occupied_slots(next..end) {
+                if ids.len() >= ASSETS_PER_PAGE {
+                    return Ok((ids, slot));
+                }
+                let mut assets = shard.assets_in_slot(slot)?;
+                assets.retain(|(_, asset)| asset.holders.contains(&Holder(self.node)));
+                ids.extend(assets.into_iter().map(|(id, _)| id));
+                slots_read += 1;
             }
-            let mut assets = shard.assets_in_slot(slot)?;
-            assets.retain(|(_, asset)| asset.holders.contains(&Holder(self.node)));
-            ids.extend(assets.into_iter().map(|(id, _)| id));
+            next = end;
         }
-        Ok((ids, end))
+        Ok((ids, next))
     }
 }
 
@@ -94,4 +99,31 @@ fn is_under_replicated_without(
     let others: Vec<u64> = replicas.iter().copied().filter(|replica| *replica != node).collect();
     let other_holders = others.iter().filter(|other| confirmed.contains(&(**other, id))).count();
     other_holders * 2 <= others.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use shard::testing::FakeCluster;
+
+    use super::*;
+
+    #[test]
+    fn the_number_of_queries_follows_the_occupied_slots() {
+        let fake = FakeCluster::new();
+        let shard = fake.new_local_shard(1, 0..SLOTS);
+        let count_queries = || {
+            let (mut first_slot, mut queries) = (0, 0);
+            while first_slot < SLOTS {
+                let query = ListLocalAssets { node: 1, first_slot };
+                let Ok((_, next_slot)) = query.run(&shard) else { panic!("unreadable") };
+                (first_slot, queries) = (next_slot, queries + 1);
+            }
+            queries
+        };
+        assert_eq!(count_queries(), 1);
+        for number in 0..3 * SLOTS_PER_STEP {
+            fake.create_user(&format!("user-{number}"), 1);
+        }
+        assert!((3..=4).contains(&count_queries()), "{}", count_queries());
+    }
 }

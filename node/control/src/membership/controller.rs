@@ -21,6 +21,9 @@ pub const DRAIN_PERIOD: Duration = Duration::from_secs(20);
 /// How long to wait for the assets of a leaving node that is unreachable. Long enough for a
 /// restart.
 const ASSET_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long one round may scan for those assets. A page that is cut off is read again, so this must
+/// allow for a low-priority query to a busy node.
+const ASSET_SCAN_TIME: Duration = Duration::from_secs(5);
 
 /// The time since which each unreachable node has been unreachable from this leader. A new leader
 /// restarts the count, so a node is marked as lost late rather than early.
@@ -90,7 +93,7 @@ impl MembershipController {
             }
             // After a timeout, the scan resumes in the next round.
             let is_needed = self.assets.depends_on_node(*node, &mut decommission.next_slot);
-            if timeout(RECONCILE_INTERVAL, is_needed).await.unwrap_or(true) {
+            if timeout(ASSET_SCAN_TIME, is_needed).await.unwrap_or(true) {
                 commands.retain(|command| *command != removal);
             }
         }
