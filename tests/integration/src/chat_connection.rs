@@ -13,9 +13,6 @@ use tokio::task::JoinHandle;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-/// Timeout for everything that a test client waits for.
-const TIMEOUT: Duration = Duration::from_secs(20);
-
 /// An event from the socket's reader task.
 enum SocketEvent {
     Frame(Value),
@@ -478,12 +475,12 @@ impl Drop for ChatConnection {
     }
 }
 
-/// Awaits `future` with the default test timeout of 20 seconds.
+/// Awaits `future` for [`harness::TEST_TIMEOUT`], which only a hang should reach.
 ///
 /// # Panics
 /// On timeout.
 pub async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, future)
+    tokio::time::timeout(harness::TEST_TIMEOUT, future)
         .await
         .expect("the future completes within the test timeout")
 }
