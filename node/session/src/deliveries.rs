@@ -398,6 +398,11 @@ impl DeliveryTracker {
             return None;
         };
         let state = self.conversations.get_mut(&id)?;
+        // The user has rejoined, or posts have expired. Only a new head tells the client of the skip.
+        if state.is_channel && visible_from > state.next {
+            self.request_channel_check(id);
+            return None;
+        }
         let own = self.own.get(&id);
         let catching_up = self.catch_up_targets.contains_key(&id);
         state.visible_from = state.visible_from.max(visible_from);

@@ -520,3 +520,22 @@ async fn stopping_node_sends_go_away_and_closes() {
     let end = script.session.poll_action();
     assert!(matches!(end, Some(Action::Close(CloseReason::GoingAway))), "{end:?}");
 }
+
+/// The connection has read ahead of its hints, so it hears of a removal after the posts that followed
+/// the rejoin.
+#[test]
+fn channel_head_after_a_late_removal_follows_the_posts_that_were_sent() {
+    let (group, name) = (chat::GroupId::parse("news").expect("valid"), String::new());
+    let id = ConversationId::group(&group);
+    let history = chat::HistoryVisibility::SinceJoin;
+    let kind = Arc::new(ConversationKind::Group { group, name, history });
+    let rejoined_after_13 = DevicePosition { kind, is_channel: true, ..position_at(14, 14) };
+    let mut deliveries = crate::deliveries::DeliveryTracker::default();
+    deliveries.accept_channel(id, rejoined_after_13.clone());
+    assert!(deliveries.is_at(id, Seq(14)));
+    deliveries.untrack(id);
+    deliveries.start_channel_after(id, Seq(0));
+    let head = deliveries.accept_channel(id, rejoined_after_13).expect("a new head");
+    assert_eq!(head.last_seq, Seq(14));
+    assert!(deliveries.is_at(id, head.last_seq));
+}

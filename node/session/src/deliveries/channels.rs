@@ -64,7 +64,9 @@ impl DeliveryTracker {
     fn channel_start(&self, id: ConversationId, position: &DevicePosition) -> Seq {
         let requested = self.channel_starts.get(&id).map(|seq| seq.0.max(position.next.0 - 1));
         let near_the_end = position.last.0.saturating_sub(GAP_MAX)..=position.last.0;
-        requested.filter(|seq| near_the_end.contains(seq)).map_or(position.last, Seq)
+        let start = requested.filter(|seq| near_the_end.contains(seq)).unwrap_or(position.last.0);
+        // The news of a removal can arrive after posts that followed the rejoin. Those are not sent again.
+        Seq(start.max(self.left.get(&id).map_or(0, |next| next.0.saturating_sub(1))))
     }
 
     /// Removes and returns the channels that need a check, if there are any.

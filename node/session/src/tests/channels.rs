@@ -149,6 +149,21 @@ async fn rejoined_member_gets_a_new_head_and_nothing_from_in_between() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn read_that_finds_a_rejoin_sends_a_new_head_instead_of_a_gap() {
+    let channel = Channel::new();
+    let mut client = channel.connect_bob().await;
+    channel.unnoticed(|| {
+        channel.remove_bob();
+        channel.post("secret");
+        channel.add_bob();
+    });
+    channel.post("reveals the gap");
+    assert_eq!(received(&mut client).await, ["head 2"]);
+    channel.post("after");
+    assert_eq!(received(&mut client).await, ["after"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn connected_user_gets_the_posts_that_directly_follow_their_joining() {
     let (fake, context, alice, bob) = setup();
     let id = fake.create_news(&alice, &alice, HistoryVisibility::All);
