@@ -68,27 +68,33 @@ const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// If the node cannot start or has to stop. The message says what to do.
-pub async fn run(config: Config, stop: CancellationToken) -> Result<(), Error> {
-    run_reloadable(config, None, stop).await
+pub fn run(config: Config, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
+    run_reloadable(config, None, stop)
 }
 
 /// Like [`run`], with a reloader for the node's config file.
 ///
+/// The future is boxed so that it is compiled once, here, and not in each binary that polls it.
+///
 /// # Errors
 /// As [`run`].
-pub async fn run_reloadable(
+pub fn run_reloadable(
     config: Config,
     reloader: Option<Arc<ConfigReloader>>,
     stop: CancellationToken,
-) -> Result<(), Error> {
-    let data_dir = config.data.clone();
-    let result = run_once(config, reloader, stop.clone()).await;
-    if let Err(error) = &result
-        && matches!(error, Error::Fatal(_) | Error::Raft(_) | Error::Store(StoreError::Full { .. }))
-    {
-        stop.run_until_cancelled(disk::wait_for_free_space(&data_dir, &error.to_string())).await;
-    }
-    result
+) -> BoxFuture<'static, Result<(), Error>> {
+    Box::pin(async move {
+        let data_dir = config.data.clone();
+        let result = run_once(config, reloader, stop.clone()).await;
+        if let Err(
+            error @ (Error::Fatal(_) | Error::Raft(_) | Error::Store(StoreError::Full { .. })),
+        ) = &result
+        {
+            let reason = error.to_string();
+            stop.run_until_cancelled(disk::wait_for_free_space(&data_dir, &reason)).await;
+        }
+        result
+    })
 }
 
 async fn run_once(

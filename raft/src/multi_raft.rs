@@ -135,10 +135,8 @@ impl Raft {
             return Err(Error::AlreadyStarted(group));
         }
         let runtime = self.inner.threads.runtime_for(group);
-        let start =
-            startup::GroupStartup { group, machine, mode, preferred, runtime: runtime.clone() };
-        let inner = self.inner.clone();
-        let started = runtime.spawn(async move { start.run(&inner).await }).await;
+        let startup = startup::GroupStartup { group, machine, mode, preferred, runtime };
+        let started = startup.spawn(self.inner.clone()).await;
         self.inner.starting.lock().remove(&group);
         let replica = started.unwrap_or_else(|error| {
             Err(FatalError::new(format!("group {group} could not start: {error}")).into())

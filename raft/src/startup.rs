@@ -13,7 +13,7 @@ use std::{
 };
 
 use openraft::EmptyNode;
-use tokio::{runtime::Handle, sync::watch};
+use tokio::{runtime::Handle, sync::watch, task::JoinHandle};
 
 use crate::membership::leadership::LeadershipState;
 use crate::multi_raft::RaftInner;
@@ -45,8 +45,15 @@ pub(crate) struct GroupStartup {
 }
 
 impl GroupStartup {
-    /// Starts the replica. Must run on the group's runtime, where openraft spawns its tasks.
-    pub(crate) async fn run(self, inner: &Arc<RaftInner>) -> Result<Arc<Replica>, Error> {
+    /// Starts the replica on the group's runtime, where openraft spawns its tasks.
+    ///
+    /// Not `async`, because a future is compiled in the crate that polls it. All of openraft would
+    /// then be compiled in the caller's crate, at that crate's optimisation level.
+    pub(crate) fn spawn(self, inner: Arc<RaftInner>) -> JoinHandle<Result<Arc<Replica>, Error>> {
+        self.runtime.clone().spawn(async move { self.run(&inner).await })
+    }
+
+    async fn run(self, inner: &Arc<RaftInner>) -> Result<Arc<Replica>, Error> {
         let (group, config) = (self.group, inner.config.clone());
         let (clock, flush_notifier) = (inner.clock.clone(), inner.threads.flush_notifier(group));
         let log = SharedLogState::new(group, inner.fatal_latch.clone(), flush_notifier, clock);

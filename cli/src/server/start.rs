@@ -182,8 +182,7 @@ async fn run_node(args: &StartArgs, config: Config, reload: Arc<ConfigReloader>)
     }
     let stop = CancellationToken::new();
     let reload_task = tokio::spawn(reload_on_sighup(Arc::clone(&reload)));
-    let node = node::run_reloadable(config, Some(reload), stop.clone());
-    tokio::pin!(node);
+    let mut node = node::run_reloadable(config, Some(reload), stop.clone());
     let result = tokio::select! {
         // Stdin comes first: once it has closed, a sibling's cleanup can make this node fail.
         biased;
