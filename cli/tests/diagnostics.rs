@@ -161,7 +161,7 @@ fn benchmark_reports_the_search_delay_and_the_backlog() {
         assert!(output.status.success(), "{}", stderr(&output));
         let measured: Value = serde_json::from_str(&stdout(&output)).expect("one object");
         measured["search"]["found"].as_u64() > Some(0)
-            && measured["backlog"]["search_lag_seconds"].is_number()
+            && measured["backlog"]["push_backlog"].is_number()
     });
 }
 

@@ -1,5 +1,4 @@
-//! Search indexing and log archiving on the shipped defaults: both report their backlog, and the
-//! indexer works it off without being asked.
+//! Search on the shipped defaults: a send indexes nothing, and a search indexes on one replica.
 
 use serde_json::json;
 
@@ -10,42 +9,46 @@ const PASSWORD: &str = "correct horse battery";
 const MESSAGES: u32 = 100;
 
 #[test]
-fn a_burst_is_indexed_without_a_query_and_with_few_commits_and_reads() {
+fn a_conversation_is_indexed_once_by_its_first_search_through_any_node() {
     let home = TestHome::new();
-    let (cluster, [api]) = start_default_cluster(&home);
-    let metric = |name: &str| -> Option<f64> {
-        let page = http_request(cluster.nodes[0].operations, "GET", "/metrics");
-        page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    let (cluster, apis) = start_default_cluster::<3>(&home);
+    let metric = |name: &str| -> Vec<u32> {
+        let of_node = |page: String| {
+            page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+        };
+        let pages = cluster.nodes.iter().map(|it| http_request(it.operations, "GET", "/metrics"));
+        pages.filter_map(of_node).filter(|value| *value > 0).collect()
     };
+    cluster.wait_for_voters(3);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let token = runtime.block_on(async {
-        assert!(matches!(api.register("ann", PASSWORD).await, 201 | 409));
-        api.session("ann", PASSWORD).await
+        assert!(matches!(apis[0].register("ann", PASSWORD).await, 201 | 409));
+        apis[0].session("ann", PASSWORD).await
     });
     let send = |number: u32| {
-        let (id, text) = (format!("m{number}"), format!("walnut n{number}"));
+        let (id, text) =
+            (format!("m{number}"), format!("host 10.0.{}.{}", number / 10, number % 10));
         let body = json!({ "receiverId": "ann", "messageId": id, "messageText": text });
-        let (status, item) = runtime.block_on(api.call("POST /v1/messages", &token, body));
+        let (status, item) = runtime.block_on(apis[0].call("POST /v1/messages", &token, body));
         assert!(matches!(status, 200 | 201), "{item}");
     };
-    // Wait for the startup scan, which would otherwise read these messages from the tables.
-    eventually("the scan has finished", || metric("synod_search_lag_seconds") == Some(0.0));
-    (0..=MESSAGES).for_each(send);
+    (0..MESSAGES).for_each(send);
+    assert_eq!(metric("synod_search_messages_indexed_total"), [0; 0]);
+
+    for api in &apis {
+        let search = api.call("GET /v1/search?q=%2210.0.1.5%22", &token, json!({}));
+        let (_, page) = runtime.block_on(search);
+        let found = &page["messages"][0]["payload"];
+        assert_eq!((&found[0]["messageId"], &found[1]), (&json!("m15"), &json!(null)), "{page}");
+        assert_eq!(page["incomplete"], false);
+    }
+    assert_eq!(metric("synod_search_messages_indexed_total"), [MESSAGES]);
+
+    // The log archive is the other work that follows a send.
     let mut last = MESSAGES;
     eventually("entries wait for the next archive segment", || {
         last += 1;
         send(last);
-        metric("synod_log_archive_lag_entries") > Some(0.0)
+        !metric("synod_log_archive_lag_entries").is_empty()
     });
-
-    eventually("the lag is zero", || metric("synod_search_lag_seconds") == Some(0.0));
-    let search = format!("GET /v1/search?q=n{last}&consistency=local");
-    eventually("the last message is found", || {
-        let (_, page) = runtime.block_on(api.call(&search, &token, json!({})));
-        page["messages"][0]["payload"][0]["messageId"] == format!("m{last}")
-    });
-    let reads = metric("synod_search_messages_read_total");
-    assert!(reads < Some(1.0), "{reads:?} messages were read from the tables");
-    let commits = metric("synod_search_commits_total").expect("a commit");
-    assert!(commits <= f64::from(MESSAGES / 10), "{commits} commits");
 }

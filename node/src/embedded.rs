@@ -142,8 +142,7 @@ impl EmbeddedNode {
             node,
             tables: Arc::clone(&view.tables),
             assets: LocalBlobs::new(blobs),
-            // The search engine has its own threads and files, which a simulation seed cannot
-            // control.
+            // Search runs on blocking threads, which a simulation seed cannot control.
             search: None,
             uploads: Arc::default(),
             descriptors: Default::default(),

@@ -40,6 +40,7 @@ use runtime::reload::ConfigReloader;
 use runtime::tasks::TaskSet;
 use runtime::{disk, upgrade};
 use search::Search;
+use shard::state::ShardReader;
 use shard::meta::MetaClient;
 use shard::meta::config_watch::ClusterConfigWatch;
 use shard::routing::peers::PeerClient;
@@ -123,7 +124,9 @@ async fn run_once(
         Arc::new(clock.clone()),
     )?;
     let background = BackgroundRuntime::start();
-    let search = open_search(&config, opened.index, &clock, &background).await?;
+    // Opening deletes the files of the last run, even if search is now disabled.
+    let search = Some(blocking(move || Search::open(opened.index)).await?);
+    let search = search.filter(|_| config.search.enabled);
     raft.add_known_nodes(known_peers.iter().map(|peer| NodeId(peer.node)));
     let stopping = CancellationToken::new();
     let mut running = RunningNode {
@@ -173,24 +176,6 @@ async fn run_once(
         }
     }
     result
-}
-
-/// Opens the search index, or deletes it if search is disabled: an index that is no longer
-/// maintained would keep the words of deleted messages.
-async fn open_search(
-    config: &Config,
-    index: BlobStore,
-    clock: &AgreedClock,
-    background: &BackgroundRuntime,
-) -> Result<Option<Search>, Error> {
-    if config.search.enabled {
-        let clock = Arc::new(clock.clone());
-        // The index starts threads, which inherit the low priority.
-        let search = background.run(blocking(move || Search::open(index, clock))).await?;
-        return Ok(Some(search));
-    }
-    index.names()?.iter().try_for_each(|name| index.remove(name))?;
-    Ok(None)
 }
 
 /// Handles a peer's rejection of this node. A removed node exits successfully; other reasons become
@@ -355,8 +340,9 @@ impl RunningNode {
     /// Starts the task that removes deleted and expired messages from the disk.
     fn start_compaction(&mut self) {
         let (raft, tables) = (self.node.raft.clone(), Arc::clone(&self.tables));
-        let (index, clock) = (self.search.clone().map(index_compaction), Arc::clone(&self.clock));
-        let compactor = Compactor::new(&self.config, raft, tables, index, clock);
+        let rows = ShardReader::new(Arc::clone(&tables));
+        let index = self.search.clone().map(|search| index_compaction(search, rows));
+        let compactor = Compactor::new(&self.config, raft, tables, index, Arc::clone(&self.clock));
         self.tasks.spawn_until_stopped("compaction", compactor.run());
     }
 
@@ -538,10 +524,10 @@ impl RunningNode {
 }
 
 /// Connects the compactor to the search index.
-fn index_compaction(search: Search) -> CompactIndex {
+fn index_compaction(search: Search, rows: ShardReader) -> CompactIndex {
     Box::new(move || {
-        let search = search.clone();
-        Box::pin(async move { search.compact().await.map_err(|error| error.to_string()) })
+        let (search, rows) = (search.clone(), rows.clone());
+        Box::pin(async move { search.compact(rows).await })
     })
 }
 

@@ -54,11 +54,10 @@ const STANDALONE: [&str; 1] = ["xtask"];
 
 /// Third-party libraries (the package, or any package that starts with `package-`) and the crates
 /// that may depend on them. Replacing a library then affects only those crates.
-const RESTRICTED_LIBRARIES: [(&str, &[&str]); 15] = [
+const RESTRICTED_LIBRARIES: [(&str, &[&str]); 14] = [
     ("openraft", &["raft"]),
     ("lsm-tree", &["store"]),
     ("sled", &["store"]),
-    ("tantivy", &["search"]),
     ("rusqlite", &["client"]),
     ("quinn", &["transport"]),
     ("web-transport", &["transport"]),

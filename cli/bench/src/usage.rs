@@ -11,8 +11,8 @@ use tokio::time::{sleep_until, timeout};
 use super::{stats::MeasurementWindow, target::TargetCluster};
 
 /// The gauges of background work, without their prefix `synod_`.
-const BACKLOG_GAUGES: [&str; 4] =
-    ["search_lag_seconds", "push_backlog", "retention_lag_seconds", "log_archive_lag_entries"];
+const BACKLOG_GAUGES: [&str; 3] =
+    ["push_backlog", "retention_lag_seconds", "log_archive_lag_entries"];
 
 pub(super) struct Usage {
     /// CPU seconds of all servers.
@@ -70,7 +70,7 @@ fn cpu_seconds(nodes: &[Scrape]) -> Option<f64> {
 }
 
 /// Each backlog gauge with its maximum over the nodes, or `None` if no node reports it.
-pub(super) struct Backlog([(&'static str, Option<f64>); 4]);
+pub(super) struct Backlog([(&'static str, Option<f64>); 3]);
 
 impl Backlog {
     fn of(nodes: &[Scrape]) -> Backlog {
@@ -111,12 +111,13 @@ mod tests {
 
     #[test]
     fn backlog_is_the_maximum_over_nodes_and_unknown_without_a_gauge() {
-        let nodes =
-            ["synod_search_lag_seconds 3\n", "synod_search_lag_seconds 1\nsynod_push_backlog 0\n"];
+        let nodes = [
+            "synod_retention_lag_seconds 3\n",
+            "synod_retention_lag_seconds 1\nsynod_push_backlog 0\n",
+        ];
         let expected = json!({
-            "search_lag_seconds": 3.0,
             "push_backlog": 0.0,
-            "retention_lag_seconds": null,
+            "retention_lag_seconds": 3.0,
             "log_archive_lag_entries": null,
         });
         assert_eq!(Backlog::of(&nodes.map(Scrape::parse)).to_json(), expected);

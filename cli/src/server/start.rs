@@ -244,7 +244,6 @@ fn node_failure(error: &node::Error) -> Failure {
             return Failure::new(Exit::Rejected, format!("{error}; {advice}"));
         }
         node::Error::CorruptTables
-        | node::Error::SearchIndex(_)
         | node::Error::Raft(_)
         | node::Error::Fatal(_) => Exit::Internal,
     };

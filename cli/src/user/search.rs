@@ -29,15 +29,17 @@ pub(crate) async fn run(args: SearchArgs) -> CommandResult {
         (None, None) => None,
     };
     let (client, _inbox, profile) = connect(&args.client, false)?;
-    let response = client.search(&args.words.join(" "), scope, args.limit).await;
+    let response = loop {
+        match client.search(&args.words.join(" "), scope.clone(), args.limit).await {
+            Ok(page) if page.incomplete => eprintln!("synod: indexing older messages"),
+            response => break response,
+        }
+    };
     stop_and_save(&client, &profile).await;
     let page = response.map_err(|e| call_failure(&e))?;
     if args.json {
         outln!("{}", to_safe_json(&json!(SearchOutput { page })));
         return Ok(Exit::Ok);
-    }
-    if page.indexed_through.is_none() {
-        eprintln!("synod: the node is still building its search index: results may be incomplete");
     }
     if !page.unavailable.is_empty() {
         eprintln!(

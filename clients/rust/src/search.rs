@@ -36,14 +36,15 @@ pub struct SearchHit {
 pub struct SearchResults {
     /// The matching messages, newest first.
     pub hits: Vec<SearchHit>,
-    /// False if the cluster did not search all of its conversations, for example while offline.
+    /// False if the cluster did not search all of its conversations, for example while offline, or
+    /// while it indexes a large history. Then each repetition of the search finds more.
     pub complete: bool,
 }
 
 impl Client {
     /// Like [`Client::search`], but also searches the encrypted conversations in the device's store.
-    /// There, every word of `query` must occur somewhere in the text, ignoring case, accents and
-    /// Unicode form.
+    /// There, every word and quoted phrase of `query` must occur somewhere in the text, ignoring
+    /// case, accents and Unicode form.
     ///
     /// The query is sent to the cluster, unless `scope` is a conversation that this device knows to
     /// be encrypted.
@@ -67,13 +68,13 @@ impl Client {
                 conversations.extend(stored.iter().map(|stored| stored.conversation));
             }
         }
-        let words: Vec<String> = fold_text(query).split_whitespace().map(str::to_owned).collect();
+        let query_terms = StoredQuery::parse(query);
         let mut hits = Vec::new();
         // One query per conversation, so that a large store does not hold up sending.
         for conversation in conversations {
-            let words = words.clone();
+            let terms = query_terms.clone();
             let found = self
-                .query_store(move |store| timeline::search(store, conversation, &words))
+                .query_store(move |store| timeline::search(store, conversation, &terms))
                 .await?;
             hits.extend(found.into_iter().map(|message| stored_hit(conversation, message)));
             retain_newest(&mut hits, limit);
@@ -96,13 +97,59 @@ impl Client {
             hits.push(hit);
         }
         retain_newest(&mut hits, limit);
-        let complete = page.indexed_through.is_some() && page.unavailable.is_empty();
+        let complete = !page.incomplete && page.unavailable.is_empty();
         Ok(SearchResults { hits, complete })
     }
 }
 
+/// A query for the messages on this device.
+#[derive(Clone, Default)]
+pub(crate) struct StoredQuery {
+    words: Vec<String>,
+    /// The parts in double quotes, with single spaces.
+    phrases: Vec<String>,
+}
+
+impl StoredQuery {
+    pub(crate) fn parse(query: &str) -> Self {
+        let (folded, mut parsed) = (fold_text(query), Self::default());
+        let parts: Vec<&str> = folded.split(['"', '“', '”', '„', '«', '»']).collect();
+        for (number, part) in parts.iter().enumerate() {
+            parsed.words.extend(part.split_whitespace().map(str::to_owned));
+            if number % 2 == 1 && number + 1 < parts.len() {
+                parsed.phrases.push(single_spaced(part));
+            }
+        }
+        parsed
+    }
+
+    pub(crate) fn matches(&self, text: &str) -> bool {
+        let text = single_spaced(&fold_text(text));
+        let has_phrase = |phrase: &String| {
+            text.char_indices().any(|(at, _)| {
+                let (before, rest) = text.split_at(at);
+                let after = rest.strip_prefix(phrase.as_str());
+                after.is_some_and(|after| !are_joined(before, phrase) && !are_joined(phrase, after))
+            })
+        };
+        !self.words.is_empty()
+            && self.words.iter().all(|word| text.contains(word.as_str()))
+            && self.phrases.iter().all(has_phrase)
+    }
+}
+
+fn single_spaced(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Whether the end of `left` and the start of `right` are one word, in a script with spaces.
+fn are_joined(left: &str, right: &str) -> bool {
+    let is_in_word = |ch: char| ch.is_numeric() || ch.is_lowercase();
+    left.ends_with(is_in_word) && right.starts_with(is_in_word)
+}
+
 /// Removes the differences of case, accents and Unicode form.
-pub(crate) fn fold_text(text: &str) -> String {
+fn fold_text(text: &str) -> String {
     let caseless: String = DecomposingNormalizer::new_nfkd()
         .normalize_iter(text.chars())
         .filter(|ch| !is_ignored(*ch))
@@ -155,7 +202,16 @@ fn cluster_hits(page: &SearchPage) -> Vec<SearchHit> {
 
 #[cfg(test)]
 mod tests {
-    use super::fold_text;
+    use super::{StoredQuery, fold_text};
+
+    #[test]
+    fn quoted_phrase_matches_exactly() {
+        let query = StoredQuery::parse("\"10.0.1.5\" “is  Up” hos");
+        assert!(query.matches("Host 10.0.1.5 IS up."));
+        for text in ["host 10.0.5.1 is up", "host 10.0.1.50 is up", "host 10.0.1.5 up is"] {
+            assert!(!query.matches(text), "{text}");
+        }
+    }
 
     #[test]
     fn folding_ignores_case_accents_and_unicode_form() {

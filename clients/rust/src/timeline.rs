@@ -4,7 +4,7 @@
 use chat::{ConversationId, Seq, UnreadableRanges, UserId};
 use proto::frames;
 
-use crate::search::fold_text;
+use crate::search::StoredQuery;
 use crate::store::{Store, StoreError, StoredConversation, StoredPage};
 use crate::{EncryptionStatus, encryption_status, relations};
 
@@ -124,12 +124,12 @@ pub(crate) fn unreadable(
     Ok(UnreadableRanges::covering(ranges))
 }
 
-/// Returns the stored messages whose current text contains all `words`, after [`fold_text`].
+/// Returns the stored messages whose current text contains all `words`, after [`StoredQuery`].
 /// Returns none unless the conversation is encrypted, because the cluster searches the others.
 pub(crate) fn search(
     store: &mut dyn Store,
     conversation: ConversationId,
-    words: &[String],
+    query: &StoredQuery,
 ) -> Result<Vec<frames::Message>, StoreError> {
     let is_encrypted =
         |message: &frames::Message| EncryptionStatus::of(message) != EncryptionStatus::Plaintext;
@@ -139,12 +139,9 @@ pub(crate) fn search(
         return Ok(Vec::new());
     }
     let mut messages = page(store, conversation, None, usize::MAX)?.messages;
-    if words.is_empty() || !messages.iter().any(is_encrypted) {
+    if !messages.iter().any(is_encrypted) {
         return Ok(Vec::new());
     }
-    messages.retain(|message| {
-        let text = message.body.as_ref().map(|body| fold_text(&body.text)).unwrap_or_default();
-        words.iter().all(|word| text.contains(word.as_str()))
-    });
+    messages.retain(|message| message.body.as_ref().is_some_and(|body| query.matches(&body.text)));
     Ok(messages)
 }

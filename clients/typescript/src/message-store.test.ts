@@ -198,15 +198,19 @@ describe('search', () => {
     ['red fo', 'The FOX is red.', true], ['red fo ', 'The fox is red.', false], ['f', 'fox', false], ['ox', 'fox', false],
     ['strasse cafe lodz', 'Straße, Café, Łódź', true], ['上海', '去上海出差', true], ['上海', '海上', false], ['上海', '上 海', false],
     ['かたかな', 'カタカナ', true], ['か', 'が', false], ['synod ', 'Synod™', true], ['full', 'ｆｕｌｌ', true], ['كتب', 'كَتَبَ', true],
+    ['"10.0.1.5"', 'at 10.0.1.5.', true], ['"10.0.1.5"', '10.0.5.1', false], ['"10.0.1.5"', '10.0.1.50', false], ['“c++”', 'c#', false],
+    ['"red fox" he', 'hen, RED  fóx', true], ['"red fox"', 'fox red', false], ['"it\'s"', 'it’s', true], ['5" dis', 'disk 5', true],
   ])('%j in %j: %s', (query, text, isMatch) => { expect(parseQuery(query)!(text)).toBe(isMatch) })
 
   test("it returns the newest matches, and says when the cluster's part is incomplete", async () => {
     const plain = '0b'.repeat(16)
     await receive(...Array.from({ length: 450 }, (_, at) => stub(at + 1, { text: at % 5 === 0 ? 'needle' : 'hay', encryption: 'opened' })))
     await receive(stub(999, { conversation: plain, text: 'needle', encryption: undefined }))
-    const rest = { search: async () => ({ messages: [stub(2_000, { text: 'forged needle' })], unavailable: [plain], isIndexed: true }) }
+    const rest = { search: async () => ({ messages: [stub(2_000, { text: 'forged needle' })], unavailable: [plain], isIndexing: false }) }
     const { messages, server } = await search(store, rest, 'anna', 'needle', {})
     expect([server, messages.length, messages[0]?.seq, messages[1]?.seq, messages[49]?.seq]).toEqual(['incomplete', 50, 999, 446, 206])
     await expect(search(store, rest, 'anna', '…', {})).rejects.toMatchObject({ field: 'query' })
+    const indexing = { search: async () => ({ messages: [], unavailable: [], isIndexing: true }) }
+    expect(await search(store, indexing, 'anna', 'needle', {})).toMatchObject({ server: 'incomplete', indexing: true })
   })
 })

@@ -199,11 +199,11 @@ export class RestClient {
     return { all, complete: after === null && !unavailable, unavailable }
   }
 
-  /** `unavailable` lists the conversations that were not searched. Unless `isIndexed`, an index is still being built. */
-  async search(query: string, me: string): Promise<{ messages: Message[]; unavailable: string[]; isIndexed: boolean }> {
+  /** `unavailable` lists the conversations that were not searched. If `isIndexing`, older messages were not searched. */
+  async search(query: string, me: string): Promise<{ messages: Message[]; unavailable: string[]; isIndexing: boolean }> {
     const path = `/v1/search?limit=50&q=${encodeURIComponent(query)}`
-    const page = await this.call<MessagePage & { unavailable?: string[]; indexedThrough: string | null }>('GET', path)
-    return { messages: toMessages(page, me), unavailable: page.unavailable ?? [], isIndexed: page.indexedThrough !== null }
+    const page = await this.call<MessagePage & { unavailable?: string[]; incomplete: boolean }>('GET', path)
+    return { messages: toMessages(page, me), unavailable: page.unavailable ?? [], isIndexing: page.incomplete }
   }
 
   /** Returns a page of messages before or around an existing one. Encrypted messages have no content. */

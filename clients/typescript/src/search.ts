@@ -56,6 +56,6 @@ export async function search(
   // Nothing authenticates what a node claims to have found in an encrypted conversation.
   const scanned = new Set([...unavailable, ...rows.filter(isEncrypted).map(({ id }) => id)])
   keep(response.messages.filter(({ conversation }) => !scanned.has(conversation)))
-  const isComplete = unavailable.size === 0 && (response.isIndexed || plain.length === 0)
-  return { messages: found, server: isComplete ? 'complete' : 'incomplete' }
+  if (response.isIndexing) return { messages: found, server: 'incomplete', indexing: true }
+  return { messages: found, server: unavailable.size === 0 ? 'complete' : 'incomplete' }
 }

@@ -22,14 +22,27 @@ const TOKEN = new RegExp(`[${UNSPACED}]\\p{M}*|[^${UNSPACED}]+`, 'gu')
 /** The zero-width space and non-joiner, for which a reader may type either a space or nothing. */
 const OPTIONAL_SPACE = /[\u200b\u200c]/g
 
-/** Removes the differences that a search ignores, and turns each separator into a space. */
-function fold(text: string): string {
-  if (/^[\0-\x7f]*$/.test(text)) return text.toLowerCase().replace(/[^a-z0-9]/g, ' ')
+const QUOTE = /["“”„«»]/
+const SEPARATOR = /[^\p{Alphabetic}\p{N}\p{M}]/gu
+
+/** Removes the differences that a search ignores. */
+function normalize(text: string): string {
+  if (/^[\0-\x7f]*$/.test(text)) return text.toLowerCase()
   // The letters that a symbol such as ™ decomposes into must not extend the word next to it.
-  return text.replace(/(?!\p{Alphabetic})\p{S}/gu, ' $& ').normalize('NFKD').replace(IGNORED, '').toUpperCase().toLowerCase().normalize('NFC')
+  return text.replace(/(?!\p{Alphabetic})\p{S}/gu, '\0$&\0').normalize('NFKD').replace(IGNORED, '').toUpperCase().toLowerCase().normalize('NFC')
     .replace(VARIANT, (letter) => VARIANTS[letter]!)
     .replace(/[ァ-ヶ]/g, (katakana) => String.fromCharCode(katakana.charCodeAt(0) - 0x60))
-    .replace(/[^\p{Alphabetic}\p{N}\p{M}]/gu, ' ')
+}
+
+/** Normalizes `text`, and turns each separator into a space. */
+function fold(text: string): string {
+  return normalize(text).replace(SEPARATOR, ' ')
+}
+
+/** Like `joinTokens`, but each punctuation mark and each run of spaces is a token too. */
+function joinExactly(text: string): string {
+  const parts = normalize(text).trim().replace(/\s+/g, ' ').replace(/[‘’]/g, "'").split(/([^\p{Alphabetic}\p{N}\p{M}])/u)
+  return `\0${parts.flatMap((part) => part.match(TOKEN) ?? []).filter((token) => token !== '\0').join('\0')}\0`
 }
 
 /** Returns the tokens with a space around each, and a second space between words of the same kind of script. */
@@ -47,8 +60,8 @@ function joinTokens(folded: string): string {
 }
 
 /**
- * Returns a test for whether a text contains every word of `query`; undefined if the query has no
- * word. The last word matches as a prefix, unless a separator follows it.
+ * Returns a test for whether a text contains every word and quoted phrase of `query`; undefined if the
+ * query has no word. The last word matches as a prefix, unless a separator follows it.
  */
 export function parseQuery(query: string): ((text: string) => boolean) | undefined {
   const folded = fold(query)
@@ -59,12 +72,14 @@ export function parseQuery(query: string): ((text: string) => boolean) | undefin
   const isPrefix = !folded.endsWith(' ') && !STARTS_UNSPACED.test(last) && [...last].length >= PREFIX_CHARS_MIN
   if (isPrefix) patterns.push(patterns.pop()!.trimEnd())
   const firstTokens = words.map((word) => word.match(TOKEN)![0])
+  const phrases = query.split(QUOTE).slice(0, -1).filter((part, at) => at % 2 === 1 && part.trim()).map(joinExactly)
   return (text) => {
     const spaced = text.replace(OPTIONAL_SPACE, ' ')
-    const candidate = fold(spaced === text ? text : `${text} ${spaced}`)
+    const readings = spaced === text ? text : `${text} ${spaced}`
+    const candidate = fold(readings)
     // This rejects most texts without splitting them.
     if (!firstTokens.every((token) => candidate.includes(token))) return false
     const tokens = joinTokens(candidate)
-    return patterns.every((pattern) => tokens.includes(pattern))
+    return patterns.every((pattern) => tokens.includes(pattern)) && phrases.every((phrase) => joinExactly(readings).includes(phrase))
   }
 }

@@ -229,6 +229,8 @@ export interface SearchResult {
    * that this device has not stored may be missing. `skipped` is the result of `deviceOnly`.
    */
   server: 'complete' | 'incomplete' | 'unavailable' | 'skipped'
+  /** Set if it is `incomplete` because the cluster is indexing a large history. Search again: each time finds older messages. */
+  indexing?: true
   /** Why the cluster's search is `unavailable`. */
   error?: SynodError
 }

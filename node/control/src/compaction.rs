@@ -44,8 +44,8 @@ const HEADROOM_BYTES: u64 = 128 << 20;
 /// Log entries stay at least this long for followers that lag, unless the deadline is too short.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(60);
 
-/// Removes erased content from the search index, or returns why that failed.
-pub type CompactIndex = Box<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+/// Removes erased content from the search index.
+pub type CompactIndex = Box<dyn Fn() -> BoxFuture<'static, Result<(), StoreError>> + Send + Sync>;
 
 /// Why a round did not complete.
 #[derive(Debug, Error)]
@@ -53,13 +53,11 @@ enum CompactionError {
     #[error("the tables could not be compacted: {0}")]
     Tables(#[from] StoreError),
     #[error("the search index could not be compacted: {0}")]
-    Index(String),
+    Index(StoreError),
     #[error("compaction needs {needed} bytes of free disk space and has {free}; free some space")]
     NoSpace { needed: u64, free: u64 },
     #[error("the journal still needs old entries; check that every shard has a quorum")]
     JournalTimeout,
-    #[error("the search index has not caught up with the tables")]
-    IndexTimeout,
 }
 
 /// The timing of rounds on one node.
@@ -163,8 +161,7 @@ impl Compactor {
         };
         let index = async {
             let Some(compact_index) = &self.compact_index else { return Ok(()) };
-            let compacted = timeout(self.time_limit(), compact_index()).await;
-            compacted.or(Err(CompactionError::IndexTimeout))?.map_err(CompactionError::Index)
+            compact_index().await.map_err(CompactionError::Index)
         };
         let (journal, tables, index) = tokio::join!(self.compact_journal(), tables, index);
         journal.and(tables).and(index)

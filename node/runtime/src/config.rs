@@ -368,12 +368,12 @@ impl Default for AssetsConfig {
     }
 }
 
-/// Full-text search of messages. May differ between nodes: each node has its own index.
+/// Full-text search of messages. May differ between nodes.
 #[derive(Debug, Clone, Copy, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SearchConfig {
-    /// Whether this node maintains a search index and serves `/v1/search`. The index is encrypted
-    /// at rest, like the rest of the data directory.
+    /// Whether this node serves `/v1/search` and searches its replicas for other nodes. This costs
+    /// nothing until somebody searches.
     pub enabled: bool,
 }
 

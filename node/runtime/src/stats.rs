@@ -42,17 +42,9 @@ pub static ASSET_BYTES_STORED: LazyLock<Counter> =
 pub static ASSET_BYTES_READ: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_asset_bytes_read_total"));
 
-/// Documents in the search index: one per message and one per conversation.
-pub static SEARCH_DOCUMENTS: LazyLock<Gauge> = LazyLock::new(|| gauge!("synod_search_documents"));
-/// Commits of the search index.
-pub static SEARCH_COMMITS: LazyLock<Counter> =
-    LazyLock::new(|| counter!("synod_search_commits_total"));
-/// Messages that the indexer read from the tables.
-pub static SEARCH_MESSAGES_READ: LazyLock<Counter> =
-    LazyLock::new(|| counter!("synod_search_messages_read_total"));
-/// How long the oldest unindexed update has been waiting, in seconds.
-pub static SEARCH_LAG_SECONDS: LazyLock<Gauge> =
-    LazyLock::new(|| gauge!("synod_search_lag_seconds"));
+/// Messages that searches have indexed.
+pub static SEARCH_MESSAGES_INDEXED: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_search_messages_indexed_total"));
 
 /// Metrics of one REST endpoint: responses by status class, and latency.
 pub struct EndpointMetrics {

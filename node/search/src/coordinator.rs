@@ -1,35 +1,33 @@
 //! Runs one search across the shards of its conversations (scatter-gather).
 //!
-//! The shards say what the user may read. The indexes of their replicas then supply hits, with one
-//! request per node, and the shards verify the newest of them.
-//!
-//! For each shard the coordinator asks this node first and then the other replicas, until one has a
-//! complete index. If none has, it takes an incomplete one, and the page says so. If no replica
-//! answers, the page names that shard's conversations as unavailable.
+//! Every node asks the replicas of a shard in the same order, so a conversation is indexed on one of
+//! them, whichever node the client talks to. If no replica answers, the page names that shard's
+//! conversations as unavailable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
-use chat::{ConversationId, Timestamp, UserId};
+use chat::{ConversationId, UserId};
 use futures::future::join_all;
-use proto::Problem;
+use proto::{Problem, ProblemCode};
 use raft::NodeId;
 use runtime::cost;
 use shard::meta::cluster_view::ClusterView;
-use shard::read::history::Consistency;
-use shard::read::history::batch::{read_available, read_keys};
-use shard::read::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
+use shard::read::history::batch::read_available;
 use shard::read::query::{Recency, Shards};
 use shard::routing::peers::PeerClient;
 
-use super::queries::{ReadScope, SearchMatch, VerifyHits};
-use super::source::{FindHits, FoundHits, Freshness, HITS_PER_QUERY};
-use super::{INDEX_LAG_MAX, Search, SearchHit, SearchQuery, SearchScope};
+use super::matches::NewestMatches;
+use super::replica::{CATCH_UP_TIMEOUT, FindMatches, FoundMatches};
+use super::scope::{Position, ReadScope};
+use super::{Search, SearchHit, SearchMatch, SearchQuery};
 
-/// How long another node may take for its read barriers, its wait for the index and its query.
-const REMOTE_TIMEOUT: Duration = INDEX_LAG_MAX.saturating_add(Duration::from_secs(2));
-/// Most hits whose messages are read at once, before their size is known.
-const HITS_PER_VERIFICATION: usize = 32;
+/// How long another node may take to catch up and to do its part.
+const REMOTE_TIMEOUT: Duration = CATCH_UP_TIMEOUT.saturating_add(Duration::from_secs(3));
+/// Most positions that are sent out at once.
+const POSITIONS_PER_ROUND: usize = 256;
+/// A search stops indexing after this many bytes: about 45,000 messages of 300 bytes.
+const INDEX_BYTES_MAX: usize = 16 << 20;
 
 /// Searches any conversations of the cluster.
 pub struct SearchCoordinator {
@@ -47,45 +45,44 @@ pub struct SearchCoordinator {
 pub struct SearchRequest {
     /// What to look for.
     pub terms: SearchQuery,
-    /// Only matches that are older than this.
+    /// Only matches that are older than this. It takes effect through [`SearchCoordinator::scope`].
     pub before: Option<SearchHit>,
     /// The most matches to return.
     pub limit: usize,
-    /// How recent the result must be.
-    pub consistency: Consistency,
 }
 
-/// The conversations that a user may search.
+/// The messages that a search covers.
 #[derive(Default)]
-pub struct UserScope {
-    visible: SearchScope,
-    /// Those that are end-to-end encrypted, ascending.
-    pub encrypted: Vec<ConversationId>,
-    /// Those whose shards could not be read.
+pub struct SearchScope {
+    positions: BinaryHeap<Position>,
+    encrypted: Vec<ConversationId>,
     unavailable: BTreeSet<ConversationId>,
 }
 
 /// One page of a search.
 pub struct MatchPage {
     /// Newest first.
-    pub matches: Vec<(SearchHit, SearchMatch)>,
+    pub matches: Vec<SearchMatch>,
+    /// Whether there is an older match.
     pub has_next: bool,
-    /// The time up to which all indexes that were used are complete.
-    pub indexed_through: Option<Timestamp>,
+    /// Whether the search stopped early, because too much was not indexed. There may be older
+    /// matches, and repeating the search gets further.
+    pub is_incomplete: bool,
+    /// The conversations that are end-to-end encrypted, ascending.
+    pub encrypted: Vec<ConversationId>,
     /// The conversations that could not be searched.
     pub unavailable: BTreeSet<ConversationId>,
 }
 
-/// One way to get the hits of a shard.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Attempt {
-    /// `None` for this node.
-    node: Option<NodeId>,
-    allow_incomplete: bool,
-}
-
 impl SearchCoordinator {
-    /// Reads what `user` may search in `conversations`.
+    /// Creates the coordinator of a node without peers.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn for_test(local: Search, shards: Shards) -> Self {
+        Self { local, shards, peers: PeerClient::default(), cluster: ClusterView::for_test() }
+    }
+
+    /// Reads which messages of `conversations` are to be searched for `user`. The page is as recent
+    /// as this read.
     ///
     /// # Errors
     /// On a storage error.
@@ -93,14 +90,15 @@ impl SearchCoordinator {
         &self,
         user: &UserId,
         conversations: Vec<ConversationId>,
+        before: Option<SearchHit>,
         recency: Recency,
-    ) -> Result<UserScope, Problem> {
-        let (mut scope, query) = (UserScope::default(), ReadScope { user: user.clone() });
+    ) -> Result<SearchScope, Problem> {
+        let (mut scope, query) = (SearchScope::default(), ReadScope { user: user.clone(), before });
         let scopes = read_available(&self.shards, recency, &query, &conversations).await?;
         for (id, found) in conversations.into_iter().zip(scopes) {
             scope.unavailable.extend(found.is_none().then_some(id));
             if let Some(found) = found.flatten() {
-                scope.visible.insert(id, found.visible_from);
+                scope.positions.extend(found.start);
                 scope.encrypted.extend(found.is_encrypted.then_some(id));
             }
         }
@@ -108,189 +106,105 @@ impl SearchCoordinator {
         Ok(scope)
     }
 
-    /// Returns the newest matches in `scope`. Unless the consistency is `Local`, `scope` must have
-    /// been read at that consistency.
+    /// Returns the newest matches in `scope`. The current task's payer is charged for the work of
+    /// all nodes.
     ///
     /// # Errors
-    /// `unavailable` if a shard fails between supplying hits and verifying them.
+    /// On a storage error, or if the user has too many searches in progress on another node.
     pub async fn page(
         &self,
         user: &UserId,
-        scope: &UserScope,
+        scope: SearchScope,
         request: SearchRequest,
     ) -> Result<MatchPage, Problem> {
-        let SearchRequest { terms, before, limit, consistency } = request;
-        let verify = VerifyHits { user: user.clone(), terms: terms.clone() };
-        let freshness = match consistency {
-            Consistency::Local => Freshness::Recent,
-            Consistency::Linearizable | Consistency::AtLeast(_) => Freshness::Acknowledged,
-        };
-        let mut find = FindHits {
-            user: user.clone(),
-            scope: SearchScope::new(),
-            terms,
-            before,
-            freshness,
-            allow_incomplete: false,
-        };
-        let (mut matches, mut indexed_through) = (Vec::new(), Some(self.local.0.clock.now()));
-        // Only a verified match beyond the page proves that a next page exists. Stopping earlier
-        // would reveal hits on deleted or edited text. The loop repeats only for such stale hits
-        // and for texts that have all terms of a word but in another order.
-        let (mut has_more, mut unavailable) = (true, scope.unavailable.clone());
-        let (mut has_next, mut size) = (false, PageSize::new(PAGE_BYTES_MAX));
-        while has_more && !has_next {
-            let answers = self.ask_sources(&find, &scope.visible, &mut unavailable).await?;
-            let times = answers.iter().map(|answer| answer.indexed_through);
-            indexed_through = times.fold(indexed_through, Ord::min);
-            let mut hits;
-            (hits, has_more) = merge(answers);
-            (find.before, find.freshness) = (hits.last().copied(), Freshness::Any);
-            while !hits.is_empty() && !has_next {
-                let count = hits.len().min(limit + 1 - matches.len()).min(HITS_PER_VERIFICATION);
-                let newest: Vec<SearchHit> = hits.drain(..count).collect();
-                let verified =
-                    read_keys(&self.shards, Recency::Monotonic, &verify, &newest).await?;
-                for (hit, found) in newest.into_iter().zip(verified) {
-                    let Some(found) = found else { continue };
-                    has_next = matches.len() == limit
-                        || !size.try_add(message_bytes(&found.message, found.patch.as_ref()));
-                    if has_next {
-                        break;
-                    }
-                    matches.push((hit, found));
-                }
-            }
-        }
-        Ok(MatchPage { matches, has_next, indexed_through, unavailable })
+        self.page_within(user, scope, request, INDEX_BYTES_MAX).await
     }
 
-    /// Sends `find` with parts of `scope` to as many nodes as it takes to cover all of it. Skips the
-    /// `unavailable` conversations, and adds those for which no node answers.
-    async fn ask_sources(
+    pub(crate) async fn page_within(
         &self,
-        find: &FindHits,
-        scope: &SearchScope,
-        unavailable: &mut BTreeSet<ConversationId>,
-    ) -> Result<Vec<FoundHits>, Problem> {
-        let (mut answers, mut pending) = (Vec::new(), scope.clone());
-        pending.retain(|id, _| !unavailable.contains(id));
-        let (mut tried, mut failed_nodes) = (BTreeSet::new(), BTreeSet::new());
-        while !pending.is_empty() {
-            let mut plan: BTreeMap<Attempt, SearchScope> = BTreeMap::new();
-            for (id, from) in std::mem::take(&mut pending) {
-                let Some(attempt) = self.next_attempt(id.slot(), &tried, &failed_nodes) else {
+        user: &UserId,
+        scope: SearchScope,
+        SearchRequest { terms, limit, .. }: SearchRequest,
+        index_bytes_max: usize,
+    ) -> Result<MatchPage, Problem> {
+        let SearchScope { mut positions, encrypted, mut unavailable } = scope;
+        let mut matches = NewestMatches::new(limit, None);
+        // Once `to_index` is spent, the search reads `to_read` more. Small reads follow the order of time more
+        // closely than segments, so the page gets the newest matches even of many conversations.
+        let (mut to_index, mut to_read) = (index_bytes_max, index_bytes_max / 8);
+        // Each node that has not answered for a shard.
+        let mut failed = BTreeSet::new();
+        let shard_of = |slot| self.cluster.shard_of(slot);
+        while to_read > 0 && !positions.is_empty() {
+            cost::pace().await;
+            let mut requests: BTreeMap<NodeId, FindMatches> = BTreeMap::new();
+            for position in std::iter::from_fn(|| positions.pop()).take(POSITIONS_PER_ROUND) {
+                let id = position.next.conversation;
+                let mut replicas = self.replicas(id.slot());
+                let Some(node) =
+                    replicas.find(|node| !failed.contains(&(*node, shard_of(id.slot()))))
+                else {
                     unavailable.insert(id);
                     continue;
                 };
-                plan.entry(attempt).or_default().insert(id, from);
+                let request = requests.entry(node).or_insert_with(|| FindMatches {
+                    user: user.clone(),
+                    terms: terms.clone(),
+                    positions: Vec::new(),
+                    limit,
+                    overflow: matches.overflow(),
+                    may_index: to_index > 0,
+                });
+                request.positions.push(position);
             }
-            let mut requests = Vec::new();
-            for (attempt, scope) in &plan {
-                let (scope, allow_incomplete) = (scope.clone(), attempt.allow_incomplete);
-                requests.push(
-                    self.ask(attempt.node, FindHits { scope, allow_incomplete, ..find.clone() }),
-                );
+            let answers = join_all(requests.iter().map(|(node, request)| self.ask(*node, request)));
+            for (answer, (node, request)) in answers.await.into_iter().zip(requests) {
+                let Some(found) = answer? else {
+                    let slots = request.positions.iter().map(|it| it.next.conversation.slot());
+                    failed.extend(slots.map(|slot| (node, shard_of(slot))));
+                    positions.extend(request.positions);
+                    continue;
+                };
+                failed.extend(found.declined.into_iter().map(|slot| (node, shard_of(slot))));
+                positions.extend(found.positions);
+                matches.merge(found.matches);
+                let left = if request.may_index { &mut to_index } else { &mut to_read };
+                *left = left.saturating_sub(found.unindexed_bytes);
             }
-            let results = join_all(requests).await;
-            for ((attempt, mut rest), result) in plan.into_iter().zip(results) {
-                match result? {
-                    Some(answer) => {
-                        let count = rest.len();
-                        rest.retain(|id, _| answer.declined.contains(&id.slot()));
-                        answers.extend((rest.len() < count).then_some(answer));
-                    }
-                    None => failed_nodes.extend(attempt.node),
-                }
-                tried.extend(rest.keys().map(|id| (id.slot(), attempt)));
-                pending.extend(rest);
-            }
+            positions.retain(|position| matches.is_wanted(position.next));
         }
-        Ok(answers)
+        let unsearched = positions.peek().map(|position| position.next);
+        let is_incomplete = unsearched.is_some();
+        let has_next = !is_incomplete && matches.overflow().is_some();
+        let matches = matches.newer_than(unsearched);
+        Ok(MatchPage { matches, has_next, is_incomplete, encrypted, unavailable })
     }
 
-    /// Returns the best way to get the hits of `slot` that has not been tried.
-    fn next_attempt(
-        &self,
-        slot: u16,
-        tried: &BTreeSet<(u16, Attempt)>,
-        failed_nodes: &BTreeSet<NodeId>,
-    ) -> Option<Attempt> {
-        let is_local = self.shards.local_shard(slot).is_some();
-        for allow_incomplete in [false, true] {
-            let is_new = |node| !tried.contains(&(slot, Attempt { node, allow_incomplete }));
-            if is_local && is_new(None) {
-                return Some(Attempt { node: None, allow_incomplete });
-            }
-            let node = self.cluster.other_replicas(slot).into_iter().find(|node| {
-                is_new(Some(*node)) && !failed_nodes.contains(node) && self.peers.is_alive(node.0)
-            });
-            if node.is_some() {
-                return Some(Attempt { node, allow_incomplete });
-            }
-        }
-        None
+    /// Returns the reachable replicas of `slot`, in the order in which every node asks them.
+    fn replicas(&self, slot: u16) -> impl Iterator<Item = NodeId> {
+        let is_reachable =
+            |node: &NodeId| *node == self.cluster.node() || self.peers.is_alive(node.0);
+        self.cluster.read_replicas(slot).into_iter().filter(is_reachable)
     }
 
     /// Returns the answer of `node`, or `None` if that is another node and it gave none.
     async fn ask(
         &self,
-        node: Option<NodeId>,
-        find: FindHits,
-    ) -> Result<Option<FoundHits>, Problem> {
-        let Some(node) = node else {
-            return self.local.find_hits(&self.shards, find, BTreeSet::new()).await.map(Some);
-        };
-        let response = self.peers.request(node, &find, REMOTE_TIMEOUT).await;
+        node: NodeId,
+        request: &FindMatches,
+    ) -> Result<Option<FoundMatches>, Problem> {
+        if node == self.cluster.node() {
+            return self.local.find_matches(&self.shards, request.clone()).await.map(Some);
+        }
+        let response = self.peers.request(node, request, REMOTE_TIMEOUT).await;
         let response = response.inspect(|(_, cpu_time)| cost::charge_cpu(*cpu_time));
         match response.map(|(result, _)| result) {
             Ok(Ok(answer)) => return Ok(Some(answer)),
-            Ok(Err(problem)) => {
-                tracing::debug!(%node, code = %problem.code, "a node refused a search")
-            }
+            // Asking the next replica would build a second index.
+            Ok(Err(problem)) if problem.code != ProblemCode::Internal => return Err(problem),
+            Ok(Err(_)) => tracing::debug!(%node, "a node could not read its tables for a search"),
             Err(error) => tracing::debug!(%node, %error, "a node did not answer a search"),
         }
         Ok(None)
-    }
-}
-
-/// Returns the newest hits of all `answers`, newest first, and whether there are more. No hit is
-/// skipped, because a node that has more has sent as many as are kept.
-fn merge(answers: Vec<FoundHits>) -> (Vec<SearchHit>, bool) {
-    let has_more = answers.iter().any(|answer| answer.has_more);
-    let hits: BTreeSet<SearchHit> = answers.into_iter().flat_map(|answer| answer.hits).collect();
-    let has_more = (has_more && !hits.is_empty()) || hits.len() > HITS_PER_QUERY;
-    (hits.into_iter().rev().take(HITS_PER_QUERY).collect(), has_more)
-}
-
-#[cfg(test)]
-mod tests {
-    use chat::Seq;
-
-    use super::*;
-    use shard::testing::user;
-
-    #[test]
-    fn merge_skips_no_hit_of_a_node_that_has_more() {
-        let conversation = ConversationId::direct(&user("alice"), &user("bob"));
-        let answer = |times: Vec<u64>, has_more| FoundHits {
-            hits: Vec::from_iter(times.into_iter().map(|at| SearchHit {
-                at: Timestamp(at),
-                seq: Seq(1),
-                conversation,
-            })),
-            has_more,
-            indexed_through: None,
-            declined: BTreeSet::new(),
-        };
-        let full: Vec<u64> = (500..).take(HITS_PER_QUERY).collect();
-        let (hits, has_more) = merge(vec![answer(full, true), answer(vec![9000, 1], false)]);
-        let ends = (hits[0].at, hits[HITS_PER_QUERY - 1].at);
-        assert_eq!((ends, has_more), ((Timestamp(9000), Timestamp(501)), true));
-        let (hits, has_more) = merge(vec![answer(vec![2], false), answer(vec![3, 1], false)]);
-        assert_eq!(
-            (hits.iter().map(|hit| hit.at.0).collect::<Vec<_>>(), has_more),
-            (vec![3, 2, 1], false)
-        );
     }
 }

@@ -8,55 +8,68 @@ use icu_normalizer::properties::CanonicalCombiningClassMap;
 use icu_normalizer::{ComposingNormalizer, DecomposingNormalizer};
 use icu_properties::props::{
     BinaryProperty as _, DefaultIgnorableCodePoint, EnumeratedProperty as _, GeneralCategory,
-    GeneralCategoryGroup, LineBreak,
-};
-use tantivy::tokenizer::{
-    AsciiFoldingFilter, RawTokenizer, TokenFilter as _, TokenStream as _, Tokenizer as _,
+    GeneralCategoryGroup, LineBreak, Script,
 };
 use unicode_segmentation::UnicodeSegmentation as _;
 
 /// In folded text, separates two tokens of the same word.
-pub(crate) const TOKEN_BOUNDARY: char = '-';
+pub(crate) const TOKEN_BOUNDARY: char = '\u{1F}';
 /// Stretches an Arabic word without changing it.
 const TATWEEL: char = '\u{640}';
 
 /// Folds `text`. The result has a space in place of each character that separates words.
 pub(crate) fn fold(text: &str) -> String {
-    if text.is_ascii() {
-        return text.chars().map(fold_ascii).collect();
-    }
+    fold_with(text, |_, folded| folded.push(' '))
+}
+
+/// Like [`fold`], but each punctuation mark and symbol is kept, as a token of its own.
+pub(crate) fn fold_keeping_punctuation(text: &str) -> String {
+    fold_with(text, |ch, folded| match ch {
+        _ if ch.is_whitespace() || ch.is_control() => folded.push(' '),
+        // Keyboards replace the apostrophe as it is typed.
+        '‘' | '’' => folded.extend([TOKEN_BOUNDARY, '\'', TOKEN_BOUNDARY]),
+        _ => folded.extend([TOKEN_BOUNDARY, ch, TOKEN_BOUNDARY]),
+    })
+}
+
+/// Folds `text`, and passes each character that separates words to `push_separator`.
+fn fold_with(text: &str, push_separator: impl Fn(char, &mut String)) -> String {
     let mut folded = String::with_capacity(text.len());
+    let push = |ch: char, folded: &mut String| match ch {
+        _ if ch.is_ascii_alphanumeric() => folded.push(ch.to_ascii_lowercase()),
+        _ if ch.is_ascii() => push_separator(ch, folded),
+        // The Tibetan tsheg separates syllables, not words.
+        '\u{F0B}' => folded.push(TOKEN_BOUNDARY),
+        _ if ch.is_alphanumeric() || is_mark(ch) => push_letter(ch, folded),
+        _ => push_separator(ch, folded),
+    };
     for word in text.split_inclusive(' ') {
         // Finding graphemes is slow, and one emoji must not make it necessary for the whole text.
         if word.is_ascii() {
-            folded.extend(word.chars().map(fold_ascii));
+            word.chars().for_each(|ch| push(ch, &mut folded));
             continue;
         }
         // Normalizing the word as a whole would compose the separate letters of ㅋㅠ into a syllable.
-        word.graphemes(true).for_each(|grapheme| fold_grapheme(grapheme, &mut folded));
+        for grapheme in word.graphemes(true) {
+            if grapheme.is_ascii() {
+                grapheme.chars().for_each(|ch| push(ch, &mut folded));
+                continue;
+            }
+            // The letters that a symbol such as ™ decomposes into must not extend the token next to it.
+            let boundary = grapheme.starts_with(is_symbol).then_some(TOKEN_BOUNDARY);
+            folded.extend(boundary);
+            normalize(grapheme).chars().for_each(|ch| push(ch, &mut folded));
+            folded.extend(boundary);
+        }
     }
-    // Latin letters such as ø, ł, đ and ı have no decomposition.
-    let mut filter = AsciiFoldingFilter.transform(RawTokenizer::default());
-    let mut stream = filter.token_stream(&folded);
-    stream.next().map(|token| token.text.to_ascii_lowercase()).unwrap_or_default()
+    folded
 }
 
-fn fold_ascii(ch: char) -> char {
-    if ch.is_ascii_alphanumeric() { ch.to_ascii_lowercase() } else { ' ' }
-}
-
-fn fold_grapheme(grapheme: &str, folded: &mut String) {
-    if grapheme.is_ascii() {
-        return folded.extend(grapheme.chars().map(fold_ascii));
-    }
+fn normalize(grapheme: &str) -> String {
     let decomposed = DecomposingNormalizer::new_nfkd().normalize_iter(grapheme.chars());
     let unaccented: String = decomposed.filter(|ch| !is_ignored(*ch)).collect();
     let caseless = CaseMapper::new().fold_string(&unaccented);
-    // The letters that a symbol such as ™ decomposes into must not extend the token next to it.
-    let boundary = grapheme.starts_with(is_symbol).then_some(TOKEN_BOUNDARY);
-    folded.extend(boundary);
-    folded.extend(ComposingNormalizer::new_nfc().normalize(&caseless).chars().map(fold_variant));
-    folded.extend(boundary);
+    ComposingNormalizer::new_nfc().normalize(&caseless).into_owned()
 }
 
 /// Whether `ch` is an accent, a decoration or invisible.
@@ -72,9 +85,9 @@ fn is_ignored(ch: char) -> bool {
         || GeneralCategory::for_char(ch) == GeneralCategory::EnclosingMark
 }
 
-/// Unifies separators, and letters that people interchange although Unicode does not equate them.
-fn fold_variant(ch: char) -> char {
-    match ch {
+/// Unifies letters that people interchange although Unicode does not equate them.
+fn push_letter(ch: char, folded: &mut String) {
+    folded.push(match ch {
         // Alef wasla, alef maksura, Farsi yeh, keheh and teh marbuta, which vary with the keyboard.
         '\u{671}' => '\u{627}',
         '\u{649}' | '\u{6CC}' => '\u{64A}',
@@ -82,11 +95,13 @@ fn fold_variant(ch: char) -> char {
         '\u{629}' => '\u{647}',
         // Katakana to hiragana.
         'ァ'..='ヶ' => char::from_u32(u32::from(ch) - 0x60).unwrap_or(ch),
-        // The Tibetan tsheg separates syllables, not words.
-        '\u{F0B}' => TOKEN_BOUNDARY,
-        _ if ch.is_alphanumeric() || is_mark(ch) => ch,
-        _ => ' ',
-    }
+        // Latin letters such as ø, ł, đ and ı have no decomposition.
+        _ if Script::for_char(ch) == Script::Latin => {
+            let ascii = any_ascii::any_ascii_char(ch).chars().filter(char::is_ascii_alphanumeric);
+            return folded.extend(ascii.map(|ch| ch.to_ascii_lowercase()));
+        }
+        _ => ch,
+    });
 }
 
 fn is_symbol(ch: char) -> bool {

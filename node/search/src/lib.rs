@@ -1,179 +1,89 @@
 //! Full-text search over the messages that the caller may currently read.
 //!
-//! An index lags behind the messages, while edits, deletions and removals of members must take
-//! effect at once. So the index only suggests candidates, and the shard's tables decide. Each node
-//! has its own tantivy index of the shards that it serves. The index is not replicated: it is
-//! derived from the tables, and is rebuilt if it is missing or corrupt.
-//!
-//! # Indexing a message
-//!
-//! A shard applies the message and adds it to the `backlog`, without waiting. When the backlog is
-//! full, it remembers only the conversation, and failing that asks for a scan. On the background
-//! runtime, the `indexer` applies the backlog to the `index`; `tokenizer` splits text into terms.
+//! Few messages are ever searched, so a send does no work here. A conversation is indexed when it is
+//! searched, newest messages first, on one replica, and at the searcher's cost. The index is only a
+//! cache of the tables: a node starts with none, and may drop any part of it.
 //!
 //! # Running a search
 //!
-//! 1. The `coordinator` asks the shards what the user may read.
-//! 2. It gets hits from one replica of each shard involved, trying this node first.
-//! 3. The shards verify the newest hits, which become the page.
+//! A search walks back through each conversation. A `Position` says how far it has come.
+//!
+//! 1. The `coordinator` asks the shards for the first position in each conversation (`scope`).
+//! 2. It sends the newest positions to one replica of each shard, always the same while it answers.
+//! 3. The `replica` does a bounded amount of work, and returns matches and older positions. Its
+//!    `index` names the candidates among about a thousand messages at a time, from one `segment`.
+//! 4. The coordinator repeats this until the page is full of matches that are newer than every
+//!    position, or nothing is left. If it has had to read too much that was not indexed, it stops
+//!    and marks the page as incomplete. The next request finds that part indexed.
+//!
+//! `tokenizer` and `folding` define what matches.
 //!
 //! # Invariants
 //!
-//! * A shard that is not indexed never counts as having no matches: the search uses another
-//!   replica, reports that the index is incomplete, or names the conversations that it left out.
-//! * Every hit is verified against the tables: the caller may read the message now, and its current
-//!   text matches. A stale index can therefore neither leak messages nor resurrect deleted ones.
-//! * The cursor and the length of a page depend only on verified hits, never on raw index hits.
-//! * An applied message is searchable within `INDEX_LAG_MAX`. A query waits that long for the
-//!   index to catch up, and the response states up to when the index is complete.
-//! * The index is always encrypted on disk: see `directory`.
+//! * A page has no gaps: it lacks no match that is newer than its last one. The exception is a
+//!   conversation that no replica could search, which the page names.
+//! * Every candidate is verified against the tables: the caller may read the message now, and its
+//!   current text matches.
+//! * A search reads only messages that its caller may read, and limits its work by their size, not
+//!   by time. So hidden messages can neither match nor make a page incomplete.
+//! * The index files are encrypted, and [`Search::compact`] removes those with erased words.
 //!
-//! No message waits for the index, and no replicated decision depends on the index.
+//! See decision 0016.
 
-mod backlog;
 mod coordinator;
-mod coverage;
-mod directory;
 mod folding;
 mod index;
-mod indexer;
-mod queries;
-mod source;
-#[cfg(any(test, feature = "testing"))]
-mod testing;
+mod matches;
+mod replica;
+mod scope;
+mod segment;
 mod tokenizer;
-mod worker;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
-use chat::{SLOTS, Timestamp, UserId};
-use parking_lot::{Mutex, RwLock};
-use proto::{Problem, ProblemCode};
+use chat::UserId;
+use proto::Problem;
+use raft::GroupId;
 use runtime::blocking::blocking;
-use runtime::clock::Clock;
 use runtime::pool::{FairPool, PoolPermit};
-use shard::read::query::{LocalShard, Shards};
-use store::BlobStore;
-use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio_util::sync::CancellationToken;
+use shard::state::{ShardListener, ShardReader};
+use store::{BlobStore, StoreError};
+use tokio::sync::Semaphore;
 
-use self::backlog::IndexBacklog;
-use self::coverage::Coverage;
-use self::index::{IndexSearcher, SearchIndex, SearchScope};
-use self::source::HITS_PER_QUERY;
-use self::worker::IndexWorker;
+use self::index::Index;
 
 pub use coordinator::{SearchCoordinator, SearchRequest};
-pub use index::{IndexError, SearchHit};
-pub use queries::{SearchMatch, register_queries};
+pub use matches::{SearchHit, SearchMatch};
+pub use scope::register_queries;
 pub use tokenizer::{SearchQuery, name_matches, name_prefixes};
 
-/// Time within which an applied message becomes searchable on this node, unless indexing is
-/// overloaded.
-pub(crate) const INDEX_LAG_MAX: Duration = Duration::from_secs(2);
+/// Most threads that search at once. Messaging has priority.
+const THREADS_MAX: usize = 2;
+/// Most searches that a node admits, including those that wait for a thread.
+const ADMITTED_MAX: usize = 64;
 
-/// A query that needs no consistency still waits for a commit if it would miss older changes.
-const STALENESS_MAX: Duration = Duration::from_secs(1);
+/// The search index of one node. Cheap to clone.
+#[derive(Clone)]
+pub struct Search(Arc<SearchState>);
 
-/// Maximum number of concurrent index queries. Each occupies a core for milliseconds, and messaging
-/// has priority.
-const CONCURRENT_QUERIES_MAX: usize = 2;
-/// Maximum number of admitted queries, including those waiting to run.
-const ADMITTED_QUERIES_MAX: usize = 64;
-
-struct Inner {
-    backlog: IndexBacklog,
-    /// Taken after `index` and before the lock of `backlog`.
-    coverage: Mutex<Coverage>,
-    blobs: BlobStore,
-    /// Held while the files in `blobs` are replaced. Taken before `index`.
-    persist_lock: Mutex<()>,
-    index: Mutex<SearchIndex>,
-    searcher: RwLock<IndexSearcher>,
-    /// Tells the worker that a merge or a compaction may be due.
-    merge_wakeup: Notify,
-    clock: Arc<dyn Clock>,
+struct SearchState {
+    index: Index,
     admission: FairPool,
-    query_permits: Semaphore,
-    /// A request to the worker to compact the index, and where to reply.
-    compaction: Mutex<Option<oneshot::Sender<Result<(), IndexError>>>>,
+    threads: Arc<Semaphore>,
 }
 
-/// The search service of one node. Cheap to clone.
-#[derive(Clone)]
-pub struct Search(Arc<Inner>);
-
 impl Search {
-    /// Opens the index in `blobs`, or creates it. Blocks on disk IO. The threads that write and
-    /// merge segments inherit the caller's priority.
+    /// Creates an empty index in `blobs`, and deletes what is there. Blocks.
     ///
     /// # Errors
     /// If the disk fails.
-    pub fn open(blobs: BlobStore, clock: Arc<dyn Clock>) -> Result<Self, IndexError> {
-        let index = SearchIndex::open(&blobs)?;
-        Ok(Self(Arc::new(Inner {
-            backlog: IndexBacklog::default(),
-            coverage: Mutex::default(),
-            blobs,
-            persist_lock: Mutex::default(),
-            searcher: RwLock::new(index.searcher()),
-            index: Mutex::new(index),
-            merge_wakeup: Notify::new(),
-            clock,
-            admission: FairPool::new("searches", ADMITTED_QUERIES_MAX),
-            query_permits: Semaphore::new(CONCURRENT_QUERIES_MAX),
-            compaction: Mutex::default(),
+    pub fn open(blobs: BlobStore) -> Result<Self, StoreError> {
+        Ok(Self(Arc::new(SearchState {
+            index: Index::create(blobs)?,
+            admission: FairPool::new("searches", ADMITTED_MAX),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
         })))
-    }
-
-    /// Keeps the index up to date with the shards that this node serves until `stop` is cancelled.
-    pub async fn run(self, shards: Shards, stop: CancellationToken) {
-        IndexWorker { search: self, shards }.run(stop).await;
-    }
-
-    /// Waits until everything applied on this node so far is searchable, for at most
-    /// [`INDEX_LAG_MAX`].
-    async fn catch_up(&self) {
-        let _ = tokio::time::timeout(INDEX_LAG_MAX, self.backlog().wait_for_commit()).await;
-    }
-
-    /// Like [`Search::catch_up`], but returns at once if the last commit is recent. If the indexer
-    /// is behind, it only asks for a commit.
-    async fn refresh(&self) {
-        let age = |at: Timestamp| Duration::from_millis(self.0.clock.now().0.saturating_sub(at.0));
-        if self.indexed_until().is_some_and(|at| age(at) < STALENESS_MAX) {
-            return;
-        }
-        if self.backlog().lag() < STALENESS_MAX {
-            self.catch_up().await;
-        } else {
-            self.backlog().request_commit();
-        }
-    }
-
-    /// Removes from the index files the words of every message that was deleted, edited or expired
-    /// before the call. Waits for the worker without a time limit.
-    ///
-    /// # Errors
-    /// When the index cannot be read or written.
-    pub async fn compact(&self) -> Result<(), IndexError> {
-        self.backlog().wait_for_commit().await;
-        let (reply, replied) = oneshot::channel();
-        *self.0.compaction.lock() = Some(reply);
-        self.0.merge_wakeup.notify_one();
-        replied.await.map_err(std::io::Error::other)?
-    }
-
-    /// Returns the time up to which everything applied on this node is searchable, or `None` until
-    /// the initial scan has finished.
-    fn indexed_until(&self) -> Option<Timestamp> {
-        let done = self.backlog().watermark();
-        match done.version >= self.backlog().version() {
-            true => done.indexed_through.map(|through| through.max(self.0.clock.now())),
-            false => done.indexed_through,
-        }
     }
 
     /// Admits one search of `user`. Hold the permit until it has finished.
@@ -184,65 +94,26 @@ impl Search {
         self.0.admission.try_acquire(user)
     }
 
-    /// Returns up to [`HITS_PER_QUERY`] hits in `scope`, newest first, and whether there are more. The
-    /// caller must verify each hit against the tables before revealing it.
+    /// Deletes every file with words of a message that `tables` had deleted, edited or expired
+    /// before the call, or no longer hold.
     ///
     /// # Errors
-    /// If the index cannot be read.
-    async fn find(
-        &self,
-        scope: SearchScope,
-        query: SearchQuery,
-        after: Option<SearchHit>,
-    ) -> Result<(Vec<SearchHit>, bool), Problem> {
-        let _permit = self.0.query_permits.acquire().await.expect("the semaphore is never closed");
-        let searcher = self.0.searcher.read().clone();
-        let result = blocking(move || searcher.find(&scope, &query, after, HITS_PER_QUERY)).await;
-        result.map_err(|error| {
-            tracing::error!(%error, "search query failed");
-            Problem::from_code(ProblemCode::Internal)
-        })
+    /// If the disk fails.
+    pub async fn compact(&self, tables: ShardReader) -> Result<(), StoreError> {
+        let search = self.clone();
+        blocking(move || search.0.index.compact(&tables)).await
+    }
+}
+
+/// The index learns of edits and deletions from the tables. These are the only changes that it
+/// cannot see there.
+impl ShardListener for Search {
+    fn on_state_replaced(&self, slots: Range<u16>) {
+        self.0.index.forget(slots);
     }
 
-    /// Returns the shards that this node serves, and schedules a scan if their slots have changed.
-    fn served_shards(&self, shards: &Shards) -> Vec<LocalShard> {
-        // Locked first, so that an older list never replaces a newer one.
-        let mut coverage = self.0.coverage.lock();
-        let served = shards.all_local();
-        if coverage.set_served(served.iter().map(LocalShard::slots).collect()) {
-            self.backlog().mark_all_dirty();
-        }
-        served
-    }
-
-    /// Schedules a scan, and treats the index of `slots` as incomplete until it has finished.
-    fn rescan(&self, slots: Range<u16>) {
-        self.0.coverage.lock().invalidate(slots);
-        self.backlog().mark_all_dirty();
-    }
-
-    fn backlog(&self) -> &IndexBacklog {
-        &self.0.backlog
-    }
-
-    /// Makes everything that is indexed durable. Blocks, but indexing continues while the files are
-    /// written.
-    fn persist(&self) -> Result<(), IndexError> {
-        let _guard = self.0.persist_lock.lock();
-        let Some(files) = self.0.index.lock().checkpoint()? else { return Ok(()) };
-        files.persist()?;
-        // Frees the copies of those files in memory.
-        self.0.index.lock().reload()
-    }
-
-    /// Replaces the index with an empty one and schedules a scan. Blocks.
-    fn rebuild(&self) -> Result<(), IndexError> {
-        self.rescan(0..SLOTS);
-        let _guard = self.0.persist_lock.lock();
-        let mut index = self.0.index.lock();
-        *index = SearchIndex::create_empty(&self.0.blobs)?;
-        *self.0.searcher.write() = index.searcher();
-        Ok(())
+    fn on_removed(&self, _group: GroupId, slots: Range<u16>) {
+        self.0.index.forget(slots);
     }
 }
 

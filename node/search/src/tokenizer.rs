@@ -2,22 +2,22 @@
 //!
 //! Text is [folded](super::folding) and split into *words* at spaces and punctuation. Most words
 //! are one *token*. In scripts without spaces, a word may be a whole sentence, so each character
-//! with its marks is a token. A word of a query matches where its tokens occur consecutively.
+//! with its marks is a token. A word of a query matches where its tokens occur consecutively. A
+//! quoted *phrase* matches where its words, punctuation and spaces do.
 //!
 //! The index has no positions. Its *terms* are the tokens and the pairs of adjacent characters
 //! (bigrams), which select candidates. [`SearchQuery::matches`] then decides on the current text.
-//!
-//! Raise [`TERMS_VERSION`] with any change to the terms of a text.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use icu_properties::props::{EnumeratedProperty as _, LineBreak};
 use serde::{Deserialize, Serialize};
 
-use super::folding::{TOKEN_BOUNDARY, fold, is_mark};
+use super::folding::{TOKEN_BOUNDARY, fold, fold_keeping_punctuation, is_mark};
 
-/// An index that was written with another version is rebuilt.
-pub(crate) const TERMS_VERSION: u32 = 3;
+/// The marks that enclose a phrase. Keyboards replace the first by the others as it is typed.
+const QUOTES: [char; 6] = ['"', '“', '”', '„', '«', '»'];
 /// Longer tokens are truncated to this many bytes.
 const TOKEN_BYTES_MAX: usize = 256;
 /// Minimum length of a prefix, in characters. A shorter one would match a large part of the index.
@@ -25,7 +25,7 @@ const PREFIX_CHARS_MIN: usize = 2;
 /// The zero-width space and non-joiner, for which a reader may type either a space or nothing.
 const OPTIONAL_SPACES: [char; 2] = ['\u{200B}', '\u{200C}'];
 
-/// A parsed query. A message matches if it contains every word.
+/// A parsed query. A message matches if it contains every word and phrase.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SearchQuery {
     /// Index terms that every match has.
@@ -34,6 +34,8 @@ pub struct SearchQuery {
     pub prefix: Option<String>,
     /// The words, in the format of [`join_tokens`].
     words: Vec<String>,
+    /// The phrases with their punctuation, in the same format.
+    phrases: Vec<String>,
 }
 
 impl SearchQuery {
@@ -52,13 +54,22 @@ impl SearchQuery {
             // Without its closing space, the word also matches longer ones.
             words.last_mut()?.pop();
         }
-        Some(Self { exact: terms.into_iter().collect(), prefix, words })
+        // The last part follows the last quote, so an unclosed quote encloses nothing.
+        let parts: Vec<&str> = input.split(QUOTES).collect();
+        let quoted = parts[..parts.len() - 1].iter().skip(1).step_by(2);
+        let phrases = quoted.map(|phrase| join_tokens(&fold_keeping_punctuation(phrase))).collect();
+        Some(Self { exact: terms.into_iter().collect(), prefix, words, phrases })
     }
 
-    /// Whether `text` contains every word of the query.
+    /// Whether `text` contains every word and phrase of the query.
     pub fn matches(&self, text: &str) -> bool {
         let tokens = join_tokens(&fold_message(text));
+        let has_phrases = || {
+            let tokens = join_tokens(&fold_keeping_punctuation(&both_readings(text)));
+            self.phrases.iter().all(|phrase| tokens.contains(phrase))
+        };
         self.words.iter().all(|word| tokens.contains(word))
+            && (self.phrases.is_empty() || has_phrases())
     }
 }
 
@@ -100,11 +111,15 @@ fn ascii_terms(text: &str) -> String {
     String::from_utf8(terms).expect("ASCII is UTF-8")
 }
 
-/// Folds a message. If it has [`OPTIONAL_SPACES`], the result holds both ways to read it.
 fn fold_message(text: &str) -> String {
+    fold(&both_readings(text))
+}
+
+/// If `text` has [`OPTIONAL_SPACES`], returns both ways to read it.
+fn both_readings(text: &str) -> Cow<'_, str> {
     match !text.is_ascii() && text.contains(OPTIONAL_SPACES) {
-        true => fold(&format!("{text} {}", text.replace(OPTIONAL_SPACES, " "))),
-        false => fold(text),
+        true => format!("{text} {}", text.replace(OPTIONAL_SPACES, " ")).into(),
+        false => text.into(),
     }
 }
 
@@ -232,6 +247,33 @@ mod tests {
         assert!(!finds("lunch tom ", "Tomorrow we lunch"), "finished");
         assert!(!finds("lun tomorrow", "Tomorrow we lunch"), "only the last word is a prefix");
         assert!(!finds("t", "tomorrow"), "one letter is too short for a prefix");
+    }
+
+    #[test]
+    fn quoted_phrase_matches_only_with_its_order_and_punctuation() {
+        for (query, found, not_found) in [
+            (
+                r#""10.0.1.5""#,
+                "ping 10.0.1.5.",
+                &["10.0.5.1", "10.0.1.50", "110.0.1.5", "10 0 1 5"][..],
+            ),
+            (
+                r#""red fox" hen"#,
+                "hens: a RED\n fóx!",
+                &["fox red hen", "red foxes hen", "red fox"],
+            ),
+            ("“c++” «a@b.org»", "C++, says a@b.org", &["c# a@b.org", "c++ a.b@org"]),
+            (r#""it's  here""#, "it’s here", &["its here", "it s here"]),
+            (r#""a a""#, "aa a a", &["aa a"]),
+            (r#""上海，北京""#, "去上海,北京了", &["北京，上海", "上海北京"]),
+            (r#"5" dis"#, "disk of 5 inches", &["disk"]),
+            (r#""" fox"#, "foxes", &["hen"]),
+        ] {
+            assert!(finds(query, found), "{query} in {found}");
+            for text in not_found {
+                assert!(!finds(query, text), "{query} in {text}");
+            }
+        }
     }
 
     #[test]

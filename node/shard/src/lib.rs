@@ -13,7 +13,7 @@
 //! 2. The `raft` crate commits the command and hands it to every replica's `ShardStateMachine`.
 //! 3. The state machine (`state`) prefetches the rows that the command needs, lets `chat` decide,
 //!    and writes the new rows and the applied index in one atomic batch.
-//! 4. It then publishes events to its listeners. Delivery, search and the workers start from these.
+//! 4. It then publishes events to its listeners. Delivery and the workers start from these.
 //!
 //! There are no distributed transactions. A command that also affects another shard, such as a
 //! user's conversation list, leaves an item in a replicated `Outbox`. The leader proposes the item

@@ -219,10 +219,6 @@ impl<P: ShardListener> ShardListener for TracingListener<P> {
         self.trace(batch.events, || self.listener.on_batch(batch));
     }
 
-    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
-        self.listener.on_text_changed(conversations);
-    }
-
     fn on_resized(&self, group: GroupId, bytes: i64) {
         self.listener.on_resized(group, bytes);
     }

@@ -234,14 +234,12 @@ impl RunningNode {
                 }
             });
         }
-        if let Some(search) = self.search.clone() {
+        if let Some(search) = &self.search {
             search.register_requests(
                 &self.node.handlers,
                 access.shards.clone(),
                 self.background.clone(),
             );
-            let indexer = search.run(access.shards.clone(), self.stop.clone());
-            self.spawn_background("search", indexer);
         }
         self.start_pusher(&api_state);
         self.start_cleanup(&api_state);

@@ -6,7 +6,6 @@ use control::identity::rejoin::OpenError;
 use control::identity::{IdentityError, TlsFileError};
 use raft::FatalError;
 use runtime::upgrade::LevelError;
-use search::IndexError;
 use store::StoreError;
 use thiserror::Error;
 use transport::peer::{self, NodeRejection};
@@ -50,9 +49,6 @@ pub enum Error {
          nodes"
     )]
     CorruptTables,
-    /// The search index cannot be opened.
-    #[error("cannot start search: {0}")]
-    SearchIndex(String),
     /// The peer transport could not start.
     #[error(transparent)]
     Peer(#[from] peer::Error),
@@ -76,12 +72,6 @@ pub enum Error {
     /// An unrecoverable failure, such as a disk error or a violation of determinism.
     #[error("stopped: {0}")]
     Fatal(#[from] FatalError),
-}
-
-impl From<IndexError> for Error {
-    fn from(error: IndexError) -> Self {
-        Self::SearchIndex(error.to_string())
-    }
 }
 
 impl From<BootError> for Error {

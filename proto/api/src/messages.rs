@@ -248,7 +248,8 @@ pub struct HistoryPage {
 #[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct SearchParams {
-    /// Search words, all of which must match; the last may be a prefix. At most 256 characters.
+    /// Search words, all of which must match; the last may be a prefix. A phrase in double quotes
+    /// must match exactly, but for case and accents. At most 256 characters.
     pub q: String,
     /// The `next_before` of the previous page.
     #[serde(default, deserialize_with = "crate::query::cursor")]
@@ -267,14 +268,16 @@ pub struct SearchPage {
     #[serde(rename = "next_before")]
     #[schema(pattern = "^[0-9]{1,19}-[0-3][0-9a-f]{31}-[1-9][0-9]{0,18}$", required)]
     pub next_before: Option<String>,
-    /// The replicas that were searched have indexed all messages that they applied up to this time;
-    /// null if one of them has not finished its initial indexing.
+    /// Whether a large history is still being indexed. The page then has only the newest matches, and
+    /// no `next_before`. Repeat the request: each one indexes more.
+    pub incomplete: bool,
+    /// When the search began; null if the page is `incomplete`.
     #[schema(required)]
     pub indexed_through: Option<DateTime>,
     /// Conversations that were not searched because they are end-to-end encrypted.
     #[schema(max_items = 10000)]
     pub left_out: Vec<ConversationId>,
-    /// Conversations that were not searched because their shard or its index is unavailable; absent
+    /// Conversations that were not searched because their shard is unavailable; absent
     /// if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(max_items = 10000)]

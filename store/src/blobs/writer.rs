@@ -225,25 +225,42 @@ impl BlobWriter {
     /// # Errors
     /// If the disk fails. The blob then does not count as stored.
     pub fn finish(mut self) -> Result<u64, StoreError> {
-        let end = self.codec.write(&*self.file, self.segments, &self.tail, SegmentRole::Last)?;
-        let truncated = self.file.set_len(end);
-        truncated.map_err(|error| self.codec.io_error("truncate", &error))?;
-        let layout = self.codec.layout(end)?;
-        let segments = self.segments + 1;
-        assert_eq!(
-            layout,
-            BlobLayout { bytes: self.bytes(), segments },
-            "the file length matches what was written"
-        );
+        self.write_last_segment()?;
         self.file.sync_data().map_err(|error| self.codec.io_error("sync", &error))?;
-        let renamed = self.dir.rename(&self.name, &self.codec.name);
-        renamed.map_err(|error| self.codec.io_error("rename", &error))?;
-        self.keep_on_drop = true;
+        self.publish()?;
         let synced = self.dir.sync_dir();
         synced.map_err(|error| self.codec.io_error("sync the directory of", &error))?;
         // A tail file exists only if the write was paused. Leaving it behind is harmless.
         let _ = self.dir.remove(&tail_file_name(&self.name));
-        Ok(layout.bytes)
+        Ok(self.bytes())
+    }
+
+    /// Publishes the blob without making it durable. Only for a cache that is deleted at each start.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn finish_without_sync(mut self) -> Result<(), StoreError> {
+        self.write_last_segment()?;
+        self.publish()
+    }
+
+    fn write_last_segment(&self) -> Result<(), StoreError> {
+        let end = self.codec.write(&*self.file, self.segments, &self.tail, SegmentRole::Last)?;
+        let truncated = self.file.set_len(end);
+        truncated.map_err(|error| self.codec.io_error("truncate", &error))?;
+        assert_eq!(
+            self.codec.layout(end)?,
+            BlobLayout { bytes: self.bytes(), segments: self.segments + 1 },
+            "the file length matches what was written"
+        );
+        Ok(())
+    }
+
+    fn publish(&mut self) -> Result<(), StoreError> {
+        let renamed = self.dir.rename(&self.name, &self.codec.name);
+        renamed.map_err(|error| self.codec.io_error("rename", &error))?;
+        self.keep_on_drop = true;
+        Ok(())
     }
 
     fn sync(&self) -> Result<(), StoreError> {

@@ -2,7 +2,7 @@
 //! and include only messages that the caller may read.
 
 use serde_json::{Value, json};
-use tests::{Cluster, ClusterOptions, ExternalClient, SharedCluster, payload_items, with_timeout};
+use tests::{Cluster, ClusterOptions, ExternalClient, SharedCluster, payload_items};
 
 fn conversation_id(message: &Value) -> &str {
     message["conversationId"].as_str().expect("a conversation id")
@@ -59,7 +59,7 @@ async fn search_reflects_sends_edits_and_deletes_immediately_on_every_node() {
         let page = via_node.request_ok("GET", &conversation_search, None).await;
         assert_eq!(texts(&page), ["The blue fox"]);
         assert_eq!((&page["leftOut"], &page["next_before"]), (&json!([]), &Value::Null));
-        assert!(page["indexedThrough"].is_string(), "{page}");
+        assert!(page["incomplete"] == false && page["indexedThrough"].is_string(), "{page}");
         let hit = payload_items(&page).remove(0);
         assert_eq!((&hit["sequence"], &hit["edited"]), (&json!(1), &json!(true)));
     }
@@ -96,8 +96,7 @@ async fn search_returns_only_messages_that_the_user_may_read() {
     assert_refused(&ben, &conversation_search, 403, "not_a_member").await;
 }
 
-/// Returns the texts and the cursor of the first one-message page, without waiting for the index to
-/// catch up.
+/// Returns the texts and the cursor of the first one-message page.
 async fn first_page(client: &ExternalClient, route: &str, word: &str) -> (Vec<String>, Value) {
     let path = format!("{route}?q={word}&limit=1&consistency=local");
     let page = client.request_ok("GET", &path, None).await;
@@ -124,12 +123,6 @@ async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages
     let edited = anna_chat.send_text_ok("leak-eve", "e", "edited").await;
     let probe = "4711 absent deleted edited left";
     eve_chat.send_text_ok("leak-eve", "probe", probe).await;
-    with_timeout(async {
-        while search_texts(&eve, "left").await.len() + search_texts(&eve, "edited").await.len() < 4
-        {
-        }
-    })
-    .await;
     let only_probe = (vec![probe.to_owned()], Value::Null);
     assert!(first_page(&eve, "/v1/search", "left").await.1.is_string(), "two visible matches");
     for word in ["absent", "4711", "47"] {
@@ -138,7 +131,6 @@ async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages
     let conversation_search = format!("/v1/conversations/{}/search", conversation_id(&group));
     assert_eq!(first_page(&eve, &conversation_search, "4711").await, (vec![], Value::Null));
 
-    // A local search does not wait for the index, which still has the old words for a moment.
     let path = |message: &Value| {
         format!("/v1/messages/{}", message["canonicalId"].as_str().expect("an id"))
     };
@@ -149,7 +141,7 @@ async fn the_cursor_reveals_nothing_about_hidden_deleted_edited_or_left_messages
         ("left", "DELETE", format!("{members}/leak-eve"), None),
     ] {
         anna.request_ok(method, &path, body).await;
-        // These linearizable reads make the node apply the change, and do not wake the index.
+        // These linearizable reads make the node apply the change.
         for conversation in ["leak-eve", "leak-group"] {
             anna.request_ok("GET", &format!("/messages/{conversation}"), None).await;
         }
@@ -202,23 +194,26 @@ async fn invalid_queries_are_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn index_is_encrypted_survives_a_restart_and_is_rebuilt_if_lost() {
+async fn index_is_encrypted_and_is_built_again_after_a_restart() {
     let options = ClusterOptions { nodes: 1, shards: 2, ..ClusterOptions::default() };
     let mut cluster = Cluster::start(options).await;
     let anna = ExternalClient::register(cluster.plain_address(1), "anna").await;
     let mut anna_chat = anna.open_chat().await;
     anna_chat.send_text_ok("anna", "m1", "persimmon and medlar").await;
+    for number in 2..50 {
+        anna_chat.send_text_ok("anna", &format!("m{number}"), "enough to be indexed").await;
+    }
     assert_eq!(search_texts(&anna, "medlar").await, ["persimmon and medlar"]);
     cluster.stop_node(1).await;
 
     let dir = cluster.node_dir(1).join("data/search");
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(&dir).expect("the index was persisted on shutdown") {
+    for entry in std::fs::read_dir(&dir).expect("the search has written its index") {
         let subdir = entry.expect("a readable directory").path();
         let subdir = std::fs::read_dir(subdir).expect("a directory of blobs");
         files.extend(subdir.map(|file| file.expect("a readable directory").path()));
     }
-    assert!(files.len() > 3, "{files:?}");
+    assert_eq!(files.len(), 1, "{files:?}");
     for file in &files {
         let bytes = std::fs::read(file).expect("a readable file");
         for word in ["persimmon", "medlar"] {
@@ -229,15 +224,5 @@ async fn index_is_encrypted_survives_a_restart_and_is_rebuilt_if_lost() {
     cluster.start_node(1);
     cluster.wait_ready(1).await;
     assert_eq!(search_texts(&anna, "medlar").await, ["persimmon and medlar"]);
-    cluster.stop_node(1).await;
-    std::fs::remove_dir_all(&dir).expect("the index directory exists");
-    cluster.start_node(1);
-    cluster.wait_ready(1).await;
-    let rebuilt = async {
-        while search_texts(&anna, "medlar").await != ["persimmon and medlar"] {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-        }
-    };
-    with_timeout(rebuilt).await;
     cluster.stop().await;
 }

@@ -22,8 +22,6 @@ const CONFIG: &str = "[push]\nallow_plain = true\nallow_private = true\n";
 const POLLING: Polling = Polling::MEASUREMENT;
 /// Leadership counts as balanced once every node leads this many of the 17 groups.
 const LED_GROUPS_MIN: f64 = 4.0;
-/// How long the search index may catch up between two workloads.
-const INDEX_TIMEOUT: Duration = Duration::from_secs(5);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of one `synod bench` run.
@@ -127,14 +125,6 @@ impl Cluster {
         let operations = self.cluster.nodes[node].operations;
         POLLING
             .until("a node is ready", || http::get(operations, "/readyz?shards=all").map(|_| true))
-    }
-
-    /// Gives the indexers a moment to finish, so that a workload does not pay for the previous one.
-    /// A longer backlog shows in the next workload's results.
-    pub(super) fn wait_for_search_index(&self) {
-        let is_behind = |it: &String| counters::metric(it, "synod_search_lag_seconds") > Some(2.0);
-        let _ = Polling { timeout: INDEX_TIMEOUT, ..POLLING }
-            .until("the index is current", || Ok(!self.metrics()?.iter().any(is_behind)));
     }
 
     /// Runs `synod bench`, and reads the nodes' counters at both ends of its measurement window.

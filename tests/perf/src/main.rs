@@ -184,7 +184,6 @@ fn run_workloads(binary: &Path, options: &PerfOptions, workloads: &[Workload]) -
     for workload in workloads {
         let top_rate = results.of(Workload::Many).map_or(0.0, Measurement::rate);
         for (title, arguments) in workload.runs(top_rate) {
-            cluster.wait_for_search_index();
             let measurement = cluster.bench(&arguments, options.seconds)?;
             results.rows.push((*workload, title, measurement));
         }
@@ -202,7 +201,6 @@ fn fill(binary: &Path, options: &PerfOptions) -> Result<String> {
         stored += cluster.bench(FILL_ROUND, FILL_ROUND_SECONDS)?.acked();
         eprintln!("stored {stored} of {} messages", options.messages);
     }
-    cluster.wait_for_search_index();
     let full = cluster.bench(MANY_CLIENTS, options.seconds)?;
     let restart = cluster.restart_one_node()?;
     Ok(report::fill_markdown(&conditions(&cluster, options)?, [&empty, &full], stored, restart))

@@ -26,7 +26,7 @@ const COLUMNS: [&str; 11] = [
     "Context switches per message and node",
     "Disk writes per message and node, B",
     "Memory per node, MB",
-    "Backlog: search, s / push / retention, s / archive",
+    "Backlog: push / retention, s / archive",
 ];
 
 /// The results of the workloads that share one cluster.
@@ -143,9 +143,8 @@ pub(super) fn fill_markdown(
 fn row(title: &str, run: &Measurement) -> Vec<String> {
     let per_node = |total: f64| total / run.acked() / f64::from(NODES);
     let switches = run.used.threads.values().map(|thread| thread.switches).sum();
-    let backlog =
-        ["search_lag_seconds", "push_backlog", "retention_lag_seconds", "log_archive_lag_entries"]
-            .map(|gauge| number(run.number(&format!("/backlog/{gauge}"))));
+    let backlog = ["push_backlog", "retention_lag_seconds", "log_archive_lag_entries"]
+        .map(|gauge| number(run.number(&format!("/backlog/{gauge}"))));
     vec![
         title.to_owned(),
         number(Some(run.rate())),
@@ -216,13 +215,13 @@ mod tests {
         let output = json!({
             "acked": 1000, "acked_per_s": 500.0, "ack_ms": { "p50": 1.5, "p99": 20.0 },
             "delivered": 0, "deliver_ms": { "p50": 0.0, "p99": 0.0 }, "refused": 7, "errors": 0,
-            "backlog": { "search_lag_seconds": 0.5, "push_backlog": null },
+            "backlog": { "push_backlog": 0.5, "retention_lag_seconds": null },
         });
         let used = Counters { cpu_seconds: 0.25, device_bytes: Some(6e6), ..Counters::default() };
         let cells = row("a", &Measurement { output, used });
         assert_eq!(cells.len(), COLUMNS.len());
         assert_eq!(cells[1..7], ["500", "1.50 / 20", "? / ?", "7", "0", "250"]);
-        assert_eq!(cells[8..], ["2,000", "0", "0.50 / ? / ? / ?"]);
+        assert_eq!(cells[8..], ["2,000", "0", "0.50 / ? / ?"]);
     }
 
     #[test]

@@ -84,7 +84,7 @@ export class FakeNode {
     if (path.includes('/key-backup')) return this.#serveBackup(identity.user, `${method} ${path.split('/').at(-1)}`, query, json)
     if (path === '/v1/conversations') return Response.json({ conversations: this.#list(identity.user), next_after: null })
     if (path.endsWith('/messages')) return Response.json({ messages: [{ payload: this.log.messages.map(toJson) }] })
-    if (path === '/v1/search') return Response.json({ messages: [], indexedThrough: '2026-01-01T00:00:00Z' })
+    if (path === '/v1/search') return Response.json({ messages: [], incomplete: false })
     if (path.startsWith('/v1/groups/')) return Response.json({ kind: 'group', members: this.log.members.map((userId) => ({ userId, role: 'admin' })) })
     if (path.endsWith('/key-package')) return Response.json(this.log.respond(identity, { kind: 'publish', package: body as Uint8Array }))
     if (path.endsWith('/key-packages')) {

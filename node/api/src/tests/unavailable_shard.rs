@@ -27,8 +27,7 @@ fn during(outage: Outage) -> (Arc<FakeCluster>, Arc<ApiState>, String) {
     let shards = fake.shards_during(outage, with_alice("carol").slot());
     let disk = Arc::new(MemoryDisk::new(ExecutionMode::Inline));
     let blobs = BlobStore::new(Arc::new(SingleBlobDir(disk)), None);
-    let search = Search::open(blobs, Arc::clone(&fake.clock) as _).expect("memory");
-    search.index_pending(&shards);
+    let search = Search::open(blobs).expect("memory");
     let unshared = Arc::get_mut(&mut state).expect("the state is not shared yet");
     unshared.lists = Arc::new(ConversationLists::new(shards.clone(), Arc::clone(&fake.clock) as _));
     unshared.history = HistoryReader::new(shards.clone());

@@ -1,7 +1,4 @@
 //! Full-text search endpoints, for one conversation or for all of the caller's.
-//!
-//! Every index hit is verified against its shard, so results contain only messages that the caller
-//! may read now and whose current text matches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,9 +46,9 @@ pub(crate) async fn search_all(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<SearchPage>, ApiError> {
     let search = state.search_coordinator()?;
-    let request = parse_request(&params, &limit, &consistency)?;
+    let (request, consistency) = (parse_request(&params, &limit)?, parse_consistency(&consistency));
     let mut recency = Recency::Monotonic;
-    if request.consistency != Consistency::Local {
+    if consistency != Consistency::Local {
         recency = Recency::Linearizable;
         let barrier = state.shards.router().read_barrier(caller.user.slot()).await;
         barrier.map_err(|error| problems::from_route(&error))?;
@@ -90,25 +87,21 @@ pub(crate) async fn search_conversation(
     ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
 ) -> Result<Json<SearchPage>, ApiError> {
     let search = state.search_coordinator()?;
-    let request = parse_request(&params, &limit, &consistency)?;
+    let (request, consistency) = (parse_request(&params, &limit)?, parse_consistency(&consistency));
     let id: ConversationId = id.parse().map_err(|error| invalid_field("conversationId", error))?;
-    let visible = state.history.visible_history(&caller.user, id, request.consistency).await?;
+    let visible = state.history.visible_history(&caller.user, id, consistency).await?;
     visible.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
     let _permit = search.local.admit(&caller.user)?;
     let page = state.search_page(&caller.user, vec![id], Recency::Monotonic, request).await?;
     if !page.unavailable.is_empty() {
-        let detail = "no reachable node has a search index of this conversation";
+        let detail = "no reachable replica of this conversation has search enabled";
         let problem = Problem::new(ProblemCode::Unavailable, detail);
         return Err(problem.with_retry_after(RETRY_AFTER).into());
     }
     Ok(page)
 }
 
-fn parse_request(
-    params: &SearchParams,
-    limit: &LimitQuery,
-    consistency: &ConsistencyQuery,
-) -> Result<SearchRequest, Problem> {
+fn parse_request(params: &SearchParams, limit: &LimitQuery) -> Result<SearchRequest, Problem> {
     let text = &params.q;
     if text.chars().count() > QUERY_CHARS_MAX {
         return Err(invalid_field("q", format!("must be at most {QUERY_CHARS_MAX} characters")));
@@ -119,7 +112,6 @@ fn parse_request(
         terms,
         before: params.before.as_deref().map(parse_cursor).transpose()?,
         limit: parse_limit(limit)? as usize,
-        consistency: parse_consistency(consistency),
     })
 }
 
@@ -146,20 +138,21 @@ impl ApiState {
         request: SearchRequest,
     ) -> Result<Json<SearchPage>, ApiError> {
         let search = self.search_coordinator()?;
+        let started_at = self.clock.now();
         let scope = {
             let _scan = self.lists.scan_locks.lock(user).await;
-            search.scope(user, conversations, recency).await?
+            search.scope(user, conversations, request.before, recency).await?
         };
-        let page = search.page(user, &scope, request).await?;
-        let next = page.matches.last().filter(|_| page.has_next);
-        let next = next.map(|(hit, _)| format!("{}-{}-{}", hit.at, hit.conversation, hit.seq));
-        let payload: Vec<Message> =
-            page.matches.iter().map(|(_, found)| match_response(found)).collect();
+        let page = search.page(user, scope, request).await?;
+        let next = page.matches.last().filter(|_| page.has_next).map(|found| &found.message);
+        let next = next.map(|last| format!("{}-{}-{}", last.at, last.conversation, last.seq));
+        let payload: Vec<Message> = page.matches.iter().map(match_response).collect();
         Ok(Json(SearchPage {
             messages: if payload.is_empty() { Vec::new() } else { vec![MessageBatch { payload }] },
             next_before: next,
-            indexed_through: page.indexed_through.map(Into::into),
-            left_out: scope.encrypted.into_iter().map(scalars::ConversationId::from).collect(),
+            incomplete: page.is_incomplete,
+            indexed_through: (!page.is_incomplete).then(|| started_at.into()),
+            left_out: page.encrypted.into_iter().map(scalars::ConversationId::from).collect(),
             unavailable: page.unavailable.into_iter().map(scalars::ConversationId::from).collect(),
         }))
     }

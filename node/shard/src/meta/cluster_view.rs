@@ -56,12 +56,26 @@ impl ClusterView {
         current.iter().chain(incoming).map(|node| node.0).collect()
     }
 
-    /// Returns the other nodes that serve the shard of `slot`.
-    pub fn other_replicas(&self, slot: u16) -> Vec<NodeId> {
+    /// Returns the nodes that serve the shard of `slot`, in an order that is the same on every node
+    /// and survives a change of leader. The first one differs from shard to shard.
+    pub fn read_replicas(&self, slot: u16) -> Vec<NodeId> {
         let config = self.status.config();
-        let mut replicas = config.serving_replicas(config.shard_of(Slot(slot)));
-        replicas.retain(|replica| *replica != self.node);
+        let group = config.shard_of(Slot(slot));
+        let mut replicas = config.serving_replicas(group);
+        replicas.sort_unstable();
+        let first = group.0 as usize % replicas.len().max(1);
+        replicas.rotate_left(first);
         replicas
+    }
+
+    /// Returns the shard that the cluster config assigns `slot` to.
+    pub fn shard_of(&self, slot: u16) -> GroupId {
+        self.status.config().shard_of(Slot(slot))
+    }
+
+    /// Returns this node's id.
+    pub fn node(&self) -> NodeId {
+        self.node
     }
 
     /// Returns all nodes but this one.

@@ -161,12 +161,6 @@ pub trait ShardListener: Send + Sync {
         self.on_events(batch.events);
     }
 
-    /// Called with the conversations in which the last batch edited, deleted or expired a message,
-    /// if there are any. An expiry has no event.
-    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
-        let _ = conversations;
-    }
-
     /// Called with the bytes of the messages that a batch stored, less the content that it erased.
     fn on_resized(&self, group: GroupId, bytes: i64) {
         let _ = (group, bytes);
@@ -213,10 +207,6 @@ impl ShardListener for Vec<Box<dyn ShardListener>> {
 
     fn on_batch(&self, batch: &EventBatch<'_>) {
         self.iter().for_each(|listener| listener.on_batch(batch));
-    }
-
-    fn on_text_changed(&self, conversations: &BTreeSet<ConversationId>) {
-        self.iter().for_each(|listener| listener.on_text_changed(conversations));
     }
 
     fn on_resized(&self, group: GroupId, bytes: i64) {

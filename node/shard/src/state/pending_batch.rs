@@ -48,8 +48,6 @@ pub(super) struct PendingBatch {
     pub(super) message_bytes: u64,
     /// Bytes of message content that this batch erases; at least 1 for each erased message.
     pub(super) erased_bytes: u64,
-    /// Conversations in which a message was edited or deleted, or has expired.
-    pub(super) text_changed: BTreeSet<ConversationId>,
     /// Messages whose patch is to be deleted.
     removed_patches: BTreeSet<(ConversationId, Seq)>,
     /// Conversations whose retention period changed.
@@ -156,11 +154,9 @@ impl PendingBatch {
         }
         if let Some(recorded) = &changed.change {
             self.record_change(id, recorded, dedup_key);
-            self.text_changed.extend(recorded.change.kind.alters_text().then_some(id));
         }
         if let Some(expired) = &changed.expired {
             self.record_expiry(id, expired);
-            self.text_changed.insert(id);
         }
         self.record_moderation(id, changed);
         self.record_channel_rows(id, changed);

@@ -135,9 +135,6 @@ impl ShardStateMachine {
             let (events, indexes) = (&pending.events[..], &pending.event_indexes[..]);
             self.listener.on_batch(&EventBatch { group: self.group, events, indexes });
         }
-        if !pending.text_changed.is_empty() {
-            self.listener.on_text_changed(&pending.text_changed);
-        }
         if pending.message_bytes != pending.erased_bytes {
             let bytes = pending.message_bytes as i64 - pending.erased_bytes as i64;
             self.listener.on_resized(self.group, bytes);

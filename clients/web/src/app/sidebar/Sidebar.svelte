@@ -20,18 +20,19 @@
   let query = $state('')
   let found = $state.raw<Message[] | undefined>()
   let server = $state<SearchResult['server']>()
+  let indexing = $state(false)
   let problem = $state('')
   const names = $derived(chat.conversations.filter((row) => !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())))
   const waiting = $derived(chat.waiting.filter((message) => message.status !== 'failed').length)
 
-  /** Debounced search. */
+  /** Debounced search. It is repeated while the server indexes a large history. */
   $effect(() => {
     const term = query.trim()
     found = undefined
     problem = ''
     if (!term) return
     const search = new AbortController()
-    const timer = setTimeout(async () => {
+    const run = async () => {
       let result: SearchResult | undefined
       const options = { signal: search.signal, deviceOnly: chat.showOffline }
       const failure = await chat.attempt(async () => { result = await chat.client.search(term, options) })
@@ -39,7 +40,10 @@
       problem = failure
       found = result?.messages ?? []
       server = result?.server
-    }, 300)
+      indexing = result?.indexing ?? false
+      if (indexing) timer = setTimeout(run, 300)
+    }
+    let timer = setTimeout(run, 300)
     return () => { clearTimeout(timer); search.abort() }
   })
 
@@ -98,7 +102,7 @@
     {#if found}
       <h2 class="small soft">{t('search.messages')}</h2>
       {#if server && server !== 'complete'}
-        <p class="away partial" role="status">{server === 'incomplete' ? t('search.incomplete') : t('search.deviceOnly')}</p>
+        <p class="away partial" role="status">{indexing ? t('search.indexing') : server === 'incomplete' ? t('search.incomplete') : t('search.deviceOnly')}</p>
       {/if}
       <ul>
         {#each found as message (`${message.conversation} ${message.seq}`)}
@@ -110,7 +114,7 @@
               </button>
             </Boundary>
           </li>
-        {:else}<li class="none soft small">{problem || t('search.none')}</li>{/each}
+        {:else}{#if !indexing}<li class="none soft small">{problem || t('search.none')}</li>{/if}{/each}
         {#if chat.conversations.some((row) => row.encrypted)}<li class="none soft small">{t('search.encrypted')}</li>{/if}
       </ul>
     {/if}

@@ -76,3 +76,16 @@ scenario('jumping to an old message and back loads only a window of history', as
   await inView('where was I?')
   await viv.seesState('where was I?', 'delivered')
 })
+
+scenario('a search is repeated while the server indexes older messages', async () => {
+  const [{ page }] = await Promise.all([join('ida'), account('ivo')])
+  await sendBulk('ivo', 'ida', ['an old quince'])
+  const indexing = (route) => route.fulfill({ json: { messages: [], incomplete: true, next_before: null } })
+  await page.route(/v1\/search/, indexing)
+  await page.getByRole('searchbox').fill('quince')
+  const notice = page.getByText('Searching older messages…')
+  await notice.waitFor()
+  await page.unroute(/v1\/search/, indexing)
+  await notice.waitFor({ state: 'hidden' })
+  await page.getByRole('navigation').getByRole('button', { name: /an old quince/ }).last().waitFor()
+})

@@ -212,8 +212,8 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
     let (fake, mut state) = fake_node();
     let blobs = MemoryDisk::new(ExecutionMode::Inline);
     let blobs = BlobStore::new(Arc::new(SingleBlobDir(Arc::new(blobs))), None);
-    let search = Search::open(blobs, Arc::clone(&fake.clock) as _).expect("memory");
-    let coordinator = SearchCoordinator::for_test(search.clone(), state.shards.clone());
+    let search = Search::open(blobs).expect("memory");
+    let coordinator = SearchCoordinator::for_test(search, state.shards.clone());
     Arc::get_mut(&mut state).expect("the state is not shared yet").search = Some(coordinator);
     let alice = fake.create_user("alice", 1);
     fake.create_user("bob", 2);
@@ -235,7 +235,6 @@ fn populated_node() -> (Arc<FakeCluster>, Arc<ApiState>, String, Vec<String>) {
     // Alice's conversation with herself is encrypted.
     let notes = chat::ConversationId::direct(&user("alice"), &user("alice"));
     fake.rekey(notes, &alice, Some(user("alice")), 0);
-    search.index_pending(&state.shards);
     let token = state.issue_access_token(&alice).expect("there is a key").token;
     let direct = chat::ConversationId::direct(&user("alice"), &user("bob"));
     let mut known_ids: Vec<String> = NAMES.map(str::to_owned).into();

@@ -379,22 +379,9 @@ const BACKGROUND: &[Metric] = &[
         "Push notifications that were given up and became dead letters.",
     )
     .with_labels(&[PUSH_KIND_LABEL]),
-    gauge(
-        "synod_search_documents",
-        "Documents in the search index: one per message and one per conversation.",
-    ),
-    gauge(
-        "synod_search_lag_seconds",
-        "Age of the oldest change that is not yet indexed; 0 when there is none.",
-    ),
     counter(
-        "synod_search_commits_total",
-        "Commits of the search index, each of which adds a segment.",
-    ),
-    counter(
-        "synod_search_messages_read_total",
-        "Messages that the indexer read from the tables: after a start, an edit, or an overflow of \
-         its queue.",
+        "synod_search_messages_indexed_total",
+        "Messages that this node has indexed, because somebody searched them.",
     ),
 ];
 

@@ -1,0 +1,108 @@
+//! The matches of a search, their order, and how many of them make a page.
+
+use std::collections::BTreeMap;
+
+use chat::{ConversationId, ConversationKind, Message, MessagePatch, Seq, Timestamp};
+use proto::DeliveryStatus;
+use serde::{Deserialize, Serialize};
+use shard::read::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
+
+/// A message's place in the order of results, which the field order defines. Times never decrease
+/// within a conversation, so there it is also the order of seqs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SearchHit {
+    /// When the message was stored.
+    pub at: Timestamp,
+    /// Its position in the conversation.
+    pub seq: Seq,
+    /// The conversation that it is in.
+    pub conversation: ConversationId,
+}
+
+impl From<&Message> for SearchHit {
+    fn from(&Message { at, seq, conversation, .. }: &Message) -> Self {
+        Self { at, seq, conversation }
+    }
+}
+
+/// A message that matches a search.
+#[derive(Serialize, Deserialize)]
+pub struct SearchMatch {
+    /// The kind of the conversation.
+    pub kind: ConversationKind,
+    /// The message as it was sent.
+    pub message: Message,
+    /// The message's edits, deletion and reactions, if it has any.
+    pub patch: Option<MessagePatch>,
+    /// Whether the recipients have received and read it.
+    pub status: DeliveryStatus,
+}
+
+/// The newest matches found so far that fit one page.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct NewestMatches {
+    /// The most matches on a page.
+    limit: usize,
+    matches: BTreeMap<SearchHit, SearchMatch>,
+    /// The newest match that did not fit. It proves that there is a next page.
+    overflow: Option<SearchHit>,
+}
+
+impl NewestMatches {
+    /// `overflow` is a match that is already known not to fit.
+    pub(crate) fn new(limit: usize, overflow: Option<SearchHit>) -> Self {
+        Self { limit, matches: BTreeMap::new(), overflow }
+    }
+
+    pub(crate) fn overflow(&self) -> Option<SearchHit> {
+        self.overflow
+    }
+
+    /// Whether a match at `hit` would change the page.
+    pub(crate) fn is_wanted(&self, hit: SearchHit) -> bool {
+        self.overflow.is_none_or(|overflow| overflow < hit)
+    }
+
+    pub(crate) fn insert(&mut self, found: SearchMatch) {
+        self.matches.insert(SearchHit::from(&found.message), found);
+        self.trim();
+    }
+
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        self.matches.append(&mut other.matches);
+        self.overflow = self.overflow.max(other.overflow);
+        self.trim();
+    }
+
+    fn trim(&mut self) {
+        let mut size = PageSize::new(PAGE_BYTES_MAX);
+        let overflow = self.matches.iter().rev().enumerate().find(|(count, (_, found))| {
+            *count == self.limit
+                || !size.try_add(message_bytes(&found.message, found.patch.as_ref()))
+        });
+        self.overflow = self.overflow.max(overflow.map(|(_, (hit, _))| *hit));
+        self.matches.retain(|hit, _| self.overflow.is_none_or(|overflow| overflow < *hit));
+    }
+
+    /// Returns the matches that are newer than `unsearched`, newest first.
+    pub(crate) fn newer_than(self, unsearched: Option<SearchHit>) -> Vec<SearchMatch> {
+        let newest = self.matches.into_iter().rev();
+        newest
+            .take_while(|(hit, _)| unsearched.is_none_or(|unsearched| unsearched < *hit))
+            .map(|(_, found)| found)
+            .collect()
+    }
+}
+
+/// Returns the current text of a message, or `None` if it was deleted or is end-to-end encrypted.
+pub(crate) fn searchable_text<'a>(
+    message: &'a Message,
+    patch: Option<&'a MessagePatch>,
+) -> Option<&'a str> {
+    match patch {
+        _ if message.erased.is_some() || message.body.encrypted.is_some() => None,
+        Some(patch) if patch.deleted.is_some() => None,
+        Some(patch) => Some(patch.text.as_deref().unwrap_or(&message.body.text)),
+        None => Some(&message.body.text),
+    }
+}

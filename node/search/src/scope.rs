@@ -1,0 +1,89 @@
+//! Where a search starts in each conversation. Any replica answers this, without an index.
+
+use chat::{ChangeNumber, ConversationId, Seq, UserId};
+use serde::{Deserialize, Serialize};
+use shard::read::history::batch::{Batch, KeyRead};
+use shard::read::history::{MessageRange, visible_from};
+use shard::read::query::QueryServer;
+use shard::state::ShardReader;
+use store::StoreError;
+
+use super::SearchHit;
+
+/// Answers this query for other nodes.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<Batch<ReadScope>>();
+}
+
+/// How far back a search has come in one conversation. A newer position is greater.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Position {
+    /// The newest message that has not been searched. Its real time may be earlier than this one.
+    pub(crate) next: SearchHit,
+    /// The conversation's last change when the search began. A replica that lacks it, or lacks
+    /// `next`, is too far behind to answer.
+    pub(crate) change: ChangeNumber,
+}
+
+/// Reads the scope of each conversation; `None` if `user` is not a member.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadScope {
+    pub(crate) user: UserId,
+    /// The cursor of the page.
+    pub(crate) before: Option<SearchHit>,
+}
+
+/// The part of a conversation that a search covers.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ConversationScope {
+    /// `None` if the member may read no message before the cursor.
+    pub(crate) start: Option<Position>,
+    pub(crate) is_encrypted: bool,
+}
+
+impl KeyRead for ReadScope {
+    const NAME: &'static str = "search_scope";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 64;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = ConversationId;
+    type Value = Option<ConversationScope>;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Self::Value, StoreError> {
+        let Some(head) = replica.head(*id)? else { return Ok(None) };
+        let Some(member) = replica.member(*id, &self.user)? else { return Ok(None) };
+        let first = visible_from(&head, &member);
+        let last = SearchHit { at: head.last_at, seq: head.last_seq, conversation: *id };
+        let next = match self.before {
+            Some(before) if before <= last => newest_before(replica, before, first, last)?,
+            _ => (first <= last.seq).then_some(last),
+        };
+        let start = next.map(|next| Position { next, change: head.last_change });
+        Ok(Some(ConversationScope { start, is_encrypted: head.encryption.is_some() }))
+    }
+}
+
+/// Finds the newest message from `first` to just before `last` that is older than `before`, by binary
+/// search.
+fn newest_before(
+    replica: &ShardReader,
+    before: SearchHit,
+    first: Seq,
+    last: SearchHit,
+) -> Result<Option<SearchHit>, StoreError> {
+    let (mut low, mut high, mut newest) = (first.0, last.seq.0, None);
+    while low < high {
+        let middle = low.midpoint(high);
+        let message = replica.messages(last.conversation, MessageRange::single(Seq(middle)))?.pop();
+        // A message that has just expired is missing, and older than all others.
+        match message.as_ref().map(SearchHit::from) {
+            Some(hit) if hit >= before => high = middle,
+            older => (low, newest) = (middle + 1, older),
+        }
+    }
+    Ok(newest)
+}
