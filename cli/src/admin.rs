@@ -115,6 +115,7 @@ pub(crate) fn print_steps(steps: &[PlanStep]) {
             PlanStep::Move(ShardMove { group, from, to }) => {
                 outln!("  shard {group}: voters {} -> {}", join_ids(from), join_ids(to));
             }
+            PlanStep::Split { split: group } => outln!("  split shard {group}"),
             PlanStep::Remove { remove: node } => outln!("  remove node {node}"),
         }
     }

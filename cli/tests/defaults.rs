@@ -47,7 +47,7 @@ fn push_files_traces_backups_and_restarts_work_on_the_shipped_defaults() {
     for number in [2, 3] {
         cluster.join(TestNode::with_defaults(&home, number, &services), &join);
     }
-    cluster.wait_for_voters(16);
+    cluster.wait_for_voters(3);
     assert!(cluster.nodes[0].log().contains(env!("SYNOD_COMMIT")), "the log names the build");
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
     let nodes = cluster.addresses();

@@ -13,7 +13,7 @@ use crate::node_clients::{TestCluster, TestNode};
 use crate::synod::{TestHome, eventually, http_request, stderr, stdout};
 
 /// The default number of shards.
-const SHARDS: usize = 16;
+const SHARDS: usize = 3;
 
 fn path_str(path: &Path) -> &str {
     path.to_str().expect("a UTF-8 path")

@@ -61,7 +61,7 @@ fn a_new_cluster_is_closed_and_enforces_its_policies() {
     let join = cluster.join_token.clone();
     cluster.join(second, &join);
     cluster.join(third, &join);
-    cluster.wait_for_voters(16);
+    cluster.wait_for_voters(3);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let test = Fixture { cluster, nodes, runtime: runtime.expect("a runtime") };
     assert_eq!(test.runtime.block_on(nodes[0].register("eve", "a long password")), 403);

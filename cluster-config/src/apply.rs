@@ -113,6 +113,7 @@ fn bootstrap(command: &Command) -> Result<ClusterConfig, Refusal> {
         voters_moving: None,
         last_node: NodeId::default(),
         replication: *replication,
+        bootstrap_nodes: nodes.len().max(3) as u32,
         nodes,
         shards,
         settings: Settings { open_registration: *open_registration, ..Settings::default() },

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AcmeState, AdmissionState, ApiKey, ClusterId, Fingerprint, GroupId, Node, NodeId, PushKey,
-    RaisedLevel, SLOTS, Settings, ShardSize, Slot, TokenKey,
+    RaisedLevel, SLOTS, Settings, ShardLoad, ShardSize, Slot, TokenKey,
 };
 
 /// Maximum number of nodes. Planning is quadratic in this number, and the whole config is
@@ -62,6 +62,9 @@ pub struct Shard {
     /// The size that its leader last reported.
     #[serde(default, skip_serializing_if = "ShardSize::is_unmeasured")]
     pub size: ShardSize,
+    /// Set while its leader reports that it is busy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<ShardLoad>,
     /// The size that the planner assumes, which follows the reported one in steps.
     #[serde(default, skip_serializing_if = "is_none")]
     pub planned_bytes: u64,
@@ -97,6 +100,7 @@ impl Shard {
             splitting: None,
             parent: None,
             size: ShardSize::default(),
+            load: None,
             planned_bytes: 0,
         }
     }
@@ -127,7 +131,7 @@ pub struct ClusterConfig {
     /// The cluster's name.
     pub cluster: ClusterId,
     /// Incremented by each accepted command. Two nodes with the same epoch have the same config,
-    /// apart from [`Shard::size`].
+    /// apart from [`Shard::size`] and [`Shard::load`].
     pub epoch: u64,
     /// How often the cluster was restored from a backup or recovered from one survivor. Either can
     /// lose recent messages, so clients must not trust positions from an earlier history epoch.
@@ -147,8 +151,12 @@ pub struct ClusterConfig {
     /// its parent.
     pub shards: BTreeMap<GroupId, Shard>,
     /// The desired number of voters per shard, given enough nodes.
-    #[serde(default = "default_replication", skip_serializing_if = "is_default_replication")]
+    #[serde(default = "three", skip_serializing_if = "is_three")]
     pub replication: u32,
+    /// The number of nodes for which the shards were chosen at bootstrap; at least three. Shards are
+    /// split for the nodes only once there are more.
+    #[serde(default = "three", skip_serializing_if = "is_three")]
+    pub bootstrap_nodes: u32,
     /// The highest id of any admitted or removed node, so that ids are never reused.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub last_node: NodeId,
@@ -173,14 +181,13 @@ pub struct ClusterConfig {
     pub acme: AcmeState,
 }
 
-/// The replication factor of clusters created before the field existed.
-fn default_replication() -> u32 {
+fn three() -> u32 {
     3
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-fn is_default_replication(replication: &u32) -> bool {
-    *replication == default_replication()
+fn is_three(count: &u32) -> bool {
+    *count == three()
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]

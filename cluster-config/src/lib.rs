@@ -71,6 +71,6 @@ pub use push_key::PushKey;
 pub use refusal::Refusal;
 pub use restore::RestoreSpec;
 pub use settings::{ACCESS_TOKEN_TTL_MAX, Policy, SHARD_SPLIT_BYTES_MIN, Setting, Settings};
-pub use size::{Halves, ShardSize, SizeReport};
+pub use size::{Halves, ShardLoad, ShardSize, SizeReport};
 pub use token_key::TokenKey;
 pub use trust::{CaRotation, CertificateStatus, TrustState};

@@ -153,9 +153,9 @@ impl MoveBudget {
 /// per node.
 const ROUNDS_MAX: usize = 4_096;
 
-/// Simulates the planner to completion, assuming that every move finishes and nothing else changes.
-/// Returns the commands of all rounds of [`plan`] and the resulting config, for showing to an
-/// operator before a change.
+/// Simulates the planner to completion, assuming that every split and move finishes and nothing else
+/// changes. Returns the commands of all rounds of [`plan_split`] and [`plan`] and the resulting
+/// config, for showing to an operator before a change.
 pub fn preview_plan(config: &ClusterConfig) -> (Vec<Command>, ClusterConfig) {
     let (mut state, mut commands) = (Some(config.clone()), Vec::new());
     for _ in 0..ROUNDS_MAX {
@@ -163,12 +163,19 @@ pub fn preview_plan(config: &ClusterConfig) -> (Vec<Command>, ClusterConfig) {
         let finishes: Vec<Command> = config
             .groups()
             .filter_map(|group| {
+                if let Some(split) = config.shards.get(&group).and_then(|it| it.splitting.as_ref())
+                {
+                    return Some(Command::FinishSplit { group, to: split.to });
+                }
                 let replicas = config.move_target(group)?.to_vec();
                 Some(Command::FinishMove { group, replicas })
             })
             .collect();
         if finishes.is_empty() {
-            let next = plan(config, PlanLimits::default());
+            let next = match plan_split(config, |_| true) {
+                Some(split) => vec![split],
+                None => plan(config, PlanLimits::default()),
+            };
             if next.is_empty() {
                 break;
             }

@@ -62,7 +62,7 @@ pub struct Settings {
     /// Whether the cluster rebalances voters and leaderships automatically.
     #[serde(skip_serializing_if = "is_true")]
     pub rebalance: bool,
-    /// The size above which a shard is split; zero for never.
+    /// The size above which a shard is split. Zero turns off all automatic splits.
     #[serde(skip_serializing_if = "is_default_shard_split_bytes")]
     pub shard_split_bytes: u64,
     /// Whether the feature level is raised automatically some time after all nodes support the next

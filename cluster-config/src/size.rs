@@ -35,7 +35,16 @@ pub struct Halves {
     pub upper_bytes: u64,
 }
 
-/// A leader's report of its shard's size.
+/// Says that a shard has been busy for a while, on both sides of a slot boundary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardLoad {
+    /// The first slot of the upper half.
+    pub boundary: u16,
+    /// The number of Raft threads of the shard's leader. The other voters are assumed to be alike.
+    pub threads: u32,
+}
+
+/// A leader's report of its shard's size and load.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SizeReport {
     /// The shard.
@@ -44,6 +53,9 @@ pub struct SizeReport {
     pub slots: Range<u16>,
     /// Their size.
     pub size: ShardSize,
+    /// Their load, if they are busy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub load: Option<ShardLoad>,
 }
 
 impl Halves {
@@ -111,7 +123,7 @@ pub(crate) fn record_reports(config: &mut ClusterConfig, reports: &[SizeReport])
     for report in reports {
         let shard = config.shards.get_mut(&report.group);
         if let Some(shard) = shard.filter(|shard| shard.slots == report.slots) {
-            shard.size = report.size;
+            (shard.size, shard.load) = (report.size, report.load);
         }
     }
     update_planned_sizes(config).then_some(Event::PlannedSizesChanged)

@@ -155,6 +155,8 @@ pub(crate) fn bootstrap(
 /// Plans and finishes moves until the plan is empty, checking each round. Returns the final config
 /// and the number of voters that moved.
 pub(crate) fn converge(config: ClusterConfig) -> (ClusterConfig, usize) {
+    // Only moves are made here. `growth` tests the splits.
+    let config = ClusterConfig { bootstrap_nodes: u32::MAX, ..config };
     let (previewed, after) = preview_plan(&config);
     let (mut state, mut moved, mut all) = (Some(config), 0, Vec::new());
     for _ in 0..400 {

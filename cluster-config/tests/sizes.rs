@@ -18,7 +18,7 @@ fn cluster(nodes: u64, shards: u32) -> ClusterConfig {
     bootstrap(&uniform_nodes(nodes), shards, 3)
 }
 
-fn run(config: &mut ClusterConfig, command: &Command) -> ConfigApplyResult {
+pub(crate) fn run(config: &mut ClusterConfig, command: &Command) -> ConfigApplyResult {
     let mut state = Some(config.clone());
     let applied = apply(&mut state, 0, "system", command);
     *config = state.expect("bootstrapped");
@@ -30,7 +30,7 @@ fn scan_report(config: &ClusterConfig, group: GroupId, slot_bytes: &[u64]) -> Co
     let slots = config.shards[&group].slots.clone();
     let halves = Halves::from_slot_bytes(slots.start, slot_bytes);
     let size = ShardSize { bytes: halves.total_bytes(), halves: Some(halves) };
-    Command::ReportSizes(vec![SizeReport { group, slots, size }])
+    Command::ReportSizes(vec![SizeReport { group, slots, size, load: None }])
 }
 
 fn report(config: &mut ClusterConfig, group: GroupId, slot_bytes: &[u64]) -> ConfigApplyResult {

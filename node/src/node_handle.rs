@@ -10,6 +10,7 @@ use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus
 use backup::BackupService;
 use cluster_config::{ClusterConfig, NodeState};
 use control::digest::{DigestSchedule, DigestService, Divergence};
+use control::shard_sizes::LoadSampler;
 use control::{identity, membership};
 use delivery::fanout::SessionRegistry;
 use delivery::presence::WatchRegistry;
@@ -70,6 +71,8 @@ pub(crate) struct NodeHandle {
     pub(crate) event_buffer: EventBuffer,
     /// Recently changed conversations, for resuming connections.
     pub(crate) recent_changes: RecentChanges,
+    /// Samples the messages of the shards that this node leads.
+    pub(crate) load_sampler: LoadSampler,
     /// Signals that a shard has applied entries, for readers of the event feed.
     pub(crate) applied: watch::Sender<()>,
     /// The presence watch lists of this node's connections.
@@ -124,6 +127,7 @@ impl NodeHandle {
             remote_events: RemoteEvents::default(),
             event_buffer: EventBuffer::default(),
             recent_changes: RecentChanges::default(),
+            load_sampler: LoadSampler::new(config.runtime.busy_messages_per_second),
             backups: Arc::new(OnceLock::new()),
             reloader: None,
             damages: CorruptionReports::default(),

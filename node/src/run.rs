@@ -40,14 +40,14 @@ use runtime::reload::ConfigReloader;
 use runtime::tasks::TaskSet;
 use runtime::{disk, upgrade};
 use search::Search;
-use shard::state::ShardReader;
 use shard::meta::MetaClient;
 use shard::meta::config_watch::ClusterConfigWatch;
 use shard::routing::peers::PeerClient;
 use shard::state::ShardListener;
+use shard::state::ShardReader;
 use shard::trace::TracingListener;
+use store::StoreError;
 use store::tables::Tables;
-use store::{BlobStore, StoreError};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -125,15 +125,14 @@ async fn run_once(
     )?;
     let background = BackgroundRuntime::start();
     // Opening deletes the files of the last run, even if search is now disabled.
-    let search = Some(blocking(move || Search::open(opened.index)).await?);
-    let search = search.filter(|_| config.search.enabled);
+    let search = blocking(move || Search::open(opened.index)).await?;
     raft.add_known_nodes(known_peers.iter().map(|peer| NodeId(peer.node)));
     let stopping = CancellationToken::new();
     let mut running = RunningNode {
         node: NodeHandle { reloader, ..NodeHandle::new(&config, &raft, &peers) },
         tables: opened.tables,
         assets: LocalBlobs::new(opened.blobs),
-        search,
+        search: config.search.enabled.then_some(search),
         uploads: Arc::default(),
         descriptors,
         background,
@@ -465,6 +464,8 @@ impl RunningNode {
             meta: meta.clone(),
             local: access.remote.local().clone(),
             background: self.background.clone(),
+            sampler: self.node.load_sampler.clone(),
+            raft_threads: self.config.runtime.raft_thread_count(),
         };
         self.tasks.spawn_until_stopped("shard sizes", reporter.run());
     }
@@ -507,6 +508,7 @@ impl RunningNode {
             Box::new(node.retention_hints.clone()),
             Box::new(node.cleanup_hints.clone()),
             Box::new(node.digests.clone()),
+            Box::new(node.load_sampler.clone()),
             Box::new(DeletedAssetListener::new(self.assets.clone())),
             Box::new(FeedListener(node.applied.clone())),
         ];

@@ -134,7 +134,7 @@ impl Raft {
         if !is_new {
             return Err(Error::AlreadyStarted(group));
         }
-        let runtime = self.inner.threads.runtime_for(group);
+        let runtime = self.inner.threads.assign(group);
         let startup = startup::GroupStartup { group, machine, mode, preferred, runtime };
         let started = startup.spawn(self.inner.clone()).await;
         self.inner.starting.lock().remove(&group);
@@ -154,6 +154,7 @@ impl Raft {
         self.inner.rebuilding.lock().remove(&group);
         let replica = self.inner.groups.write().remove(&group);
         if let Some(replica) = replica {
+            self.inner.threads.release(group);
             // The only possible error is a panic of the task, which `watch_engine` handles.
             let _ = stop_replica(replica.clone()).await;
             replica.state_machine.close().await;

@@ -4,6 +4,8 @@
 //! In measurements, pinning gave 1.3 to 1.9 times the throughput of a shared thread pool, because
 //! thread-local wakeups let batches form naturally.
 
+use std::collections::BTreeMap;
+
 use parking_lot::Mutex;
 use tokio::{
     runtime::{Builder, Handle},
@@ -18,6 +20,8 @@ pub(crate) struct GroupRuntimes {
     /// Each runtime with the flush notifier and the dispatcher for its groups.
     runtimes: Vec<(Handle, FlushNotifier, Dispatcher)>,
     workers: Mutex<Vec<WorkerThread>>,
+    /// The index of each shard's runtime. The metadata group has little to do, and uses the first.
+    assigned: Mutex<BTreeMap<GroupId, usize>>,
 }
 
 /// A dedicated thread. It exits when `stop` is signalled or dropped, and then signals `exited`.
@@ -44,6 +48,7 @@ impl GroupRuntimes {
                 return Ok(Self {
                     runtimes: vec![(handle, flush_notifier, dispatcher)],
                     workers: Mutex::default(),
+                    assigned: Mutex::default(),
                 });
             }
         };
@@ -56,12 +61,25 @@ impl GroupRuntimes {
             runtimes.push((handle, flush_notifier, dispatcher));
             workers.push(worker);
         }
-        Ok(Self { runtimes, workers: Mutex::new(workers) })
+        Ok(Self { runtimes, workers: Mutex::new(workers), assigned: Mutex::default() })
     }
 
-    /// Returns the runtime to which `group` is pinned.
-    pub(crate) fn runtime_for(&self, group: GroupId) -> Handle {
+    /// Pins `group` to the runtime with the fewest shards, so that a shard that was split off gets
+    /// an idle thread if there is one.
+    pub(crate) fn assign(&self, group: GroupId) -> Handle {
+        if !group.is_meta() {
+            let mut assigned = self.assigned.lock();
+            assigned.remove(&group);
+            let shards_on = |index: &usize| assigned.values().filter(|it| *it == index).count();
+            let index = (0..self.runtimes.len()).rev().min_by_key(shards_on).unwrap_or(0);
+            assigned.insert(group, index);
+        }
         self.entry_for(group).0.clone()
+    }
+
+    /// Records that `group` has stopped.
+    pub(crate) fn release(&self, group: GroupId) {
+        self.assigned.lock().remove(&group);
     }
 
     pub(crate) fn flush_notifier(&self, group: GroupId) -> FlushNotifier {
@@ -73,7 +91,7 @@ impl GroupRuntimes {
     }
 
     fn entry_for(&self, group: GroupId) -> &(Handle, FlushNotifier, Dispatcher) {
-        &self.runtimes[group.0 as usize % self.runtimes.len()]
+        &self.runtimes[self.assigned.lock().get(&group).copied().unwrap_or(0)]
     }
 
     /// Returns the runtime for tasks that serve all groups.
@@ -115,4 +133,19 @@ fn spawn_worker(number: usize) -> Result<(Handle, WorkerThread), Error> {
         })
         .map_err(|e| FatalError::new(format!("cannot start a thread: {e}")))?;
     Ok((handle, WorkerThread { stop, exited }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn shards_share_no_thread_while_one_is_idle() {
+        let threads = GroupRuntimes::start(ThreadingMode::Dedicated(3)).expect("threads start");
+        [0, 1, 4, 7].into_iter().for_each(|group| drop(threads.assign(GroupId(group))));
+        threads.release(GroupId(4));
+        threads.assign(GroupId(10));
+        assert_eq!(Vec::from_iter(threads.assigned.lock().values().copied()), [2, 0, 1]);
+        threads.shutdown().await;
+    }
 }

@@ -21,7 +21,7 @@ pub struct DemoArgs {
     /// Start this many nodes (3 to 9); each shard is stored on three of them
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(3..=9))]
     pub(crate) nodes: u16,
-    /// Create a new cluster with this many shards [default: 16, as in production]
+    /// Create a new cluster with this many shards [default: one per node and at least 3, as in production]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) shards: Option<u32>,
     /// Keep all data in this directory instead of a temporary one

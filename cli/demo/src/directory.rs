@@ -45,8 +45,8 @@ pub(crate) struct DemoState {
     schema: String,
     pub(crate) port_base: u16,
     nodes: u16,
-    /// The number of shards that the cluster was bootstrapped with.
-    shards: u32,
+    /// The number of shards that the cluster was bootstrapped with, unless it was the default.
+    shards: Option<u32>,
     /// Runs so far, including this one. The bots get new names in each run.
     pub(crate) runs: u64,
     /// Names and passwords of the human users.
@@ -304,7 +304,7 @@ fn record_run(
             schema: SCHEMA.to_owned(),
             port_base,
             nodes,
-            shards: shards.unwrap_or_else(|| node::config::BootstrapConfig::default().shards),
+            shards,
             runs: 0,
             people: HUMAN_USERS.map(|name| (name.to_owned(), random::generate_secret(12))).to_vec(),
             claim: operator_secret(),
@@ -314,10 +314,11 @@ fn record_run(
         },
         Err(error) => return Err(rejected(&error)),
     };
+    let saved_shards = state.shards.unwrap_or(state.nodes.max(3).into());
     for (option, saved, given) in [
         ("--port-base", u32::from(state.port_base), u32::from(port_base)),
         ("--nodes", u32::from(state.nodes), u32::from(nodes)),
-        ("--shards", state.shards, shards.unwrap_or(state.shards)),
+        ("--shards", saved_shards, shards.unwrap_or(saved_shards)),
     ] {
         if given != saved {
             return Err(rejected(&format!(
@@ -379,15 +380,14 @@ enabled = {faults}
 [cluster]
 id = "{CLUSTER_NAME}"
 open_registration = true
-shards = {}
-claim = "{}"
+{}claim = "{}"
 "#,
         layout.id,
         layout.client,
         layout.peer,
         layout.operations,
         layout.plain_http,
-        state.shards,
+        state.shards.map(|shards| format!("shards = {shards}\n")).unwrap_or_default(),
         node::identity::secret_fingerprint(&state.claim)
     );
     for member in all_nodes {
@@ -446,7 +446,10 @@ mod tests {
         let (data, base) = (parent.path().join("demo"), PORT_BASE + 120);
         let configured_shards = |dir: &DemoDir| {
             let file = dir.layouts[2].dir.join("node.toml");
-            node::config::Config::load(&file).expect("a valid configuration file").cluster.shards
+            node::config::Config::load(&file)
+                .expect("a valid configuration file")
+                .cluster
+                .shard_count()
         };
         let first = DemoDir::open(Some(&data), base, 3, Some(7), true).expect("a new directory");
         assert_eq!(configured_shards(&first), 7);
@@ -500,12 +503,11 @@ mod tests {
         let plain = format!("listen.plain = \"127.0.0.1:{}\"", base + 3);
         let quiet = DemoDir::open(None, base, 3, None, false).expect("a new directory");
         assert_eq!(quiet.non_default_settings(), ["cluster.open_registration = true", &plain]);
-        assert_eq!(quiet.state.shards, 16);
         quiet.close();
-        let custom = DemoDir::open(None, base, 3, Some(3), true).expect("a new directory");
+        let custom = DemoDir::open(None, base, 3, Some(16), true).expect("a new directory");
         let expected = [
             "cluster.open_registration = true",
-            "cluster.shards = 3",
+            "cluster.shards = 16",
             "faults.enabled = true",
             &plain,
         ];

@@ -102,7 +102,7 @@ pub(crate) fn check_config(path: &Path, as_json: bool) -> CommandResult {
             config.node,
             cluster.id,
             cluster.nodes.len(),
-            cluster.shards,
+            cluster.shard_count(),
             cluster.replication
         );
     } else {
@@ -243,9 +243,7 @@ fn node_failure(error: &node::Error) -> Failure {
             let advice = "run `synod doctor --config FILE` for advice";
             return Failure::new(Exit::Rejected, format!("{error}; {advice}"));
         }
-        node::Error::CorruptTables
-        | node::Error::Raft(_)
-        | node::Error::Fatal(_) => Exit::Internal,
+        node::Error::CorruptTables | node::Error::Raft(_) | node::Error::Fatal(_) => Exit::Internal,
     };
     Failure::new(exit, error)
 }

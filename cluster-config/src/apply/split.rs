@@ -68,7 +68,7 @@ pub(super) fn finish_split(
         false => shard.slots.start..split.slots.start,
     };
     shard.size = shard.size.of_part(&shard.slots, &rest);
-    shard.slots = rest;
+    (shard.slots, shard.load) = (rest, None);
     let before = config.shards.insert(to, new);
     assert!(before.is_none(), "group ids are never reused");
     Ok(Some(Event::SplitFinished { group, to }))

@@ -16,7 +16,7 @@ use cluster_config::{
 use futures::future::join_all;
 use raft::{FatalError, GroupId, NodeId, Raft, StartMode};
 use runtime::clock::{Clock, Entropy};
-use runtime::config::{BootstrapConfig, Config};
+use runtime::config::Config;
 use shard::meta::MetaClient;
 use shard::meta::config_watch::ClusterConfigWatch;
 use shard::meta::state_machine::MetaStateMachine;
@@ -258,7 +258,7 @@ fn plan_start(
         if has_config {
             return Ok((StartMode::Bootstrap(voters), None));
         }
-        let BootstrapConfig { shards, replication, .. } = config.cluster;
+        let (shards, replication) = (config.cluster.shard_count(), config.cluster.replication);
         let admission = initial_admission(config, clock, entropy)?;
         let bootstrap =
             bootstrap_command(config, (nodes, shards, replication, admission), clock, entropy)?;

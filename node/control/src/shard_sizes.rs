@@ -1,17 +1,19 @@
-//! Measures the shards that this node leads, and reports their sizes to the metadata group.
+//! Measures the shards that this node leads, and reports their size and load to the metadata group.
 //!
 //! One task scans one shard at a time at a bounded rate, and proposes at most one report per
-//! interval for all of them. `tracker` decides when a shard is scanned and when it is reported.
+//! interval for all of them. `tracker` decides when a shard is scanned and when it is reported,
+//! and `load` whether it is busy.
 //! Nothing is stored here: a new leader starts from the size in the cluster config.
 //!
 //! See `docs/decisions/0072-shard-sizes.md`.
 
+mod load;
 mod tracker;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, Command, GroupId, NodeId, SizeReport};
+use cluster_config::{ClusterConfig, Command, GroupId, NodeId, ShardLoad, SizeReport};
 use raft::{Raft, ThreadingMode};
 use runtime::background::BackgroundRuntime;
 use runtime::blocking::blocking;
@@ -22,6 +24,8 @@ use shard::state::SizeScan;
 use store::StoreError;
 use tokio::time::{Instant, sleep_until};
 
+pub use load::LoadSampler;
+use load::LoadTracker;
 use tracker::{ReplicaProgress, SizeTracker};
 
 /// The shortest time between two reports of one node.
@@ -41,6 +45,10 @@ pub struct SizeReporter {
     pub local: LocalShards,
     /// Runs work at low priority.
     pub background: BackgroundRuntime,
+    /// Must listen to this node's shards.
+    pub sampler: LoadSampler,
+    /// The number of threads that run this node's Raft groups.
+    pub raft_threads: usize,
 }
 
 /// A shard during one term in which this node leads it.
@@ -48,6 +56,7 @@ struct LedShard {
     replica: LocalShard,
     term: u64,
     tracker: SizeTracker,
+    load: LoadTracker,
     /// The scan in progress, and where the replica was when it began.
     scan: Option<(SizeScan, ReplicaProgress)>,
 }
@@ -64,7 +73,10 @@ impl SizeReporter {
             self.export_metrics(&config);
             self.update_led_shards(&config, &mut shards);
             let threshold = config.split_threshold();
-            shards.values_mut().for_each(|shard| shard.start_scan_if_due(threshold));
+            for shard in shards.values_mut() {
+                shard.start_scan_if_due(threshold);
+                shard.load.update(&self.sampler);
+            }
             while Instant::now() < deadline {
                 // The smallest first, so that it does not wait minutes for a large one.
                 let scanning = shards.values_mut().filter(|shard| shard.scan.is_some());
@@ -91,10 +103,12 @@ impl SizeReporter {
             let known = known.filter(|led| led.term == status.term && !led.replica.is_released());
             let led = known.unwrap_or_else(|| {
                 let tracker = SizeTracker::new(shard.size, progress(&replica), Instant::now());
-                LedShard { replica, term: status.term, tracker, scan: None }
+                let load = LoadTracker::start(&self.sampler, group, replica.slots());
+                LedShard { replica, term: status.term, tracker, load, scan: None }
             });
             shards.insert(group, led);
         }
+        self.sampler.retain(|group| shards.contains_key(group));
     }
 
     /// Takes one step of the shard's scan, and returns the bytes that it read.
@@ -128,14 +142,17 @@ impl SizeReporter {
         bytes
     }
 
-    /// Reports the sizes that differ enough from those in the cluster config.
+    /// Reports the sizes and loads that differ enough from those in the cluster config.
     async fn report(&self, shards: &LedShards) {
         let config = self.meta.config();
         let (threshold, mut reports) = (config.split_threshold(), Vec::new());
-        for (group, LedShard { replica, tracker, .. }) in shards {
+        for (group, LedShard { replica, tracker, load, .. }) in shards {
             let Some(shard) = config.shards.get(group) else { continue };
-            if let Some(size) = tracker.size_to_report(shard.size, progress(replica), threshold) {
-                reports.push(SizeReport { group: *group, slots: replica.slots(), size });
+            let threads = self.raft_threads as u32;
+            let load = load.boundary().map(|boundary| ShardLoad { boundary, threads });
+            let size = tracker.size_to_report(shard.size, progress(replica), threshold);
+            if let Some(size) = size.or((load != shard.load).then_some(shard.size)) {
+                reports.push(SizeReport { group: *group, slots: replica.slots(), size, load });
             }
         }
         if reports.is_empty() {

@@ -383,8 +383,8 @@ impl Default for SearchConfig {
     }
 }
 
-/// Thread counts.
-#[derive(Debug, Clone, Copy, Default, Deserialize, Serialize, JsonSchema)]
+/// Thread counts, and how much one thread is given to do.
+#[derive(Debug, Clone, Copy, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RuntimeConfig {
     /// Number of threads that serve client and peer connections. 0 means half of the CPU cores.
@@ -393,6 +393,15 @@ pub struct RuntimeConfig {
     /// Number of threads that run Raft groups; each group is pinned to one. 0 means half of the
     /// CPU cores. If this and `connection_threads` are both 1, a single thread does both jobs.
     pub raft_threads: usize,
+    /// A shard that stores this many messages per second for a minute is split, if both halves would
+    /// be busy and the new one gets an idle Raft thread or node (at least 1).
+    pub busy_messages_per_second: u32,
+}
+
+impl Default for RuntimeConfig {
+    fn default() -> Self {
+        Self { connection_threads: 0, raft_threads: 0, busy_messages_per_second: 4000 }
+    }
 }
 
 impl RuntimeConfig {
@@ -559,6 +568,10 @@ impl Config {
         self.limits.validate()?;
         self.listen.validate()?;
         self.storage.validate_caches()?;
+        require(
+            self.runtime.busy_messages_per_second > 0,
+            "runtime.busy_messages_per_second: must be at least 1",
+        )?;
         self.push.validate()?;
         self.telemetry.validate()?;
         self.backup.validate()?;

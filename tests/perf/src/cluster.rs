@@ -20,8 +20,8 @@ pub(super) const NODES: u16 = 3;
 /// The defaults, except for allowing the local webhook.
 const CONFIG: &str = "[push]\nallow_plain = true\nallow_private = true\n";
 const POLLING: Polling = Polling::MEASUREMENT;
-/// Leadership counts as balanced once every node leads this many of the 17 groups.
-const LED_GROUPS_MIN: f64 = 4.0;
+/// Leadership counts as balanced once every node leads this many groups.
+const LED_GROUPS_MIN: f64 = 1.0;
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of one `synod bench` run.

@@ -91,6 +91,8 @@ pub(crate) struct Settings {
     pub(crate) resumes: bool,
     /// Whether the cluster splits small shards automatically while the workload runs.
     pub(crate) splits_by_size: bool,
+    /// Whether nodes report four Raft threads, and a shard is busy at a few messages per second.
+    pub(crate) splits_by_load: bool,
     /// Whether a channel is used beside the devices' conversations.
     pub(crate) has_channel: bool,
     /// How long replicas keep events for the remote event stream; `None` for the default.
@@ -184,6 +186,7 @@ impl Settings {
             restarts: SeededRng::new(plan.seed, "restarts").chance(300),
             resumes: false,
             splits_by_size: false,
+            splits_by_load: false,
             // One remainder with partial replication, and one without.
             has_channel: matches!(plan.seed % 13, 10 | 11),
             remote_events_retention: None,
@@ -317,6 +320,9 @@ impl Settings {
         for name in ["ca_file", "client_certificate", "client_key", "peer_certificate", "peer_key"]
         {
             file.push_str(&format!("{name} = \"/nowhere\"\n"));
+        }
+        if self.splits_by_load {
+            file.push_str("[runtime]\nraft_threads = 4\nbusy_messages_per_second = 2\n");
         }
         file.push_str(&format!(
             "[cluster]\nid = \"simulated\"\nopen_registration = true\nshards = {}\nreplication = {}\n",

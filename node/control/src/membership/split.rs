@@ -2,7 +2,7 @@
 //! group's leader then reports to the metadata group that it is serving.
 //!
 //! Both steps are idempotent, so any later leader can repeat them. The metadata group's leader
-//! decides when a shard is split because of its size.
+//! decides which shard is split.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ impl PeerRequest for BackupRunningRequest {
     type Response = bool;
 }
 
-/// Returns the next split by size, unless a reachable node is taking a backup.
+/// Returns the next automatic split, unless a reachable node is taking a backup.
 ///
 /// A split makes a backup start again. Shards grow at the same rate and so are split at about the
 /// same time, which would use up the backup's attempts.

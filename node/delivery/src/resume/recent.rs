@@ -18,18 +18,10 @@ use shard::state::{ShardEvent, ShardListener};
 use super::AppliedIndexes;
 use super::cursor_history::{CursorAdvance, CursorHistory};
 
-/// Number of conversations tracked per shard with 16 shards. Each takes about 130 bytes, plus up to
-/// 400 if cursors move: about 35 MB in total and 140 MB at most. With more shards the total stays
-/// the same and each gets its [`scaled_capacity`]. A device whose token is older than a shard's
-/// tracked changes checks all of its conversations in that shard.
-const TRACKED_MAX: usize = 16_384;
-/// Up to this many shards each track [`TRACKED_MAX`] conversations; more divide the same total.
-const FULL_CAPACITY_SHARDS: usize = 16;
-
-/// Returns how many conversations a shard with `slots` tracks.
-fn scaled_capacity(slots: &Range<u16>) -> usize {
-    (TRACKED_MAX * FULL_CAPACITY_SHARDS * slots.len() / usize::from(chat::SLOTS)).min(TRACKED_MAX)
-}
+/// Number of conversations tracked per slot of a shard. Each takes about 130 bytes, plus up to 400
+/// if cursors move: about 35 MB for all slots, and 140 MB at most. A device whose token is older
+/// than a shard's tracked changes checks all of its conversations in that shard.
+const TRACKED_PER_SLOT: usize = 16;
 
 /// The recent changes of one conversation.
 #[derive(Default)]
@@ -61,7 +53,7 @@ impl ShardChanges {
 
     fn record_change(&mut self, index: u64, id: ConversationId) {
         self.records.get_or_insert_mut(id, ChangeRecord::default).index = index;
-        while self.records.len() > scaled_capacity(&self.slots)
+        while self.records.len() > TRACKED_PER_SLOT * self.slots.len()
             && let Some((_, evicted)) = self.records.pop_lru()
         {
             self.tracked_after = self.tracked_after.max(evicted.index);
@@ -223,6 +215,8 @@ mod tests {
     use shard::testing::{FakeCluster, user};
 
     const ONE: GroupId = GroupId(1);
+    /// The capacity of a shard with 64 slots.
+    const TRACKED_MAX: usize = 64 * TRACKED_PER_SLOT;
 
     fn id(number: usize) -> ConversationId {
         ConversationId::direct(&user("alice"), &user(&format!("u{number}")))
@@ -336,7 +330,7 @@ mod tests {
     #[test]
     fn evicted_changes_make_older_tokens_unusable() {
         let recent = RecentChanges::default();
-        recent.reset_shard(ONE, 0..chat::SLOTS, 0);
+        recent.reset_shard(ONE, 0..64, 0);
         for number in 0..=TRACKED_MAX {
             recent.record_batch(ONE, number as u64 + 1, &[id(number)].into());
         }

@@ -3,6 +3,7 @@
 //! Moves are planned in `cluster-config` and carried out by each group's leader. The handlers do
 //! not wait for them to finish.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::extract::{ApiJson, PathParam, invalid_field};
@@ -102,11 +103,21 @@ fn min_voter_count(config: &ClusterConfig) -> usize {
     config.shards.values().map(|shard| shard.replicas.len()).min().unwrap_or(0)
 }
 
-/// Describes the moves and node removals among `commands`.
+/// Describes the splits, moves and node removals among `commands`.
 fn plan_steps(config: &ClusterConfig, commands: &[Command]) -> Vec<PlanStep> {
+    // A new shard starts with the voters of the one that it was split from.
+    let splits = config.shards.iter().filter_map(|(id, it)| Some((it.splitting.as_ref()?.to, *id)));
+    let mut origins: BTreeMap<GroupId, GroupId> = splits.collect();
+    let mut last_group = config.shard_groups().max().unwrap_or(GroupId::META);
     let render = |command: &Command| match command {
+        Command::SplitShard { group, .. } => {
+            last_group = GroupId(last_group.0 + 1);
+            origins.insert(last_group, *origins.get(group).unwrap_or(group));
+            Some(PlanStep::Split { split: group.0 })
+        }
         Command::MoveShard { group, to, .. } => {
-            Some(PlanStep::Move(shard_move(config, *group, to)))
+            let origin = *origins.get(group).unwrap_or(group);
+            Some(PlanStep::Move(ShardMove { group: group.0, ..shard_move(config, origin, to) }))
         }
         Command::RemoveNode { node } => Some(PlanStep::Remove { remove: node.0 }),
         _ => None,

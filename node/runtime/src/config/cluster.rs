@@ -16,8 +16,9 @@ pub struct BootstrapConfig {
     /// The cluster's name: a DNS label of lower-case letters, digits and hyphens. It is part of
     /// every certificate and every data file header.
     pub id: String,
-    /// Number of shards to create at bootstrap (1 to 256).
-    pub shards: u32,
+    /// Number of shards to create at bootstrap (1 to 256). The default is 3, or one for each of
+    /// `cluster.nodes` if there are more. Shards are split as the cluster grows, and never merged.
+    pub shards: Option<u32>,
     /// Number of voting replicas of each shard (1 to 7). With `cluster.nodes`, at most the number
     /// of nodes listed there.
     pub replication: u32,
@@ -39,7 +40,7 @@ impl Default for BootstrapConfig {
         let id = "synod".to_owned();
         Self {
             id,
-            shards: 16,
+            shards: None,
             replication: 3,
             open_registration: false,
             claim: None,
@@ -63,12 +64,17 @@ pub struct InitialNode {
 }
 
 impl BootstrapConfig {
+    /// Returns the number of shards to create.
+    pub fn shard_count(&self) -> u32 {
+        self.shards.unwrap_or(self.nodes.len().max(3) as u32)
+    }
+
     /// Validates the section for the node with id `node`.
     pub(super) fn validate(&self, node: u64) -> Result<(), String> {
-        let BootstrapConfig { id, shards, replication, claim, nodes, .. } = self;
+        let BootstrapConfig { id, replication, claim, nodes, .. } = self;
         ClusterId::parse(id).map_err(|error| format!("cluster.id: {error}"))?;
         require(
-            (1..=SHARDS_MAX).contains(shards),
+            (1..=SHARDS_MAX).contains(&self.shard_count()),
             format_args!("cluster.shards: must be between 1 and {SHARDS_MAX}"),
         )?;
         if let Some(claim) = claim {

@@ -37,7 +37,7 @@ fn relative_paths_resolve_against_the_config_directory() {
     let config = Config::parse(VALID_CONFIG, Path::new("/etc/synod")).expect("valid");
     assert_eq!(config.data, Path::new("/etc/synod/data"));
     assert_eq!(config.tls.ca_file, Path::new("/etc/synod/ca.pem"));
-    assert_eq!(config.cluster.shards, 16);
+    assert_eq!(config.cluster.shard_count(), 3);
 }
 
 #[test]

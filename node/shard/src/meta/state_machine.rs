@@ -348,7 +348,7 @@ mod tests {
             watch.borrow().as_ref().expect("set").shards[&group].clone()
         };
         let size = ShardSize { bytes: 5000, halves: None };
-        let report = SizeReport { group, slots: shard(&watch).slots, size };
+        let report = SizeReport { group, slots: shard(&watch).slots, size, load: None };
         machine.apply(vec![entry(1, 1, &Command::ReportSizes(vec![report]))]).expect("applied");
         assert_eq!(shard(&watch).size, size);
         assert!(!watch.has_changed().expect("open"));

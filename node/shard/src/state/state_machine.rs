@@ -143,7 +143,6 @@ impl ShardStateMachine {
         // date with this index.
         let index = self.applied.position.map_or(0, |position| position.index);
         self.listener.on_applied(self.group, index, &touched);
-        // Last, so that a compaction that sees the count also sees the search index's pending work.
         self.tables.note_erased(pending.erased_bytes);
         Ok(())
     }

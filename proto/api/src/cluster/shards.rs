@@ -194,6 +194,11 @@ pub struct ShardMove {
 pub enum PlanStep {
     /// Changes the voters of a group.
     Move(ShardMove),
+    /// Splits a shard in two.
+    Split {
+        /// The shard's group.
+        split: u32,
+    },
     /// Removes a node that no longer hosts replicas.
     Remove {
         /// The node's id.

@@ -329,7 +329,8 @@ fn size_samples(bootstrap: &cluster_config::Command) -> Vec<Sample> {
     let group = GroupId(1);
     let slots = config.as_ref().expect("bootstrapped").shards[&group].slots.clone();
     let halves = Some(Halves { boundary: 2000, lower_bytes: 300_000, upper_bytes: 400_000 });
-    let report = SizeReport { group, slots, size: ShardSize { bytes: 750_000, halves } };
+    let report =
+        SizeReport { group, slots, size: ShardSize { bytes: 750_000, halves }, load: None };
     let commands = [
         ("shard_split_bytes", Command::ChangeSetting(Setting::ShardSplitBytes(1 << 20))),
         ("report_sizes", Command::ReportSizes(vec![report])),

@@ -1,6 +1,7 @@
 //! Regression scenarios: cases that a seed once drew, scripted so that they outlive changes to what
 //! seeds draw. Each script fails unless its case occurs; the history then goes through all checks.
 
+mod load;
 mod partial_replication;
 
 use std::sync::Once;
@@ -61,6 +62,7 @@ fn settings() -> Settings {
         restarts: false,
         resumes: false,
         splits_by_size: false,
+        splits_by_load: false,
         has_channel: false,
         remote_events_retention: None,
         episodes: &[],

@@ -276,7 +276,7 @@ fn search_finds_the_current_text_of_encrypted_conversations_only() {
     for_each_store(|store| {
         let found = |store: &mut dyn Store, query: &str| -> Vec<u64> {
             let words: Vec<String> = query.split(' ').map(str::to_owned).collect();
-            let messages = timeline::search(store, direct_with("ben"), &words);
+            let messages = timeline::search(store, direct_with("ben"), &StoredQuery::parse(&words.join(" ")));
             messages.expect("read succeeds").iter().map(|message| message.seq).collect()
         };
         commit_durably(store, &[message_record(1)]);

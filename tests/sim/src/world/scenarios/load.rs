@@ -1,0 +1,34 @@
+//! Scenarios in which the only shard is under lasting load, and the nodes have idle threads.
+
+use super::{assert_passes, ensure, settings};
+use crate::network::{MS, SECOND, Time};
+use crate::settings::Settings;
+
+/// The minute after which load counts as lasting, and time to report it and to split.
+const LOAD_TIME: Time = 85 * SECOND;
+
+fn busy(users: usize) -> Settings {
+    let (tick, think_time) = (8 * MS, 500 * MS);
+    Settings { users, devices: users, tick, think_time, splits_by_load: true, ..settings() }
+}
+
+#[test]
+fn a_shard_that_is_busy_in_many_conversations_is_split() {
+    assert_passes(busy(5), |world| {
+        let start = world.now;
+        let is_split =
+            world.run_until(start + LOAD_TIME, |world| world.cluster_config().shards.len() == 2);
+        ensure("the shard is split", is_split)?;
+        ensure("the load has lasted", world.now > start + 50 * SECOND)
+    });
+}
+
+#[test]
+fn a_shard_with_one_busy_conversation_is_not_split() {
+    assert_passes(busy(2), |world| {
+        world.run_for(LOAD_TIME);
+        let sent = world.devices.iter().map(|device| device.acknowledged()).min();
+        ensure("each user has kept the shard busy", sent > Some(LOAD_TIME / SECOND))?;
+        ensure("the shard is not split", world.cluster_config().shard_groups().count() == 1)
+    });
+}
