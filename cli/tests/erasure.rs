@@ -1,6 +1,7 @@
 //! Deleted and expired messages on a real node: nothing that is served reveals them, their files
 //! are refused, and their bytes leave the disk. Data of an older format is refused.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::MetadataExt as _;
@@ -19,6 +20,13 @@ const PASSWORD: &str = "correct horse battery";
 /// Together, these messages are several times larger than everything else in the tables.
 const LARGE_MESSAGES: usize = 64;
 const LARGE_BYTES: usize = 30_000;
+
+/// Returns [`LARGE_BYTES`] of 64 different characters, which compression shrinks only by a quarter.
+fn incompressible_text(seed: usize) -> String {
+    let hash =
+        |index: usize| BuildHasherDefault::<DefaultHasher>::default().hash_one((seed, index));
+    (0..LARGE_BYTES).map(|index| char::from(b'0' + (hash(index) % 64) as u8)).collect()
+}
 
 /// A user with a connection, who also calls the REST API.
 struct TestUser {
@@ -127,10 +135,10 @@ fn deleted_and_expired_messages_are_unreachable_and_leave_the_disk() {
             alice.call("POST", "/v1/groups", r#"{"groupId":"team","members":["bob"]}"#).0,
             201
         );
-        for _ in 0..LARGE_MESSAGES {
+        for number in 0..LARGE_MESSAGES {
             alice
                 .client
-                .send(Recipient::Group("team".parse().expect("an id")), "x".repeat(LARGE_BYTES))
+                .send(Recipient::Group("team".parse().expect("an id")), incompressible_text(number))
                 .await
                 .expect("sent");
         }

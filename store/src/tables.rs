@@ -14,6 +14,7 @@ mod fjall;
 mod marker;
 mod memory;
 mod open;
+mod packed;
 mod sled;
 mod suspect;
 
@@ -39,6 +40,9 @@ pub const VALUE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A row: key and value.
 pub type Row = (Bytes, Bytes);
+
+/// Selects rows by their keys.
+pub type KeyFilter = fn(&[u8]) -> bool;
 
 /// Keys from `start` (inclusive) to `end` (exclusive), in byte order. Empty when `start >= end`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use cluster_config::{ClusterConfig, GroupId, NodeId};
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, join, ready};
+use futures::future::{BoxFuture, join, join_all, ready};
 use raft::{FatalError, Raft, ThreadingMode};
 use runtime::blocking::blocking;
 use runtime::tasks::TaskSet;
@@ -133,9 +133,7 @@ impl ShardSupervisor {
     ) -> Result<(), FatalError> {
         let (config, node) = (self.membership.meta.config(), self.membership.node);
         let inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
-        for plan in inventory.stored_starts(&config, node) {
-            self.start_replica(&config, plan, replicas).await?;
-        }
+        self.start_replicas(&config, inventory.stored_starts(&config, node), replicas).await?;
         collector.set_ranges(inventory.unowned_ranges(&config));
         if !collector.is_done() {
             let (mut moved, tables) = (std::mem::take(collector), Arc::clone(&self.tables));
@@ -144,34 +142,39 @@ impl ShardSupervisor {
         if !collector.is_done() {
             return Ok(());
         }
-        for plan in inventory.empty_starts(&config, node) {
-            // The replica writes to ranges that the collector has found empty.
+        let plans = inventory.empty_starts(&config, node);
+        if !plans.is_empty() {
+            // The replicas write to ranges that the collector has found empty.
             *collector = RowCollector::default();
-            self.start_replica(&config, plan, replicas).await?;
         }
-        Ok(())
+        self.start_replicas(&config, plans, replicas).await
     }
 
-    /// Starts a replica, and the task that runs until it is removed. Waits for the group to start
-    /// unless that takes a snapshot from another node.
-    async fn start_replica(
+    /// Starts replicas, and the tasks that run until they are removed. Waits for the groups to start,
+    /// except those that need a snapshot from another node. They replay their logs concurrently.
+    async fn start_replicas(
         &self,
         config: &ClusterConfig,
-        plan: StartPlan,
+        plans: Vec<StartPlan>,
         replicas: &mut TaskSet,
     ) -> Result<(), FatalError> {
-        let (id, needs_snapshot) = (plan.group, plan.needs_snapshot);
-        let mut start = self.open_replica(config, plan)?;
-        if !needs_snapshot {
-            let tasks = start.await.map_err(to_fatal)?;
-            start = ready(Ok(tasks)).boxed();
+        let mut starts = Vec::new();
+        for plan in plans {
+            let (id, needs_snapshot) = (plan.group, plan.needs_snapshot);
+            let start = self.open_replica(config, plan)?;
+            starts.push(async move {
+                let start = if needs_snapshot { start } else { ready(Ok(start.await?)).boxed() };
+                Ok((id, start))
+            });
         }
-        let supervisor = self.clone();
-        replicas.spawn_finite("replica", async move {
-            if let Err(error) = supervisor.run_until_removed(id, start).await {
-                supervisor.raft.report_fatal(to_fatal(error));
-            }
-        });
+        for started in join_all(starts).await {
+            let ((id, start), supervisor) = (started.map_err(to_fatal)?, self.clone());
+            replicas.spawn_finite("replica", async move {
+                if let Err(error) = supervisor.run_until_removed(id, start).await {
+                    supervisor.raft.report_fatal(to_fatal(error));
+                }
+            });
+        }
         Ok(())
     }
 

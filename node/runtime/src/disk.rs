@@ -215,7 +215,8 @@ fn open_node_tables(
 ) -> Result<Arc<dyn Tables>, StoreError> {
     let options = TablesOptions::for_node(data_dir.node);
     let cache_bytes = data_dir.storage.block_cache_size(super::memory::limit_bytes());
-    let options = TablesOptions { cache_bytes, cipher: Some(cipher.clone()), ..options };
+    let (cipher, is_packed) = (Some(cipher.clone()), proto::keys::is_append_only);
+    let options = TablesOptions { cache_bytes, cipher, is_packed, ..options };
     open_tables(store_engine(data_dir.storage.engine), data_dir.path.join(TABLES_DIR), &options)
 }
 

@@ -7,24 +7,45 @@ use bytes::Bytes;
 
 use super::{DataCipher, DecryptError};
 use crate::StoreError;
-use crate::tables::{Batch, Direction, GarbageStats, KeyRange, Row, RowView, Tables};
+use crate::tables::{Batch, Direction, GarbageStats, KeyFilter, KeyRange, Row, RowView, Tables};
 
 /// Encrypts values on write and decrypts them on read, with the row's key as associated data. Every
 /// write uses the newest data key.
 pub struct EncryptedTables<T> {
     inner: T,
-    cipher: Arc<DataCipher>,
+    cipher: RowCipher,
+}
+
+#[derive(Clone)]
+struct RowCipher {
+    data: Arc<DataCipher>,
+    is_exempt: KeyFilter,
 }
 
 impl<T: Tables> EncryptedTables<T> {
     /// Wraps `inner`, all of whose rows must have been written through such a wrapper.
     pub fn new(inner: T, cipher: Arc<DataCipher>) -> Self {
-        Self { inner, cipher }
+        Self { inner, cipher: RowCipher { data: cipher, is_exempt: |_| false } }
+    }
+
+    /// Leaves the values of some rows as they are. They must reveal nothing, and be authenticated in
+    /// another way.
+    pub(crate) fn except(self, is_exempt: KeyFilter) -> Self {
+        Self { cipher: RowCipher { is_exempt, ..self.cipher }, ..self }
     }
 }
 
-fn decrypt(cipher: &DataCipher, key: &[u8], ciphertext: &[u8]) -> Result<Bytes, StoreError> {
-    cipher.open_value(key, ciphertext).map_err(to_store_error)
+impl RowCipher {
+    fn encrypt(&self, key: &[u8], value: &Bytes) -> Bytes {
+        if (self.is_exempt)(key) { value.clone() } else { self.data.seal(key, value) }
+    }
+
+    fn decrypt(&self, key: &[u8], stored: Bytes) -> Result<Bytes, StoreError> {
+        if (self.is_exempt)(key) {
+            return Ok(stored);
+        }
+        self.data.open_value(key, &stored).map_err(to_store_error)
+    }
 }
 
 fn to_store_error(error: DecryptError) -> StoreError {
@@ -41,7 +62,7 @@ impl<T: Tables> Tables for EncryptedTables<T> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self.inner.get(key)? {
             None => Ok(None),
-            Some(ciphertext) => decrypt(&self.cipher, key, &ciphertext).map(Some),
+            Some(ciphertext) => self.cipher.decrypt(key, ciphertext).map(Some),
         }
     }
 
@@ -54,14 +75,14 @@ impl<T: Tables> Tables for EncryptedTables<T> {
         let rows = self.inner.scan(range, direction, rows_max)?;
         rows.into_iter()
             .map(|(key, ciphertext)| {
-                let value = decrypt(&self.cipher, &key, &ciphertext)?;
+                let value = self.cipher.decrypt(&key, ciphertext)?;
                 Ok((key, value))
             })
             .collect()
     }
 
     fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        self.inner.write_encrypted(batch, &|key, value| self.cipher.seal(key, value))
+        self.inner.write_encrypted(batch, &|key, value| self.cipher.encrypt(key, value))
     }
 
     fn flush(&self) -> Result<(), StoreError> {
@@ -78,19 +99,19 @@ impl<T: Tables> Tables for EncryptedTables<T> {
 
     fn view(&self, range: KeyRange) -> Result<Box<dyn RowView>, StoreError> {
         let inner = self.inner.view(range)?;
-        Ok(Box::new(DecryptingView { inner, cipher: Arc::clone(&self.cipher) }))
+        Ok(Box::new(DecryptingView { inner, cipher: self.cipher.clone() }))
     }
 }
 
 struct DecryptingView {
     inner: Box<dyn RowView>,
-    cipher: Arc<DataCipher>,
+    cipher: RowCipher,
 }
 
 impl RowView for DecryptingView {
     fn next(&mut self) -> Result<Option<Row>, StoreError> {
         let Some((key, ciphertext)) = self.inner.next()? else { return Ok(None) };
-        let value = decrypt(&self.cipher, &key, &ciphertext)?;
+        let value = self.cipher.decrypt(&key, ciphertext)?;
         Ok(Some((key, value)))
     }
 }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use lsm_tree::checksum::ChecksummedWriter;
 use lsm_tree::compaction::Leveled;
-use lsm_tree::config::PartitioningPolicy;
+use lsm_tree::config::{FilterPolicy, PartitioningPolicy, PinningPolicy};
 use lsm_tree::file::{CURRENT_VERSION_FILE, TABLES_FOLDER};
 use lsm_tree::{
     AbstractTree as _, AnyTree, Cache, Config, DescriptorTable, Guard as _, IterGuardImpl, SeqNo,
@@ -29,8 +29,8 @@ use rustix::io::Errno;
 
 use super::marker::TablesDir;
 use super::{
-    Batch, Direction, GarbageStats, KeyRange, Row, RowChange, RowView, Tables, TablesOptions,
-    assert_bounds, suspect,
+    Batch, Direction, GarbageStats, KeyRange, Row, RowChange, RowView, Tables, assert_bounds,
+    suspect,
 };
 use crate::StoreError;
 
@@ -54,6 +54,26 @@ const OPEN_FILES_MAX: usize = 512;
 const VIEW_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const VIEW_CHECKS_MAX: usize = 72_000;
 
+/// What a tree holds: see [`packed`](super::packed).
+#[derive(Clone, Copy)]
+pub(super) enum TreeKind {
+    Rows,
+    Packs,
+}
+
+/// The caches that the trees of one directory share.
+pub(super) struct TreeCaches {
+    blocks: Arc<Cache>,
+    files: Arc<DescriptorTable>,
+}
+
+impl TreeCaches {
+    pub(super) fn new(block_bytes: u64) -> Self {
+        let blocks = Arc::new(Cache::with_capacity_bytes(block_bytes));
+        Self { blocks, files: Arc::new(DescriptorTable::new(OPEN_FILES_MAX)) }
+    }
+}
+
 /// [`Tables`] stored in an LSM tree.
 pub(super) struct FjallTables {
     shared: Arc<TreeShared>,
@@ -70,7 +90,9 @@ struct TreeShared {
     changed: Condvar,
     /// Cloned by every view. A major compaction replaces it, and waits for the old one's last clone.
     view_token: Mutex<Arc<()>>,
-    dir: TablesDir,
+    /// The replaced tokens that may still have clones, including those of compactions that gave up.
+    old_view_tokens: Mutex<Vec<Weak<()>>>,
+    dir: Arc<TablesDir>,
 }
 
 #[derive(Default)]
@@ -85,19 +107,33 @@ struct CompactionState {
 impl FjallTables {
     /// Opens or creates the tree in `dir`, and starts its compaction thread.
     #[expect(clippy::disallowed_methods, reason = "a real engine needs a compaction thread")]
-    pub(super) fn open(dir: TablesDir, options: &TablesOptions) -> Result<Self, StoreError> {
-        verify_manifest(&dir.data_dir()).map_err(|error| to_store_error(&dir, error.into()))?;
+    pub(super) fn open(
+        dir: Arc<TablesDir>,
+        kind: TreeKind,
+        caches: &TreeCaches,
+    ) -> Result<Self, StoreError> {
+        let path = match kind {
+            TreeKind::Rows => dir.data_dir(),
+            TreeKind::Packs => dir.path().join("packs"),
+        };
+        verify_manifest(&path).map_err(|error| to_store_error(&dir, error.into()))?;
         let next_seqno = SequenceNumberCounter::default();
+        let config = Config::new(path, next_seqno.clone(), SequenceNumberCounter::default())
+            .use_cache(Arc::clone(&caches.blocks))
+            .use_descriptor_table(Some(Arc::clone(&caches.files)));
         // Whole indexes and filters of the large levels would not fit the cache.
         let partitioned_from_level_2 = || PartitioningPolicy::new([false, false, true]);
-        let tree =
-            Config::new(dir.data_dir(), next_seqno.clone(), SequenceNumberCounter::default())
-                .use_cache(Arc::new(Cache::with_capacity_bytes(options.cache_bytes)))
-                .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES_MAX))))
+        let config = match kind {
+            TreeKind::Rows => config
                 .index_block_partitioning_policy(partitioned_from_level_2())
-                .filter_block_partitioning_policy(partitioned_from_level_2())
-                .open()
-                .map_err(|error| to_store_error(&dir, error))?;
+                .filter_block_partitioning_policy(partitioned_from_level_2()),
+            // Its files move to the last level as they are, and every read finds its key.
+            TreeKind::Packs => config
+                .index_block_partitioning_policy(PartitioningPolicy::all(true))
+                .index_block_pinning_policy(PinningPolicy::disabled())
+                .filter_policy(FilterPolicy::disabled()),
+        };
+        let tree = config.open().map_err(|error| to_store_error(&dir, error))?;
         next_seqno.set(tree.get_highest_seqno().map_or(0, |highest| highest + 1));
         dir.sync()?;
         let shared = Arc::new(TreeShared {
@@ -106,6 +142,7 @@ impl FjallTables {
             compaction: Mutex::default(),
             changed: Condvar::new(),
             view_token: Mutex::default(),
+            old_view_tokens: Mutex::default(),
             dir,
         });
         let thread_shared = Arc::clone(&shared);
@@ -352,9 +389,11 @@ impl Tables for FjallTables {
             shared.update(|state| state.is_due = true);
             merged.map_err(|error| shared.handle_error(error))?;
         }
-        let older_views: Weak<()> = Arc::downgrade(&std::mem::take(&mut *shared.view_token.lock()));
+        let mut old_tokens = shared.old_view_tokens.lock();
+        old_tokens.push(Arc::downgrade(&std::mem::take(&mut *shared.view_token.lock())));
         for _ in 0..VIEW_CHECKS_MAX {
-            if older_views.strong_count() == 0 {
+            old_tokens.retain(|token| token.strong_count() > 0);
+            if old_tokens.is_empty() {
                 return Ok(());
             }
             std::thread::sleep(VIEW_CHECK_INTERVAL);

@@ -12,7 +12,7 @@ use super::Engine;
 use crate::{FileLock, StoreError};
 
 /// The data format version: it covers the rows and the commands in the journal that produce them.
-const FORMAT_VERSION: u32 = 7;
+const FORMAT_VERSION: u32 = 8;
 const MARKER_FILE: &str = "tables";
 const MARKER_TEMP_FILE: &str = "tables.new";
 const LOCK_FILE: &str = "lock";
@@ -234,19 +234,19 @@ mod tests {
 
     #[test]
     fn marker_encoding_is_stable() {
-        assert_eq!(encode(&FJALL), "synod-tables 7 fjall plain\n");
+        assert_eq!(encode(&FJALL), "synod-tables 8 fjall plain\n");
         let encrypted = Marker { engine: Engine::Sled, encrypted: true };
-        assert_eq!(encode(&encrypted), "synod-tables 7 sled encrypted\n");
+        assert_eq!(encode(&encrypted), "synod-tables 8 sled encrypted\n");
         assert_eq!(decode(&encode(&encrypted)), Ok(encrypted));
     }
 
     #[test]
     fn truncated_or_newer_marker_is_rejected() {
-        for text in ["", "synod-tables 7 fjall plain", "synod-tables 7 fjall\n", "x\n", "\n"] {
+        for text in ["", "synod-tables 8 fjall plain", "synod-tables 8 fjall\n", "x\n", "\n"] {
             assert_eq!(decode(text), Err(MarkerError::Damaged), "{text:?}");
         }
-        let future = decode("synod-tables 8 fjall plain zoned\n");
-        assert_eq!(future, Err(MarkerError::Version(8)));
+        let future = decode("synod-tables 9 fjall plain zoned\n");
+        assert_eq!(future, Err(MarkerError::Version(9)));
     }
 
     #[test]

@@ -1,14 +1,15 @@
-//! Opens the tables: locks the directory, starts the engine in it, and adds the encryption and
-//! write buffer layers.
+//! Opens the tables: locks the directory, starts the engine in it, and adds the layers for
+//! encryption, packs and the write buffer.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use super::buffered::BufferedTables;
-use super::fjall::FjallTables;
+use super::fjall::{FjallTables, TreeCaches, TreeKind};
 use super::marker::{Marker, TablesDir};
+use super::packed::PackedTables;
 use super::sled::SledTables;
-use super::{Engine, MemoryTables, Tables};
+use super::{Engine, KeyFilter, MemoryTables, Tables};
 use crate::StoreError;
 use crate::encryption::{DataCipher, EncryptedTables};
 
@@ -25,12 +26,20 @@ pub struct TablesOptions {
     pub write_buffer_bytes: usize,
     /// Encrypts values at rest. Encryption cannot be turned on or off for an existing directory.
     pub cipher: Option<Arc<DataCipher>>,
+    /// The rows that are rarely replaced, whose values are compressed and stored apart from their keys
+    /// (fjall only). Such a value has at most 8 MiB. It cannot change for an existing directory.
+    pub is_packed: KeyFilter,
 }
 
 impl Default for TablesOptions {
     /// The cache keeps an idle node small, and only a busy node fills the write buffer.
     fn default() -> Self {
-        Self { cache_bytes: 16 * 1024 * 1024, write_buffer_bytes: 32 * 1024 * 1024, cipher: None }
+        Self {
+            cache_bytes: 16 * 1024 * 1024,
+            write_buffer_bytes: 32 * 1024 * 1024,
+            cipher: None,
+            is_packed: |_| false,
+        }
     }
 }
 
@@ -62,18 +71,23 @@ pub fn open_tables(
     let claim = || TablesDir::claim(path.as_ref(), &marker);
     Ok(match engine {
         Engine::Fjall => {
-            let engine = with_encryption(FjallTables::open(claim()?, options)?, options);
+            let (dir, caches) = (Arc::new(claim()?), TreeCaches::new(options.cache_bytes));
+            let open = |kind| FjallTables::open(Arc::clone(&dir), kind, &caches);
+            let rows = with_encryption(open(TreeKind::Rows)?, options, options.is_packed);
+            let packs = with_encryption(open(TreeKind::Packs)?, options, |_| false);
+            let engine = PackedTables::open((rows, packs), options.is_packed, dir.path().into())?;
             Arc::new(BufferedTables::new(engine, options.write_buffer_bytes)?)
         }
         Engine::Sled => {
-            let engine = with_encryption(SledTables::open(claim()?, options)?, options);
+            let engine = with_encryption(SledTables::open(claim()?, options)?, options, |_| false);
             Arc::new(BufferedTables::new(engine, SLED_WRITE_BUFFER_BYTES)?)
         }
-        Engine::Memory => with_encryption(MemoryTables::new(), options),
+        Engine::Memory => with_encryption(MemoryTables::new(), options, |_| false),
     })
 }
 
-/// Opens the tables in `path` with the engine that wrote them, without decrypting values. Meant for
+/// Opens the tables in `path` with the engine that wrote them, without decrypting values or following
+/// pointers to packs. Meant for
 /// tools that count rows. Use it on a copy, because an engine modifies its files when it opens
 /// them.
 ///
@@ -84,7 +98,11 @@ pub fn open_raw_tables(path: impl AsRef<Path>) -> Result<(Engine, Arc<dyn Tables
     let marker = Marker::read(path)?;
     let options = TablesOptions::default();
     let tables: Arc<dyn Tables> = match marker.engine {
-        Engine::Fjall => Arc::new(FjallTables::open(TablesDir::claim(path, &marker)?, &options)?),
+        Engine::Fjall => {
+            let (dir, caches) =
+                (TablesDir::claim(path, &marker)?, TreeCaches::new(options.cache_bytes));
+            Arc::new(FjallTables::open(Arc::new(dir), TreeKind::Rows, &caches)?)
+        }
         Engine::Sled => Arc::new(SledTables::open(TablesDir::claim(path, &marker)?, &options)?),
         Engine::Memory => Arc::new(MemoryTables::new()),
     };
@@ -114,9 +132,15 @@ pub fn is_open_elsewhere(path: impl AsRef<Path>) -> Result<bool, StoreError> {
 
 /// Adds the encryption layer, if configured. It goes below the write buffer, so a row that is
 /// overwritten while buffered is encrypted only once.
-fn with_encryption(tables: impl Tables, options: &TablesOptions) -> Arc<dyn Tables> {
+fn with_encryption(
+    tables: impl Tables,
+    options: &TablesOptions,
+    is_exempt: KeyFilter,
+) -> Arc<dyn Tables> {
     match &options.cipher {
-        Some(cipher) => Arc::new(EncryptedTables::new(tables, Arc::clone(cipher))),
+        Some(cipher) => {
+            Arc::new(EncryptedTables::new(tables, Arc::clone(cipher)).except(is_exempt))
+        }
         None => Arc::new(tables),
     }
 }

@@ -2,12 +2,13 @@
 
 use super::*;
 use crate::tables::marker::Marker;
-use crate::tables::{Engine, open_tables};
+use crate::tables::{Engine, TablesOptions, open_tables};
 
 fn open(path: &Path) -> FjallTables {
     let marker = Marker { engine: Engine::Fjall, encrypted: false };
     let claimed = TablesDir::claim(path, &marker).expect("it is free");
-    FjallTables::open(claimed, &TablesOptions::default()).expect("it is intact")
+    FjallTables::open(Arc::new(claimed), TreeKind::Rows, &TreeCaches::new(1 << 20))
+        .expect("it is intact")
 }
 
 fn write(tables: &dyn Tables, key: &str, value: Option<&str>) {

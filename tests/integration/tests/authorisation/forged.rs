@@ -21,7 +21,11 @@ pub(crate) fn read_signing_key(node_dir: &Path) -> TokenKey {
         .expect("the node key loads");
     let sealer = DataCipher::open(&data.join("data.keys"), node_key, Box::new(SystemEntropy));
     let sealer = Some(Arc::new(sealer.expect("the key ring opens")));
-    let options = TablesOptions { cipher: sealer, ..TablesOptions::default() };
+    let options = TablesOptions {
+        cipher: sealer,
+        is_packed: proto::keys::is_append_only,
+        ..TablesOptions::default()
+    };
     let tables =
         open_tables(Engine::Fjall, data.join("tables"), &options).expect("the tables open");
     let row = tables.get(&proto::keys::cluster_config()).expect("readable").expect("bootstrapped");
