@@ -46,6 +46,7 @@ mod nested_json;
 mod operator_races;
 mod pasted_input;
 mod policies;
+mod receipts;
 mod recover;
 mod remote_shards;
 mod repair;

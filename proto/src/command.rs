@@ -37,7 +37,10 @@ pub enum Command {
         /// The command to apply.
         command: chat::Command,
     },
-    /// A command for a member history.
+    /// Confirmations of messages in any conversations. Each is applied as if it were alone, and has
+    /// its own response: see [`decode_receipt_responses`](crate::decode_receipt_responses).
+    Receipts(Vec<(ConversationId, chat::Command)>),
+    /// A command for a user.
     User {
         /// The user.
         user: UserId,
@@ -120,6 +123,7 @@ impl Command {
     pub fn encode(&self) -> Bytes {
         match self {
             Command::Conversation { id, command } => encode_conversation_command(*id, command),
+            Command::Receipts(receipts) => encode_receipts(receipts),
             Command::User { user, command } => encode_user_command(user, command),
             Command::Asset { id, command } => encode_asset_command(*id, command),
             Command::Storage { user, asset, command } => {
@@ -148,6 +152,7 @@ impl Command {
     pub fn check_size(&self) -> Result<(), chat::Refusal> {
         match self {
             Command::Conversation { command, .. } => command.check_size(),
+            Command::Receipts(receipts) => receipts.iter().try_for_each(|(_, it)| it.check_size()),
             Command::User { command, .. } => command.check_size(),
             Command::Asset { command, .. } => command.check_size(),
             Command::Report(ReportCommand::Create(report)) => report.check_size(),
@@ -199,7 +204,7 @@ impl Command {
             }
             Command::Storage { command, .. } => matches!(command, StorageCommand::Reserve { .. }),
             Command::Report(command) => matches!(command, ReportCommand::Create(_)),
-            Command::ReportUsage { .. } => false,
+            Command::Receipts(_) | Command::ReportUsage { .. } => false,
             Command::KeyBackup { command: KeyBackupCommand::Update { entries, .. }, .. } => {
                 entries.values().any(Option::is_some)
             }
@@ -211,6 +216,25 @@ impl Command {
             }
         }
     }
+}
+
+/// Encodes a [`Command::Receipts`].
+pub fn encode_receipts(receipts: &[(ConversationId, chat::Command)]) -> Bytes {
+    let commands = receipts.iter().map(|(id, it)| encode_conversation_command(*id, it)).collect();
+    let command = log::command::Command::Receipts(log::Receipts { commands });
+    log::Command { command: Some(command) }.encode_to_vec().into()
+}
+
+fn decode_receipt(bytes: Bytes) -> Result<(ConversationId, chat::Command), DecodeError> {
+    use chat::Command::{Confirm, ConfirmInBackground};
+    let decoded = log::Command::decode(bytes).map_err(DecodeError::for_field("receipts"))?;
+    if let Some(log::command::Command::Conversation(command)) = decoded.command
+        && let receipt @ (_, Confirm { .. } | ConfirmInBackground { .. }) =
+            conversation::from_wire(command)?
+    {
+        return Ok(receipt);
+    }
+    Err(DecodeError::new("receipts", "a command is not a confirmation".to_owned()))
 }
 
 fn encode_report_command(command: &ReportCommand) -> Bytes {
@@ -264,6 +288,12 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
             let (id, command) = conversation::from_wire(command)?;
             Ok(Command::Conversation { id, command })
         }
+        log::command::Command::Receipts(receipts) => receipts
+            .commands
+            .into_iter()
+            .map(decode_receipt)
+            .collect::<Result<_, _>>()
+            .map(Command::Receipts),
         log::command::Command::User(command) => {
             let (user, command) = user::from_wire(command)?;
             Ok(Command::User { user, command })

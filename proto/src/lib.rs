@@ -58,13 +58,15 @@ mod wire;
 
 pub use command::{
     Command, decode_command, encode_asset_command, encode_conversation_command, encode_outbox_done,
-    encode_raise_grant_epoch, encode_split, encode_storage_command, encode_user_command,
+    encode_raise_grant_epoch, encode_receipts, encode_split, encode_storage_command,
+    encode_user_command,
 };
 pub use destination::Destination;
 pub use entry::{decode_entry, encode_entry};
 pub use error::DecodeError;
 pub use outcome::{
-    CommandResponse, decode_command_response, decode_outcome, encode_moved, encode_outcome,
+    CommandResponse, decode_command_response, decode_outcome, decode_receipt_responses,
+    encode_moved, encode_outcome, encode_receipt_responses,
 };
 pub use problem::{Problem, ProblemCode};
 pub use status::DeliveryStatus;

@@ -50,6 +50,21 @@ pub fn decode_command_response(bytes: &[u8]) -> Result<CommandResponse, DecodeEr
     }
 }
 
+/// Encodes the response to [`Command::Receipts`](crate::Command::Receipts) from those to its parts.
+pub fn encode_receipt_responses(outcomes: Vec<Bytes>) -> Bytes {
+    log::ReceiptOutcomes { outcomes }.encode_to_vec().into()
+}
+
+/// Decodes the response to [`Command::Receipts`](crate::Command::Receipts): one for each receipt.
+///
+/// # Errors
+/// As [`decode_command_response`].
+pub fn decode_receipt_responses(bytes: Bytes) -> Result<Vec<CommandResponse>, DecodeError> {
+    let decoded =
+        log::ReceiptOutcomes::decode(bytes).map_err(DecodeError::for_field("outcomes"))?;
+    decoded.outcomes.iter().map(|outcome| decode_command_response(outcome)).collect()
+}
+
 /// Decodes a response that must be an outcome.
 ///
 /// # Errors

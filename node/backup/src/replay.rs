@@ -300,6 +300,7 @@ impl ReplayBounds {
                 self.base.conversations < index && index <= self.last.conversations
             }
             Command::Conversation { .. }
+            | Command::Receipts(_)
             | Command::Report(_)
             | Command::RaiseGrantEpoch { .. }
             | Command::TrimFeed { .. }

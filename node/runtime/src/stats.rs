@@ -7,7 +7,7 @@
 
 use std::sync::LazyLock;
 
-use metrics::{Counter, Gauge, Histogram, counter, gauge, histogram};
+use metrics::{Counter, Histogram, counter, histogram};
 
 /// Latency from receiving a message frame to acknowledging it.
 pub static ACK_SECONDS: LazyLock<Histogram> = LazyLock::new(|| histogram!("synod_ack_seconds"));
@@ -41,6 +41,12 @@ pub static ASSET_BYTES_STORED: LazyLock<Counter> =
 /// Asset bytes served to clients and peers.
 pub static ASSET_BYTES_READ: LazyLock<Counter> =
     LazyLock::new(|| counter!("synod_asset_bytes_read_total"));
+
+/// Receipts that this node's connections have submitted.
+pub static RECEIPTS: LazyLock<Counter> = LazyLock::new(|| counter!("synod_receipts_total"));
+/// Log commands in which they were proposed.
+pub static RECEIPT_COMMANDS: LazyLock<Counter> =
+    LazyLock::new(|| counter!("synod_receipt_commands_total"));
 
 /// Messages that searches have indexed.
 pub static SEARCH_MESSAGES_INDEXED: LazyLock<Counter> =

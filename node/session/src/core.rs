@@ -25,13 +25,14 @@ use tokio::time::Instant;
 use transport::CloseReason;
 
 pub(crate) use self::expiry::TokenExpiry;
-use super::confirmations::{Confirmation, Confirmations};
 use super::deliveries::{DeliveryTracker, PendingRead};
 use super::freshness::Freshness;
 use super::protocol::{Action, ClientRequest, PendingChange, SessionOutput, Ticket};
 use super::sends::PendingSends;
 use super::typing::TypingTracker;
 
+/// No frame is read while this many confirmations are unanswered.
+const CONFIRMATIONS_MAX: usize = 1024;
 /// How long a new connection may take to send its access token.
 pub(crate) const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -74,7 +75,8 @@ pub(crate) struct Session {
     deliveries: DeliveryTracker,
     freshness: Freshness,
     sends: PendingSends,
-    confirmations: Confirmations,
+    /// The tag and the conversation of each confirmation that awaits its outcome.
+    confirmations: BTreeMap<Ticket, (u64, ConversationId)>,
     /// The client's tags of the history requests in flight.
     pending_history: BTreeMap<Ticket, u64>,
     /// Message operations and change confirmations that await their outcome.
@@ -106,7 +108,7 @@ impl Session {
             deliveries: DeliveryTracker::default(),
             freshness: Freshness::default(),
             sends: PendingSends::default(),
-            confirmations: Confirmations::default(),
+            confirmations: BTreeMap::new(),
             pending_history: BTreeMap::new(),
             pending_changes: BTreeMap::new(),
             typing: TypingTracker::default(),
@@ -132,7 +134,7 @@ impl Session {
             Phase::Open { .. } => {
                 !self.renewing
                     && self.sends.has_capacity()
-                    && self.confirmations.has_capacity()
+                    && self.confirmations.len() < CONFIRMATIONS_MAX
                     && self.pending_changes.len() < changes::PENDING_CHANGES_MAX
             }
             Phase::Authenticating | Phase::Closed => false,
@@ -175,6 +177,13 @@ impl Session {
                 None
             }
         }
+    }
+
+    /// Discards the actions of a connection that has ended, but returns its confirmations.
+    pub(crate) fn take_confirmations(&mut self) -> Vec<Action> {
+        let mut actions = Vec::from(std::mem::take(&mut self.actions));
+        actions.retain(|action| matches!(action, Action::Confirm { .. }));
+        actions
     }
 
     /// Frees the unused capacity of the action queue.
@@ -244,7 +253,7 @@ impl Session {
             ClientRequest::Hello { token, .. } => self.present_token(identity, token),
             ClientRequest::Send(message) => self.send_message(now, identity, rate_limiter, message),
             ClientRequest::Confirm { tag, conversation, seq, read, unreadable } => {
-                self.confirm(identity, conversation, Confirmation { tag, seq, read, unreadable });
+                self.confirm(identity, (tag, conversation), seq, read.then_some(unreadable));
             }
             ClientRequest::Change(change) => {
                 self.change_message(now, identity, rate_limiter, change)

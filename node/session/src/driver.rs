@@ -169,6 +169,8 @@ struct Driver {
     memory: ClientMemory,
     /// No frame is read, because the user is above `limits.log_bytes`.
     waits_for_log: bool,
+    /// The latest read receipt named unreadable messages, and may be unanswered.
+    has_unreadable_in_flight: bool,
     mailbox: Option<Mailbox>,
     /// Set once the client watches any user's presence.
     presence_watch: Option<WatchHandle>,
@@ -237,12 +239,9 @@ async fn close(
     if cost::current_budget().is_none() {
         cost::set_budget(driver.anonymous_budget());
     }
-    // Drop the driver first, so that a client that does not answer the close does not keep the user
-    // online.
     let (identity, context) = (driver.identity.take(), Arc::clone(&driver.context));
     // The last-seen time of a silent client was recorded when it fell silent.
     let identity = identity.filter(|_| !driver.mailbox.as_ref().is_some_and(Mailbox::is_silent));
-    drop(driver);
     // The reader and writer move into this future, so that the presence write does not keep the
     // connection open.
     let close_connection = async move {
@@ -256,7 +255,10 @@ async fn close(
             Disconnect::ByClient => writer.close(CloseReason::Normal).await,
         }
     };
-    let record_last_seen = async {
+    // Concurrently, so that a client that does not answer the close does not keep the user online.
+    let go_offline = async {
+        driver.finish_confirmations().await;
+        drop(driver);
         if let Some(identity) =
             identity.filter(|identity| !context.session_registry.is_device_connected(identity))
         {
@@ -265,7 +267,7 @@ async fn close(
             signals.stop.run_until_cancelled(context.presence.record_disconnected(&identity)).await;
         }
     };
-    futures::future::join(close_connection, record_last_seen).await;
+    futures::future::join(close_connection, go_offline).await;
 }
 
 impl Driver {
@@ -310,6 +312,7 @@ impl Driver {
             address: None,
             memory: ClientMemory::default(),
             waits_for_log: false,
+            has_unreadable_in_flight: false,
             mailbox: None,
             presence_watch: None,
             drain_timer: DrainTimer::default(),
@@ -567,6 +570,9 @@ impl Driver {
                 Action::Propose { ticket, proposal } => {
                     Box::pin(self.propose(ticket, proposal)).await
                 }
+                Action::Confirm { ticket, proposal, is_known } => {
+                    Box::pin(self.confirm(ticket, proposal, is_known)).await
+                }
                 Action::Close(reason) => return Some(reason),
                 Action::ReadMessages { conversation, after } => {
                     Box::pin(self.read_messages(conversation, after)).await
@@ -576,6 +582,9 @@ impl Driver {
                 }
                 Action::BroadcastTyping(typing) => Box::pin(self.broadcast_typing(typing)).await,
                 Action::SetBackground(is_background) => {
+                    if is_background {
+                        Box::pin(self.await_receipts()).await;
+                    }
                     if let Some(mailbox) = &self.mailbox {
                         mailbox.set_background(is_background);
                     }

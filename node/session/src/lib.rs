@@ -41,7 +41,6 @@
 mod admission;
 mod approval_queue;
 mod codec;
-mod confirmations;
 mod context;
 mod core;
 mod deliveries;

@@ -215,6 +215,8 @@ pub(crate) struct StatusUpdate {
     pub(crate) unreadable: UnreadableRanges,
     /// Whether `watermarks` advanced. If not, only a single member of a small group did.
     pub(crate) watermarks_moved: bool,
+    /// Whether the connection has followed every change of `watermarks` since it read them.
+    pub(crate) is_current: bool,
     /// The messages whose status may have changed. Empty if the connection is only learning the
     /// initial watermarks.
     pub(crate) affected: SeqRanges,
@@ -231,6 +233,8 @@ pub(crate) enum Action {
     LoadPositions,
     /// Submit the proposal, then call `handle_outcome`. Proposals must be submitted in this order.
     Propose { ticket: Ticket, proposal: Proposal },
+    /// Like `Propose`, for a receipt. `is_known` if the connection knows that its message exists.
+    Confirm { ticket: Ticket, proposal: Proposal, is_known: bool },
     /// Read the messages after `after` from the shard, then call `handle_page`.
     ReadMessages { conversation: ConversationId, after: Seq },
     /// Read the changes after `after` from the shard, then call `handle_changes`.

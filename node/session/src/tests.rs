@@ -864,3 +864,53 @@ async fn history_is_unavailable_when_session_cannot_be_verified() {
         assert_eq!(actual, code, "after {seconds} s");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn user_stays_in_the_foreground_until_their_waiting_receipts_are_stored() {
+    for disconnects in [true, false] {
+        let (fake, context, alice, bob) = setup();
+        let (mut conn, _) = connect_caught_up(&context, &bob).await;
+        ["one", "two", "three"].iter().for_each(|text| _ = fake.send_direct(&alice, "bob", text));
+        conn.expect_texts(3).await;
+        // The node's first receipt goes out at once, and makes the next ones wait.
+        conn.confirm(1, direct(), 1, false).await;
+        for seq in [2, 3] {
+            let conversation = Bytes::copy_from_slice(direct().as_bytes());
+            let confirm = frames::Confirm { tag: seq, conversation, seq, ..Default::default() };
+            conn.request(ClientFrame::Confirm(confirm)).await;
+        }
+        match disconnects {
+            true => conn.writer.close(transport::CloseReason::Normal).await,
+            false => {
+                conn.request(ClientFrame::SetBackground(frames::SetBackground { background: true }))
+                    .await
+            }
+        }
+        while context.session_registry.is_in_foreground(&bob.user) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        let cursor = fake.cursor(direct(), bob.device).expect("memory").expect("a cursor");
+        assert_eq!(cursor.foreground, Seq(3), "disconnects: {disconnects}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_read_does_not_overtake_one_with_unreadable_messages() {
+    let (fake, context, alice, bob) = setup();
+    let (mut conn, _) = connect_caught_up(&context, &bob).await;
+    ["one", "two", "three"].iter().for_each(|text| _ = fake.send_direct(&alice, "bob", text));
+    conn.expect_texts(3).await;
+    let conversation = Bytes::copy_from_slice(direct().as_bytes());
+    for (seq, unreadable) in [(2, vec![frames::SeqRange { first: 2, last: 2 }]), (3, vec![])] {
+        let conversation = conversation.clone();
+        let confirm = frames::Confirm { tag: seq, conversation, seq, read: true, unreadable };
+        conn.request(ClientFrame::Confirm(confirm)).await;
+    }
+    let mut cursors = Vec::new();
+    while cursors.len() < 2 {
+        if let ServerFrame::Confirmed(confirmed) = conn.next_frame().await {
+            cursors.push(confirmed.read);
+        }
+    }
+    assert_eq!(cursors, [2, 3], "the second was proposed only after the first was applied");
+}

@@ -611,6 +611,7 @@ mod tests {
             watermarks: Watermarks::default(),
             unreadable: chat::UnreadableRanges::default(),
             watermarks_moved,
+            is_current: true,
             affected: shard::read::history::SeqRanges::default(),
         };
         let mut codec = codec();

@@ -8,6 +8,7 @@
 //! read it.
 
 mod changes;
+mod recent;
 mod responses;
 mod statuses;
 
@@ -30,6 +31,7 @@ use shard::read::history::DeliveryStatuses;
 use shard::state::Audience;
 use tokio::time::Instant;
 
+use self::recent::{OwnMessage, RecentMessages};
 use self::responses::{PendingItem, ReadyResponse, ResponseBatcher};
 pub(crate) use self::statuses::READS_PER_ITERATION;
 use self::statuses::StatusQueue;
@@ -56,6 +58,7 @@ pub(crate) struct JsonCodec {
     /// Frames of responses that wait for [`JsonCodec::encode_acks`].
     awaiting_status: Vec<Vec<ReadyResponse>>,
     status_queue: StatusQueue,
+    recent: RecentMessages,
     /// Message operations that await their outcome, by tag.
     pending_changes: BTreeMap<u64, changes::PendingOp>,
     /// Change confirmations that await their outcome, by tag.
@@ -150,6 +153,7 @@ impl JsonCodec {
 
     #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
     pub(super) fn encode(&mut self, output: SessionOutput, now: Instant, out: &mut FrameBuffer) {
+        self.record_recent(&output);
         match output {
             SessionOutput::Live(delivery) => return self.encode_live(&delivery, out),
             SessionOutput::Messages { kind, messages, patches, statuses, catching_up: true } => {
@@ -252,6 +256,22 @@ impl JsonCodec {
         self.responses.poll_timeout()
     }
 
+    fn record_recent(&mut self, output: &SessionOutput) {
+        let messages = match output {
+            SessionOutput::Live(delivery) => std::slice::from_ref(&**delivery.message()),
+            SessionOutput::Messages { messages, .. } => messages,
+            SessionOutput::Left(conversation) => return self.recent.remove(*conversation),
+            _ => return,
+        };
+        for Message { conversation, seq, sender, .. } in messages {
+            // The user's messages from other connections are rare, and are read when needed.
+            match sender.as_str() == self.user {
+                true => self.recent.remove(*conversation),
+                false => self.recent.add(*conversation, *seq, None),
+            }
+        }
+    }
+
     fn encode_live(&mut self, delivery: &SharedMessage, out: &mut FrameBuffer) {
         let item = delivery.text(encode_live_item);
         if self.live.as_ref().is_some_and(|live| live.size_bytes() + item.len() > BATCH_BYTES_MAX) {
@@ -312,7 +332,7 @@ impl JsonCodec {
     }
 
     fn encode_responses(
-        &self,
+        &mut self,
         ready: &[ReadyResponse],
         statuses: &AckStatuses,
         out: &mut FrameBuffer,
@@ -332,6 +352,10 @@ impl JsonCodec {
                             Some(current) => *current.as_ref()?,
                             None => known_status(to, ack),
                         };
+                        let (seq, message_id) = (id.seq, message_id.clone());
+                        let own =
+                            OwnMessage { seq, message_id, order: ack.order, at: ack.at, status };
+                        self.recent.add(id.conversation, seq, Some(own));
                         Ok(SentMessage::new(echo, *id, ack.order, ack.at, status))
                     });
                     sent.map_or_else(

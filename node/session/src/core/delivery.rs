@@ -459,6 +459,7 @@ impl Session {
                 watermarks: current,
                 unreadable: self.deliveries.unreadable_ranges(id),
                 watermarks_moved,
+                is_current: had_watermarks,
                 affected,
             };
             self.emit(SessionOutput::Status(update));

@@ -12,7 +12,6 @@ use shard::routing::router::Certainty;
 use tokio::time::Instant;
 
 use super::Session;
-use crate::confirmations::{ConfirmBatch, Confirmation, covers};
 use crate::protocol::{Action, SendAck, SessionOutput, Ticket, Watermarks};
 use crate::send::{Proposal, ProposalError, SubmittedMessage, commit_or_problem};
 use crate::sends::PendingSend;
@@ -51,25 +50,38 @@ impl Session {
         self.actions.push_back(Action::Propose { ticket, proposal });
     }
 
+    /// Confirms the messages up to `seq`. `read` is `None` if they were only delivered, and otherwise
+    /// has those that the device could not decrypt.
     pub(super) fn confirm(
         &mut self,
         identity: &Identity,
-        conversation: ConversationId,
-        confirmation: Confirmation,
+        (tag, conversation): (u64, ConversationId),
+        seq: Seq,
+        read: Option<UnreadableRanges>,
     ) {
-        let mut cursor = self.deliveries.cursor(conversation);
+        let (mut cursor, last_seq) =
+            (self.deliveries.cursor(conversation), self.deliveries.last_seq(conversation));
         if self.deliveries.is_channel(conversation) {
             // A channel stores only how far the user has read, so any delivery counts as confirmed.
             // Only the shard can say whether a later message exists.
-            let last_seq = self.deliveries.last_seq(conversation);
-            cursor.delivered = cursor.delivered.max(confirmation.seq.min(last_seq));
+            cursor.delivered = cursor.delivered.max(seq.min(last_seq));
         }
-        if covers(cursor, &confirmation) || planted::bug(planted::Bug::ConfirmNotWritten) {
-            return self.emit_confirmed(confirmation.tag, conversation, Ok(cursor));
+        let confirmed = if read.is_some() { cursor.read } else { cursor.delivered };
+        if seq <= confirmed || planted::bug(planted::Bug::ConfirmNotWritten) {
+            return self.emit_confirmed(tag, conversation, Ok(cursor));
         }
-        if let Some(batch) = self.confirmations.offer(conversation, confirmation) {
-            self.propose_confirm_batch(identity, batch);
-        }
+        let (user, device) = (identity.user.clone(), identity.device);
+        let command = if self.is_background && read.is_none() {
+            Command::ConfirmInBackground { user, device, seq }
+        } else {
+            let (read, unreadable) =
+                (read.is_some(), read.unwrap_or_default().between(cursor.read, seq));
+            // The send pipeline sets `hidden` if the user hides read receipts.
+            Command::Confirm { user, device, seq, read, hidden: false, unreadable }
+        };
+        let (ticket, proposal) = (self.allocate_ticket(), Proposal::new(conversation, command));
+        self.confirmations.insert(ticket, (tag, conversation));
+        self.actions.push_back(Action::Confirm { ticket, proposal, is_known: seq <= last_seq });
     }
 
     /// Answers a confirmation, and on success raises the connection's cursor. The leader and the
@@ -83,27 +95,6 @@ impl Session {
     ) {
         let result = result.map(|marks| self.deliveries.raise_cursor(id, marks));
         self.emit(SessionOutput::Confirmed { tag, conversation: Some(id), result });
-    }
-
-    fn propose_confirm_batch(&mut self, identity: &Identity, batch: ConfirmBatch) {
-        let command = if self.is_background && !batch.read {
-            let (user, device) = (identity.user.clone(), identity.device);
-            Command::ConfirmInBackground { user, device, seq: batch.seq }
-        } else {
-            Command::Confirm {
-                user: identity.user.clone(),
-                device: identity.device,
-                seq: batch.seq,
-                read: batch.read,
-                // Set by the send pipeline if the user hides read receipts.
-                hidden: false,
-                unreadable: batch.unreadable.clone(),
-            }
-        };
-        let proposal = Proposal::new(batch.conversation, command);
-        let ticket = self.allocate_ticket();
-        self.confirmations.start(ticket, batch);
-        self.actions.push_back(Action::Propose { ticket, proposal });
     }
 
     pub(super) fn read_history(&mut self, tag: u64, query: HistoryQuery) {
@@ -133,7 +124,7 @@ impl Session {
         self.sends.get(ticket)
     }
 
-    /// Handles the result of [`Action::Propose`]. For a message, returns when its request arrived
+    /// Handles the result of [`Action::Propose`] or [`Action::Confirm`]. For a message, returns when its request arrived
     /// and its conversation.
     pub(crate) fn handle_outcome(
         &mut self,
@@ -150,8 +141,9 @@ impl Session {
             self.complete_change(pending, result);
             return None;
         }
-        let batch = self.confirmations.complete(ticket).expect("each proposal completes once");
-        self.complete_confirm_batch(&batch, commit_or_problem(result));
+        let (tag, id) = self.confirmations.remove(&ticket).expect("each proposal completes once");
+        let cursor = |CommitInfo { delivered, read, .. }| Watermarks { delivered, read };
+        self.emit_confirmed(tag, id, commit_or_problem(result).map(cursor));
         None
     }
 
@@ -200,28 +192,5 @@ impl Session {
             result,
         });
         Some((pending.received_at, conversation))
-    }
-
-    fn complete_confirm_batch(
-        &mut self,
-        batch: &ConfirmBatch,
-        result: Result<CommitInfo, Problem>,
-    ) {
-        let id = batch.conversation;
-        let result =
-            result.map(|commit| Watermarks { delivered: commit.delivered, read: commit.read });
-        for tag in &batch.tags {
-            self.emit_confirmed(*tag, id, result.clone());
-        }
-        let cursor = self.deliveries.cursor(id);
-        let (covered, batches) =
-            self.confirmations.take_queued(id, cursor, self.deliveries.last_seq(id));
-        for tag in covered {
-            self.emit_confirmed(tag, id, Ok(cursor));
-        }
-        let Some(identity) = self.identity().cloned() else { return };
-        for batch in batches {
-            self.propose_confirm_batch(&identity, batch);
-        }
     }
 }

@@ -213,7 +213,9 @@ impl Script {
 
     fn expect_proposal(&mut self) -> (Ticket, Command) {
         match self.session.poll_action() {
-            Some(Action::Propose { ticket, proposal }) => (ticket, proposal.command),
+            Some(
+                Action::Propose { ticket, proposal } | Action::Confirm { ticket, proposal, .. },
+            ) => (ticket, proposal.command),
             other => panic!("expected a proposal, got {other:?}"),
         }
     }
@@ -438,7 +440,7 @@ async fn rate_limited_send_is_rejected_with_retry_after() {
 }
 
 #[tokio::test]
-async fn queued_confirmations_become_one_proposal() {
+async fn confirmation_is_proposed_at_once_unless_the_cursor_covers_it() {
     let mut script = Script::live(9);
     let confirm = |tag, seq| ClientRequest::Confirm {
         tag,
@@ -447,30 +449,21 @@ async fn queued_confirmations_become_one_proposal() {
         read: true,
         unreadable: Default::default(),
     };
-    for tag in 1..=4 {
-        script.session.handle_request(script.now, confirm(tag, tag + 2));
-    }
-    let (ticket, command) = script.expect_proposal();
-    assert!(matches!(command, Command::Confirm { seq: Seq(3), read: true, .. }), "{command:?}");
-    script.expect_idle();
-    let cursor = |seq| CommitInfo { delivered: Seq(9), read: Seq(seq), ..CommitInfo::default() };
-    script.session.handle_outcome(ticket, Ok(Outcome::Accepted(cursor(3))));
-    assert!(matches!(script.next_output(), SessionOutput::Confirmed { tag: 1, result: Ok(_), .. }));
-    let (ticket, command) = script.expect_proposal();
-    assert!(matches!(command, Command::Confirm { seq: Seq(6), .. }), "{command:?}");
-    script.session.handle_outcome(ticket, Ok(Outcome::Accepted(cursor(6))));
-    for tag in 2..=4 {
+    let tickets = [(1, 9, true), (2, 10, false)].map(|(tag, seq, exists)| {
+        script.session.handle_request(script.now, confirm(tag, seq));
+        match script.session.poll_action() {
+            Some(Action::Confirm { ticket, is_known, .. }) if is_known == exists => ticket,
+            other => panic!("expected a confirmation of {seq}, got {other:?}"),
+        }
+    });
+    let cursor = CommitInfo { delivered: Seq(9), read: Seq(9), ..CommitInfo::default() };
+    script.session.handle_outcome(tickets[0], Ok(Outcome::Accepted(cursor)));
+    script.session.handle_request(script.now, confirm(3, 6));
+    for expected in [1, 3] {
         let output = script.next_output();
-        assert!(
-            matches!(output, SessionOutput::Confirmed { tag: actual_tag, .. } if actual_tag == tag),
-            "{output:?}"
-        );
+        let is_expected = matches!(output, SessionOutput::Confirmed { tag, result: Ok(_), .. } if tag == expected);
+        assert!(is_expected, "{output:?}");
     }
-    script.session.handle_request(script.now, confirm(5, 6));
-    assert!(
-        matches!(script.next_output(), SessionOutput::Confirmed { tag: 5, result: Ok(_), .. }),
-        "already covered by the cursor"
-    );
     script.expect_idle();
 }
 

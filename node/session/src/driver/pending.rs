@@ -20,6 +20,7 @@ pub(super) struct PendingProposal {
     pub(super) routed: OutcomeFuture,
     /// Set if the response to a duplicate includes the message's current status.
     pub(super) router: Option<Router>,
+    pub(super) is_receipt: bool,
 }
 
 impl Future for PendingProposal {

@@ -1,19 +1,21 @@
 //! Submits a connection's proposals to the router, which forwards them to the shard's leader, and
 //! returns each outcome to the session core under its [`Ticket`], the core's id for the proposal.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use chat::{CanonicalId, Command, Outcome};
+use futures::StreamExt as _;
 use proto::Problem;
 use runtime::cost::Payer;
-use shard::routing::router::RouteError;
+use shard::routing::router::{Receipt, RouteError};
 use tokio::time::Instant;
 
 use super::{Completion, Driver, PendingProposal};
 use crate::admission::SendAdmission;
 use crate::approval_queue::QueuedProposal;
-use crate::protocol::Ticket;
+use crate::protocol::{Action, Ticket};
 use crate::send::{Proposal, ProposalError, record_stored, refuse_overloaded, send_counter};
 
 impl Driver {
@@ -32,6 +34,50 @@ impl Driver {
         if let Some(ready) = self.approval_queues.admit(queued) {
             self.approve_or_submit(ready);
         }
+    }
+
+    /// Hands a receipt to the router, which proposes it together with those of other connections.
+    pub(super) async fn confirm(&mut self, ticket: Ticket, mut proposal: Proposal, is_known: bool) {
+        if let Err(problem) = self.context.pipeline.check(&mut proposal).await {
+            return self.handle_outcome(ticket, Err(ProposalError::NotProposed(problem)), None);
+        }
+        let Proposal { conversation, command, .. } = proposal;
+        if let Command::Confirm { read: true, unreadable, .. } = &command {
+            // Receipts can overtake each other, and a message that counts as read stays read.
+            if self.has_unreadable_in_flight {
+                self.await_receipts().await;
+            }
+            self.has_unreadable_in_flight = !unreadable.is_empty();
+        }
+        let routed =
+            self.context.router.submit_receipt(Receipt { conversation, command, is_known });
+        let (slot, submitted_at) = (conversation.slot(), Instant::now());
+        let pending =
+            PendingProposal { ticket, slot, submitted_at, routed, router: None, is_receipt: true };
+        self.outcomes.push(pending);
+    }
+
+    /// Waits for the outcomes of the connection's receipts. The user counts as present until then,
+    /// because otherwise they could be notified of a message that they have confirmed.
+    pub(super) async fn await_receipts(&mut self) {
+        let receipts = self.outcomes.iter().filter(|pending| pending.is_receipt);
+        let mut tickets: BTreeSet<Ticket> = receipts.map(|pending| pending.ticket).collect();
+        while !tickets.is_empty()
+            && let Some((ticket, result, latency)) = self.outcomes.next().await
+        {
+            tickets.remove(&ticket);
+            self.handle_outcome(ticket, result.map_err(ProposalError::Route), Some(latency));
+        }
+    }
+
+    /// Completes the confirmations that were read before the connection ended.
+    pub(super) async fn finish_confirmations(&mut self) {
+        for action in self.session.take_confirmations() {
+            if let Action::Confirm { ticket, proposal, is_known } = action {
+                self.confirm(ticket, proposal, is_known).await;
+            }
+        }
+        self.await_receipts().await;
     }
 
     /// Returns whether the node has capacity for `proposal`. Only messages are ever refused.
@@ -84,7 +130,14 @@ impl Driver {
         let routed = self.context.pipeline.submit(&self.proposal_order, proposal);
         // Binary clients get the status separately from the acknowledgement.
         let router = (!self.binary).then(|| self.context.router.clone());
-        self.outcomes.push(PendingProposal { ticket, slot, submitted_at, routed, router });
+        self.outcomes.push(PendingProposal {
+            ticket,
+            slot,
+            submitted_at,
+            routed,
+            router,
+            is_receipt: false,
+        });
     }
 
     /// Handles the result of an admitted proposal. `latency` is the time since it was submitted, if

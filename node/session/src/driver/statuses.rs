@@ -90,9 +90,12 @@ impl Driver {
         self.encode_acks(&shards).await;
         let mut budget = if with_updates { READS_PER_ITERATION } else { 0 };
         while budget > 0 {
-            let Some(update) = self.codec.as_json().and_then(|codec| codec.pop_status()) else {
-                return;
-            };
+            let Some(codec) = self.codec.as_json() else { return };
+            let Some(update) = codec.pop_status() else { return };
+            if codec.encode_recent_status(&update, &mut self.out) {
+                budget -= 1;
+                continue;
+            }
             let read =
                 self.read(update.conversation.slot(), read_newest(&shards, &update, budget)).await;
             let Some(codec) = self.codec.as_json() else { return };

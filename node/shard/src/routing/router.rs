@@ -10,6 +10,7 @@ mod leader_cache;
 mod order;
 mod owners;
 mod raft_router;
+mod receipts;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chat::{ConversationId, Outcome, Refusal};
 use futures::TryFutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
 use raft::{LOW_DISK_RETRY_DELAY, NodeId};
 use runtime::cost;
 use thiserror::Error;
@@ -29,6 +31,8 @@ pub use order::CommandOrder;
 pub use owners::SlotOwners;
 pub use raft::Certainty;
 pub use raft_router::RaftRouter;
+pub use receipts::Receipt;
+use receipts::ReceiptQueue;
 
 /// How many times a refused command is charged. It stays in the log and its archive, but no storage
 /// quota covers it.
@@ -36,6 +40,8 @@ const REFUSED_COMMAND_WEIGHT: usize = 16;
 /// What is charged for each member that a command adds. The shard then sends a command of its own to
 /// the shard of each, and another when the member leaves or the group is deleted.
 const ADDED_MEMBER_BYTES: usize = 4 << 10;
+/// What is charged for a receipt: about its encoded size.
+const RECEIPT_BYTES: usize = 64;
 
 /// Why a command produced no outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -96,6 +102,9 @@ impl RouteError {
 /// The future outcome of a routed command.
 pub type OutcomeFuture = BoxFuture<'static, Result<Outcome, RouteError>>;
 
+/// The future result of each receipt of a command.
+pub type ReceiptResults = BoxFuture<'static, Vec<Result<Outcome, RouteError>>>;
+
 /// The implementation behind a [`Router`]: [`RaftRouter`] in production, fakes in tests.
 pub trait RouterBackend: Send + Sync + 'static {
     /// Submits `command` to the shard that owns `slot`. It is enqueued before this returns, so
@@ -107,6 +116,14 @@ pub trait RouterBackend: Send + Sync + 'static {
     fn submit_ordered(&self, order: &CommandOrder, slot: u16, command: Bytes) -> OutcomeFuture {
         let _ = order;
         self.submit(slot, command)
+    }
+
+    /// Submits receipts that were in one shard when they were grouped, as one command.
+    fn submit_receipts(&self, receipts: Vec<(ConversationId, chat::Command)>) -> ReceiptResults {
+        let submit = |(id, command): (ConversationId, _)| {
+            self.submit(id.slot(), proto::encode_conversation_command(id, &command))
+        };
+        Box::pin(join_all(receipts.into_iter().map(submit)))
     }
 
     /// Read barrier: once it resolves, every query from this node sees every write to `slot` that
@@ -143,12 +160,15 @@ fn refuse(refusal: Refusal) -> OutcomeFuture {
 /// Every request reaches a shard through it. It refuses an oversized command as the shard would,
 /// without proposing it.
 #[derive(Clone)]
-pub struct Router(Arc<dyn RouterBackend>);
+pub struct Router {
+    backend: Arc<dyn RouterBackend>,
+    receipts: Arc<Mutex<ReceiptQueue>>,
+}
 
 impl Router {
     /// Wraps `backend` with the size checks and the charging.
     pub fn new(backend: Arc<dyn RouterBackend>) -> Self {
-        Self(backend)
+        Self { backend, receipts: Arc::default() }
     }
 
     /// See [`RouterBackend::submit`].
@@ -159,7 +179,7 @@ impl Router {
             }
             charge_added_members(&decoded);
         }
-        charge_command(command.len(), self.0.submit(slot, command))
+        charge_command(command.len(), self.backend.submit(slot, command))
     }
 
     /// Encodes and submits a command for conversation `id`; see [`RouterBackend::submit_ordered`].
@@ -173,22 +193,35 @@ impl Router {
             return refuse(refusal);
         }
         let command = proto::encode_conversation_command(id, command);
-        charge_command(command.len(), self.0.submit_ordered(order, id.slot(), command))
+        charge_command(command.len(), self.backend.submit_ordered(order, id.slot(), command))
+    }
+
+    /// Submits a receipt within 100 ms, together with others. It keeps no order with any command, and
+    /// is submitted even if the future is dropped.
+    pub fn submit_receipt(&self, receipt: Receipt) -> OutcomeFuture {
+        if let Err(refusal) = receipt.command.check_size() {
+            return refuse(refusal);
+        }
+        let ranges = match &receipt.command {
+            chat::Command::Confirm { unreadable, .. } => unreadable.iter().count(),
+            _ => 0,
+        };
+        charge_command(RECEIPT_BYTES + ranges * size_of::<u64>(), receipts::submit(self, receipt))
     }
 
     /// See [`RouterBackend::read_barrier`].
     pub async fn read_barrier(&self, slot: u16) -> Result<(), RouteError> {
-        self.0.read_barrier(slot).await
+        self.backend.read_barrier(slot).await
     }
 
     /// See [`RouterBackend::local_read_barrier`].
     pub async fn local_read_barrier(&self, slot: u16) -> Result<(), RouteError> {
-        self.0.local_read_barrier(slot).await
+        self.backend.local_read_barrier(slot).await
     }
 
     /// See [`RouterBackend::shard_end`].
     pub fn shard_end(&self, slot: u16) -> u16 {
-        self.0.shard_end(slot)
+        self.backend.shard_end(slot)
     }
 
     /// Groups `items` by the shard of their `slot`, in ascending order of slot.
@@ -209,7 +242,7 @@ impl Router {
 
     /// Returns whether this node had applied all acknowledged writes to `slot` at most `age` ago.
     pub fn is_fresh_within(&self, slot: u16, age: Duration) -> bool {
-        self.0.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)
+        self.backend.fresh_at(slot).is_some_and(|at| at.elapsed() <= age)
     }
 }
 

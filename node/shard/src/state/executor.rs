@@ -158,6 +158,12 @@ impl CommandExecutor {
                 proto::Command::Conversation { id, command } => {
                     self.apply_conversation_command(id, at, command, pending)?
                 }
+                proto::Command::Receipts(receipts) => {
+                    let responses = self.apply_receipts(at, receipts, wants_outcomes, pending)?;
+                    outcomes
+                        .extend(wants_outcomes.then(|| proto::encode_receipt_responses(responses)));
+                    continue;
+                }
                 proto::Command::User { user, command } => {
                     self.apply_user_command(user, at, &command, pending)?
                 }
@@ -195,6 +201,26 @@ impl CommandExecutor {
         }
         self.append_feed_row(at, pending);
         Ok(outcomes)
+    }
+
+    /// Applies each receipt as a command of its own.
+    fn apply_receipts(
+        &mut self,
+        at: Timestamp,
+        receipts: Vec<(ConversationId, Command)>,
+        wants_outcomes: bool,
+        pending: &mut PendingBatch,
+    ) -> Result<Vec<Bytes>, FatalError> {
+        let mut responses = Vec::new();
+        for (id, command) in receipts {
+            if self.slots.contains(&id.slot()) {
+                let outcome = self.apply_conversation_command(id, at, command, pending)?;
+                responses.extend(wants_outcomes.then(|| proto::encode_outcome(&outcome)));
+            } else {
+                responses.extend(wants_outcomes.then(proto::encode_moved));
+            }
+        }
+        Ok(responses)
     }
 
     fn apply_conversation_command(
@@ -455,7 +481,7 @@ fn slot_of(command: &proto::Command) -> Option<u16> {
         proto::Command::Asset { id, .. } => Some(id.slot()),
         proto::Command::ClaimName { name, .. } => Some(name.to_lowercase().slot()),
         proto::Command::Webhook { .. } => Some(chat::WEBHOOK_SLOT),
-        proto::Command::TrimFeed { .. } => None,
+        proto::Command::Receipts(_) | proto::Command::TrimFeed { .. } => None,
         proto::Command::OutboxDone(_) | proto::Command::Split { .. } => None,
     }
 }

@@ -98,6 +98,9 @@ impl PushJob {
             if !self.grace_elapsed {
                 next.extend(self.run_after(self.context.settings.grace_period(), true));
             } else if !self.context.presence.is_in_foreground(&self.user).await {
+                // A connection counts until its receipts are committed, which they may not have been
+                // when the scan read.
+                scan.restart_linearizable();
                 batches = scan.take_batches().await;
             } else if self.channel.is_none() {
                 // No device acknowledges a post, so a member would be checked until they read it.

@@ -12,7 +12,7 @@ use proto::Problem;
 use serde::{Deserialize, Serialize};
 use shard::read::history::scan::find_message;
 use shard::read::history::{self, Direction, MessageRange};
-use shard::read::query::{LocalShard, Query, QueryError, Shards};
+use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 use shard::state::ShardReader;
 use store::StoreError;
 
@@ -70,6 +70,7 @@ pub(super) struct PendingScan<'a> {
     /// The unmuted conversations that have not been read yet, by shard. No list is empty.
     remaining: VecDeque<Vec<ConversationId>>,
     batches: Vec<(&'a PushRegistration, PendingBatch)>,
+    recency: Recency,
     /// Rows read since the last yield to other tasks.
     rows: usize,
     /// Whether a shard could not be read. The scan goes on with the others.
@@ -111,6 +112,7 @@ impl<'a> PendingScan<'a> {
             is_of_channel: channel.is_some(),
             remaining,
             batches,
+            recency: Recency::Monotonic,
             rows: 0,
             has_skipped_shard: false,
             skipped_channels: Vec::new(),
@@ -126,6 +128,16 @@ impl<'a> PendingScan<'a> {
             self.read_next(1).await;
         }
         true
+    }
+
+    /// Forgets the messages found so far, and reads all that is acknowledged from now on.
+    pub(super) fn restart_linearizable(&mut self) {
+        let found = self.batches.iter_mut().flat_map(|(_, batch)| batch.items.drain(..));
+        let mut ids: Vec<ConversationId> = found.map(|(id, _)| id).collect();
+        ids.extend(self.remaining.drain(..).flatten());
+        ids.sort_unstable();
+        ids.dedup();
+        (self.remaining, self.recency) = (group_by_shard(self.shards, ids), Recency::Linearizable);
     }
 
     /// Returns the batches that are not empty. Stops reading once all are full; the other pending
@@ -157,7 +169,7 @@ impl<'a> PendingScan<'a> {
         };
         let mut queries = Vec::new();
         for ids in &asked {
-            queries.push(shards.query(self.build_query(ids, limit)));
+            queries.push(shards.query_with(self.recency, self.build_query(ids, limit)));
         }
         let results = join_all(queries).await;
         for (mut ids, result) in asked.into_iter().zip(results) {

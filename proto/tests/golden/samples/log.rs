@@ -18,6 +18,9 @@ use super::{
 pub(super) fn samples() -> Vec<Sample> {
     let (alice, bob, device) = (user("alice"), user("bob"), message().device);
     let conversation = |command| Command::Conversation { id: direct(), command };
+    let receipt = |seq| {
+        (direct(), chat::Command::ConfirmInBackground { user: user("bob"), device, seq: Seq(seq) })
+    };
     let for_alice = |command| Command::User { user: user("alice"), command };
     let members = BTreeSet::from([user("bob"), user("carol")]);
     let send = |order, receiver| {
@@ -228,6 +231,7 @@ pub(super) fn samples() -> Vec<Sample> {
             },
         ),
         ("webhook_delete", Command::Webhook { id: 9, command: chat::WebhookCommand::Delete }),
+        ("receipts", Command::Receipts(vec![receipt(7), receipt(8)])),
         ("outbox_done", Command::OutboxDone(41)),
         ("split", Command::Split { to: cluster_config::GroupId(17), slots: 512..1024 }),
         ("send_referring", conversation(with_references)),

@@ -4,6 +4,7 @@
 use proto::frames::{Relation, RelationKind, sealed::Content};
 
 use super::*;
+use crate::search::StoredQuery;
 use crate::timeline;
 
 fn id(seq: u64) -> CanonicalId {
@@ -275,8 +276,7 @@ fn unreadable_ranges_cover_undecrypted_and_unfetched_messages_of_others() {
 fn search_finds_the_current_text_of_encrypted_conversations_only() {
     for_each_store(|store| {
         let found = |store: &mut dyn Store, query: &str| -> Vec<u64> {
-            let words: Vec<String> = query.split(' ').map(str::to_owned).collect();
-            let messages = timeline::search(store, direct_with("ben"), &StoredQuery::parse(&words.join(" ")));
+            let messages = timeline::search(store, direct_with("ben"), &StoredQuery::parse(query));
             messages.expect("read succeeds").iter().map(|message| message.seq).collect()
         };
         commit_durably(store, &[message_record(1)]);

@@ -128,6 +128,8 @@ const SESSIONS: &[Metric] = &[
     counter("synod_messages_sent_total", "Messages submitted to this node that were stored."),
     histogram("synod_ack_seconds", "Time from receiving a message frame to the outcome that is acknowledged."),
     counter("synod_messages_delivered_total", "Messages written to this node's client connections."),
+    counter("synod_receipts_total", "Confirmations of messages that this node's connections have submitted to shards."),
+    counter("synod_receipt_commands_total", "Log commands in which this node has proposed them."),
     counter("synod_remote_events_total", "Events that this node received for shards that it does not hold."),
     counter(
         "synod_remote_event_gaps_total",

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use api_types::frames::server::{ItemsFrame, ServerItem};
 use api_types::sends::{MessageEcho, SentMessage};
-use chat::{ConversationId, Seq};
-use proto::Destination;
+use chat::{CanonicalId, ConversationId, ConversationKind, Seq};
+use proto::{DeliveryStatus, Destination};
 use shard::read::history::{DeliveryStatuses, SeqRanges};
 
 use super::{JsonCodec, push_batch};
@@ -48,6 +48,7 @@ impl StatusQueue {
                     queued.unreadable = update.unreadable;
                 }
                 queued.watermarks.raise(update.watermarks);
+                queued.is_current &= update.is_current;
             }
         }
     }
@@ -76,6 +77,38 @@ impl JsonCodec {
         self.status_queue.pop()
     }
 
+    /// Encodes all of `update` from the connection's [recent](super::recent) messages. Returns `false`,
+    /// and encodes nothing, if they do not suffice.
+    pub(crate) fn encode_recent_status(
+        &mut self,
+        update: &StatusUpdate,
+        out: &mut FrameBuffer,
+    ) -> bool {
+        let StatusUpdate { conversation, user, kind, .. } = update;
+        let Some(own) = self.recent.own_among(*conversation, &update.affected) else {
+            return false;
+        };
+        if own.is_empty() {
+            return true;
+        }
+        if !update.is_current || !matches!(**kind, ConversationKind::Direct { .. }) {
+            return false;
+        }
+        let mut payload = ItemsFrame::batch(&self.connection_id);
+        for message in own {
+            raise_status(&mut message.status, message.seq, update);
+            if message.status.delivered {
+                let (sender, to) = (user.as_str(), Destination::for_sender(kind, user));
+                let echo = MessageEcho { sender, to, message_id: message.message_id.as_str() };
+                let id = CanonicalId { conversation: *conversation, seq: message.seq };
+                let sent = SentMessage::new(echo, id, message.order, message.at, message.status);
+                payload.push(&ServerItem::Ack(sent));
+            }
+        }
+        push_batch(payload, out);
+        true
+    }
+
     /// Keeps an update whose shard is unavailable until [`JsonCodec::retry_statuses`].
     pub(crate) fn postpone_status(&mut self, update: StatusUpdate) {
         self.status_queue.pending.insert(update.conversation, update);
@@ -92,7 +125,6 @@ impl JsonCodec {
         OwnMessages { messages, view, .. }: OwnMessages,
         out: &mut FrameBuffer,
     ) {
-        // The common case, true for every member but the sender.
         if messages.is_empty() && view.is_none() {
             return self.status_queue.push(update);
         }
@@ -105,9 +137,8 @@ impl JsonCodec {
         let mut payload = ItemsFrame::batch(&self.connection_id);
         for message in messages.iter().filter(|message| visible(message.seq)) {
             let mut status = statuses.status_of(message);
-            status.delivered |= message.seq <= update.watermarks.delivered;
-            status.read |=
-                message.seq <= update.watermarks.read && !update.unreadable.contains(message.seq);
+            raise_status(&mut status, message.seq, &update);
+            self.recent.set_status(update.conversation, message.seq, status);
             let reached = status.delivered || status.counts.is_some_and(|counts| counts.0 > 0);
             if reached {
                 let echo = MessageEcho {
@@ -128,4 +159,10 @@ impl JsonCodec {
         push_batch(payload, out);
         self.status_queue.push(update);
     }
+}
+
+/// Raises the `status` of message `seq` to what `update` says.
+fn raise_status(status: &mut DeliveryStatus, seq: Seq, update: &StatusUpdate) {
+    status.delivered |= seq <= update.watermarks.delivered;
+    status.read |= seq <= update.watermarks.read && !update.unreadable.contains(seq);
 }

@@ -852,3 +852,41 @@ async fn status_advances_when_slowest_member_leaves() {
     let (_conn, before, _) = JsonClient::resume(&context, &alice, &resume_token).await;
     assert_eq!(summarize(&before), [json!([3, true, true])], "also after resuming");
 }
+
+#[tokio::test(start_paused = true)]
+async fn status_of_a_recent_message_is_reported_without_reading_rows() {
+    let (fake, context, alice, bob) = setup();
+    let carol = fake.create_user("carol", 3);
+    let create = shard::testing::commands::create_group("team", "bob", &["alice", "carol"]);
+    let proto::Command::Conversation { id: team, command } = create else { unreachable!() };
+    fake.apply(team, &command);
+    let direct = ConversationId::direct(&alice.user, &bob.user);
+    let confirm = |id, Identity { user, device }: Identity, seq, read| {
+        let (seq, unreadable) = (chat::Seq(seq), Default::default());
+        fake.apply(
+            id,
+            &chat::Command::Confirm { user, device, seq, read, hidden: false, unreadable },
+        );
+    };
+    let mut conn = JsonClient::connect(&context, &alice).await;
+    for seq in 1..=3 {
+        conn.send_items(json!([to_bob(&format!("m{seq}"))])).await;
+        conn.next_items().await;
+        fake.send_in(team, &bob, None, &format!("g{seq}"));
+        conn.next_items().await;
+        fake.tables.take_rows_read();
+        for read in [false, true] {
+            confirm(team, carol.clone(), seq, read);
+            confirm(direct, bob.clone(), seq, read);
+            let items = conn.next_items().await;
+            let expected = (&json!(format!("m{seq}")), &json!(true), &json!(read));
+            assert_eq!(items.len(), 1, "{items:?}");
+            assert_eq!(
+                (&items[0]["messageId"], &items[0]["delivered"], &items[0]["read"]),
+                expected
+            );
+        }
+        // The first status of each conversation reads its watermarks.
+        assert_eq!(fake.tables.take_rows_read() == 0, seq > 1, "message {seq}");
+    }
+}

@@ -42,6 +42,11 @@ impl SeqRanges {
         self.0.is_empty()
     }
 
+    /// Returns each range as the seq before it and its last seq, in ascending order.
+    pub fn iter(&self) -> impl Iterator<Item = (Seq, Seq)> {
+        self.0.iter().copied()
+    }
+
     /// Returns the range with the highest seqs.
     pub fn newest(&self) -> Option<(Seq, Seq)> {
         self.0.last().copied()

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use chat::{Command, ConversationId, Outcome};
+use futures::future::{BoxFuture, join_all};
 use proto::CommandResponse;
 use raft::{GroupId, NodeId, Raft};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -18,7 +19,7 @@ use super::group_client::{GroupClient, ROUTE_TIMEOUT, UNAVAILABLE};
 use super::leader_cache::LeaderCache;
 use super::order::OrderTicket;
 use super::owners::SlotOwners;
-use super::{CommandOrder, OutcomeFuture, RouteError, RouterBackend};
+use super::{CommandOrder, OutcomeFuture, ReceiptResults, RouteError, RouterBackend};
 use crate::routing::local_shards::Holding;
 use crate::routing::peers::PeerClient;
 use crate::routing::remote_shards::{READ_BARRIER, RemoteShards, Routed, ShardRead};
@@ -97,7 +98,7 @@ impl RaftRouter {
         command: Bytes,
         mut submitted: Option<(GroupId, SubmitFuture)>,
         deadline: Instant,
-    ) -> Result<chat::Outcome, RouteError> {
+    ) -> Result<Outcome, RouteError> {
         let mut moved = None;
         loop {
             if let Some((group, response)) = submitted.take() {
@@ -114,6 +115,42 @@ impl RaftRouter {
             let group = self.wait_for_owner(slot, moved, deadline).await?;
             submitted = Some(self.submit_to(group, &ticket, &command, deadline));
         }
+    }
+
+    /// Proposes `receipts` as one command. Those whose slot has moved are then submitted alone.
+    async fn propose_receipts(
+        self,
+        receipts: Vec<(ConversationId, Command)>,
+    ) -> Vec<Result<Outcome, RouteError>> {
+        let responses = async {
+            let slot = receipts.first().map_or(0, |(id, _)| id.slot());
+            let deadline = Instant::now() + ROUTE_TIMEOUT;
+            let group = self.wait_for_owner(slot, None, deadline).await?;
+            let (ticket, command) =
+                (CommandOrder::default().issue_ticket(slot), proto::encode_receipts(&receipts));
+            let response = self.submit_to(group, &ticket, &command, deadline).1.await?;
+            proto::decode_receipt_responses(response).map_err(|error| {
+                tracing::error!(%error, "cannot decode the outcomes of receipts");
+                RouteError::Unknown
+            })
+        };
+        let responses = match responses.await {
+            Ok(responses) => responses,
+            Err(error) => return vec![Err(error); receipts.len()],
+        };
+        let mut moved = Vec::new();
+        for ((id, command), response) in receipts.iter().zip(&responses) {
+            if *response == CommandResponse::Moved {
+                moved
+                    .push(self.submit(id.slot(), proto::encode_conversation_command(*id, command)));
+            }
+        }
+        let mut moved = join_all(moved).await.into_iter();
+        let result = |response| match response {
+            CommandResponse::Outcome(outcome) => Some(Ok(outcome)),
+            CommandResponse::Moved => moved.next(),
+        };
+        responses.into_iter().filter_map(result).collect()
     }
 
     /// Runs a read barrier on the replica that queries of `slot` read.
@@ -197,6 +234,10 @@ impl RouterBackend for RaftRouter {
         let owner = self.owners.owner(slot);
         let submitted = owner.map(|group| self.submit_to(group, &ticket, &command, deadline));
         Box::pin(self.clone().wait_for_outcome(slot, ticket, command, submitted, deadline))
+    }
+
+    fn submit_receipts(&self, receipts: Vec<(ConversationId, Command)>) -> ReceiptResults {
+        Box::pin(self.clone().propose_receipts(receipts))
     }
 
     fn read_barrier(&self, slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {

@@ -448,3 +448,34 @@ fn channel_keeps_its_members_in_the_new_half() {
     assert!(rows.iter().any(|(key, _)| *key == keys::channel_member(team(), &user("bob"))));
     accepted(&apply_commands(&mut new, &[remove_member("bob", "bob")])[0]);
 }
+
+#[test]
+fn each_receipt_of_a_command_is_checked_alone() {
+    let mut replica = SplitReplica::new();
+    let (moved_peer, peer, slots) = split_fixture();
+    let sends = [moved_peer, peer].map(|to| send_direct("alice", to, 1, "m1", Some(1)));
+    replica.apply_to_old(&sends);
+    replica.apply_to_old(&[split(&slots)]);
+    let receipt = |peer, by, device, seq| {
+        let (user, device, seq) = (user(by), chat::DeviceId(device), Seq(seq));
+        (direct("alice", peer), chat::Command::ConfirmInBackground { user, device, seq })
+    };
+    let receipts = Command::Receipts(vec![
+        receipt(peer, "dave", 4, 1),
+        receipt(peer, peer, 2, 9),
+        receipt(moved_peer, moved_peer, 3, 1),
+        receipt(peer, peer, 2, 1),
+    ]);
+    let entry = CommittedEntry {
+        applied_membership: membership(),
+        ..committed(2, entry(2000, &[receipts]))
+    };
+    let response =
+        replica.old.apply(vec![entry]).expect("storage does not fail").remove(0).remove(0);
+    let responses = proto::decode_receipt_responses(response).expect("encoded");
+    let refused = |refusal| CommandResponse::Outcome(Outcome::Refused(refusal));
+    let (outsider, beyond) =
+        (chat::Refusal::NoSuchConversation, chat::Refusal::BeyondEnd { last: Seq(1) });
+    assert_eq!(responses[..3], [refused(outsider), refused(beyond), CommandResponse::Moved]);
+    assert_eq!(accepted(&responses[3]).delivered, Seq(1));
+}

@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use chat::{PushCommand, PushId, PushTarget, UserCommand};
-use delivery::testing::{DeliveryState, fake_delivery_node};
+use delivery::fanout::{PartialMessage, TypingEvent};
+use delivery::presence::RemotePresence;
+use delivery::testing::{DeliveryState, NoOtherNodes, fake_delivery_node};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use runtime::clock::SeededEntropy;
@@ -439,4 +441,56 @@ async fn a_registration_ends_when_its_session_lapses() {
     assert!(
         fake.push_registrations(&user("ben")).expect("the fake replica cannot fail").is_empty()
     );
+}
+
+/// Another node, on which Ben's receipt is committed and he disconnects while it is being asked.
+struct LeavesAfterConfirming(Arc<FakeCluster>);
+
+impl RemotePresence for LeavesAfterConfirming {
+    fn any_online(&self, name: &UserId, foreground_only: bool) -> BoxFuture<'static, bool> {
+        let (device, seq, unreadable) = (chat::DeviceId(1), chat::Seq(1), Default::default());
+        let confirm = chat::Command::Confirm {
+            user: user("ben"),
+            device,
+            seq,
+            read: false,
+            hidden: false,
+            unreadable,
+        };
+        if *name == user("ben") {
+            self.0.apply(chat::ConversationId::direct(&user("anna"), name), &confirm);
+        }
+        NoOtherNodes.any_online(name, foreground_only)
+    }
+
+    fn online_by_node(
+        &self,
+        users: Arc<[UserId]>,
+    ) -> BoxFuture<'static, Vec<(u64, Option<Vec<bool>>)>> {
+        NoOtherNodes.online_by_node(users)
+    }
+
+    fn broadcast_typing(&self, typing: &TypingEvent, to: &[UserId]) -> BoxFuture<'static, ()> {
+        NoOtherNodes.broadcast_typing(typing, to)
+    }
+
+    fn broadcast_partial(&self, partial: &PartialMessage, to: &[UserId]) -> BoxFuture<'static, ()> {
+        NoOtherNodes.broadcast_partial(partial, to)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn receipt_that_is_committed_just_before_its_user_leaves_prevents_the_push() {
+    let (fake, mut state) = fake_delivery_node();
+    let (remote, clock) =
+        (Arc::new(LeavesAfterConfirming(Arc::clone(&fake))), Arc::clone(&fake.clock));
+    state.presence = Presence::new(state.session_registry.clone(), remote, fake.shards(), clock);
+    let (servers, anna) = (Arc::new(FakeServers::default()), fake.create_user("anna", 2));
+    for name in ["ben", "carl"] {
+        add_user_with_webhook(&fake, name, "quick");
+        fake.send_direct(&anna, name, "hello");
+    }
+    let running = new_pusher(&fake, &state, &servers).run(CancellationToken::new());
+    timeout(Duration::from_secs(120), running).await.expect_err("it runs until it is stopped");
+    assert_eq!(*servers.0.lock(), ["https://quick.example/carl"]);
 }

@@ -1,0 +1,251 @@
+//! Proposes the receipts of all of a node's connections together.
+//!
+//! A message to a thousand members causes a thousand receipts, and nobody waits for one. So a node
+//! proposes them at most once per [`INTERVAL`], in one command per shard. On a node that had none in
+//! the last interval, a receipt goes out at once. A cursor only moves forward, so a device's receipts
+//! of one kind in one conversation merge into the highest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chat::{Command, ConversationId, DeviceId, Outcome, Seq, UserId};
+use parking_lot::Mutex;
+use runtime::stats;
+use tokio::sync::oneshot;
+
+use super::{OutcomeFuture, RouteError, Router};
+
+/// The longest that a receipt waits to be proposed.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Most receipts in one command.
+const RECEIPTS_PER_COMMAND: usize = 256;
+
+/// A [`Command::Confirm`] or [`Command::ConfirmInBackground`].
+pub struct Receipt {
+    /// The conversation that it confirms.
+    pub conversation: ConversationId,
+    /// The confirmation.
+    pub command: Command,
+    /// Whether its message is known to exist. Any other may be refused, and so is not merged.
+    pub is_known: bool,
+}
+
+/// What a device has confirmed. Only receipts of the same kind merge.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ReceiptKind {
+    InBackground,
+    Delivered,
+    Read { hidden: bool },
+}
+
+type ReceiptKey = (DeviceId, ReceiptKind, UserId);
+
+struct Waiting {
+    conversation: ConversationId,
+    command: Command,
+    replies: Vec<oneshot::Sender<Result<Outcome, RouteError>>>,
+}
+
+/// The receipts that wait to be proposed. Each connection has a limit on its own.
+#[derive(Default)]
+pub(super) struct ReceiptQueue {
+    waiting: Vec<Waiting>,
+    /// The index in `waiting` of each receipt that later ones merge into.
+    mergeable: BTreeMap<(ConversationId, ReceiptKey), usize>,
+    /// Whether a task is running that will propose them.
+    is_scheduled: bool,
+}
+
+/// Queues `receipt`. It is proposed even if the future is dropped.
+pub(super) fn submit(router: &Router, receipt: Receipt) -> OutcomeFuture {
+    let (reply, replied) = oneshot::channel();
+    stats::RECEIPTS.increment(1);
+    let mut queue = router.receipts.lock();
+    queue.add(receipt).replies.push(reply);
+    if !std::mem::replace(&mut queue.is_scheduled, true) {
+        tokio::spawn(propose_until_idle(router.clone()));
+    }
+    Box::pin(async { replied.await.unwrap_or(Err(RouteError::Unknown)) })
+}
+
+async fn propose_until_idle(router: Router) {
+    while let Some(waiting) = take(&router.receipts) {
+        for mut of_shard in router.group_by_shard(waiting, |it| it.conversation.slot()) {
+            while !of_shard.is_empty() {
+                let part = of_shard.drain(..of_shard.len().min(RECEIPTS_PER_COMMAND));
+                let (receipts, replies): (Vec<_>, Vec<_>) =
+                    part.map(|it| ((it.conversation, it.command), it.replies)).unzip();
+                stats::RECEIPT_COMMANDS.increment(1);
+                let results = router.backend.submit_receipts(receipts);
+                // A shard without a leader must not hold up the others.
+                tokio::spawn(async move {
+                    for (result, replies) in results.await.into_iter().zip(replies) {
+                        replies.into_iter().for_each(|reply| drop(reply.send(result.clone())));
+                    }
+                });
+            }
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+/// Takes the waiting receipts. If there are none, the next one starts a new task.
+fn take(queue: &Arc<Mutex<ReceiptQueue>>) -> Option<Vec<Waiting>> {
+    let mut queue = queue.lock();
+    let waiting = std::mem::take(&mut queue.waiting);
+    queue.mergeable.clear();
+    queue.is_scheduled = !waiting.is_empty();
+    queue.is_scheduled.then_some(waiting)
+}
+
+impl ReceiptQueue {
+    fn add(&mut self, Receipt { conversation, command, is_known }: Receipt) -> &mut Waiting {
+        let key = key_of(&command).filter(|_| is_known).map(|key| (conversation, key));
+        if let Some(&index) = key.as_ref().and_then(|key| self.mergeable.get(key)) {
+            merge(&mut self.waiting[index].command, command);
+            return &mut self.waiting[index];
+        }
+        self.mergeable.extend(key.map(|key| (key, self.waiting.len())));
+        self.waiting.push_mut(Waiting { conversation, command, replies: Vec::new() })
+    }
+}
+
+fn key_of(command: &Command) -> Option<ReceiptKey> {
+    let (user, device, kind) = match command {
+        Command::ConfirmInBackground { user, device, .. } => {
+            (user, device, ReceiptKind::InBackground)
+        }
+        Command::Confirm { user, device, read: false, .. } => {
+            (user, device, ReceiptKind::Delivered)
+        }
+        Command::Confirm { user, device, hidden, .. } => {
+            (user, device, ReceiptKind::Read { hidden: *hidden })
+        }
+        _ => return None,
+    };
+    Some((*device, kind, user.clone()))
+}
+
+/// Gives `earlier` the effect of itself followed by `later`, which is of the same kind.
+fn merge(earlier: &mut Command, later: Command) {
+    let raise = |seq: &mut Seq, to: Seq| *seq = to.max(*seq);
+    match (earlier, later) {
+        (
+            Command::Confirm { seq, unreadable, .. },
+            Command::Confirm { seq: to, unreadable: more, .. },
+        ) => {
+            // A message that has been read does not become unreadable, and the reverse.
+            *unreadable = unreadable.between(Seq(0), *seq).union(&more.between(*seq, to));
+            raise(seq, to);
+        }
+        (
+            Command::ConfirmInBackground { seq, .. },
+            Command::ConfirmInBackground { seq: to, .. },
+        ) => {
+            raise(seq, to);
+        }
+        _ => unreachable!("both are of one kind"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use chat::{GroupId, Refusal, UnreadableRanges};
+    use futures::future::{BoxFuture, join_all};
+    use tokio::time::Instant;
+
+    use super::super::{ReceiptResults, RouterBackend};
+    use super::*;
+    use crate::testing::user;
+
+    /// Two shards of equal width. Records each command, and refuses seqs above 100.
+    #[derive(Default)]
+    struct Recorder(Mutex<Vec<Vec<Command>>>);
+
+    impl RouterBackend for Recorder {
+        fn submit(&self, _slot: u16, _command: Bytes) -> OutcomeFuture {
+            unreachable!("receipts are submitted together")
+        }
+
+        fn submit_receipts(&self, receipts: Vec<(ConversationId, Command)>) -> ReceiptResults {
+            let result = |(_, command): &(_, Command)| match command {
+                Command::Confirm { seq, .. } if seq.0 > 100 => {
+                    Ok(Outcome::Refused(Refusal::BeyondEnd { last: Seq(100) }))
+                }
+                _ => Ok(Outcome::Accepted(Default::default())),
+            };
+            let results = receipts.iter().map(result).collect();
+            self.0.lock().push(receipts.into_iter().map(|(_, command)| command).collect());
+            Box::pin(async { results })
+        }
+
+        fn read_barrier(&self, _slot: u16) -> BoxFuture<'static, Result<(), RouteError>> {
+            unreachable!("nothing is read")
+        }
+
+        fn shard_end(&self, slot: u16) -> u16 {
+            (slot + 1).next_multiple_of(chat::SLOTS / 2)
+        }
+    }
+
+    fn setup() -> (Arc<Recorder>, Router) {
+        let recorder = Arc::<Recorder>::default();
+        (Arc::clone(&recorder), Router::new(recorder))
+    }
+
+    fn confirm(device: u64, seq: u64, read: bool, unreadable: &[(u64, u64)]) -> Command {
+        let unreadable =
+            UnreadableRanges::covering(unreadable.iter().map(|it| (Seq(it.0), Seq(it.1))));
+        let (user, device, seq) = (user("bob"), DeviceId(device), Seq(seq));
+        Command::Confirm { user, device, seq, read, hidden: false, unreadable }
+    }
+
+    fn receipt(group: u64, command: Command) -> Receipt {
+        let group = GroupId::parse(&format!("g{group}")).expect("valid");
+        let is_known = matches!(command, Command::Confirm { seq, .. } if seq.0 <= 100);
+        Receipt { conversation: ConversationId::group(&group), command, is_known }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn receipts_of_many_devices_share_bounded_commands_once_per_interval() {
+        let ((recorder, router), start) = (setup(), Instant::now());
+        let submit =
+            |group, device| router.submit_receipt(receipt(group, confirm(device, 1, false, &[])));
+        submit(0, 0).await.expect("accepted");
+        assert_eq!(start.elapsed(), Duration::ZERO, "the first does not wait");
+        join_all((1..=1000).map(|device| submit(0, device))).await;
+        assert_eq!(start.elapsed(), INTERVAL);
+        let sizes = |commands: Vec<Vec<Command>>| Vec::from_iter(commands.iter().map(Vec::len));
+        assert_eq!(sizes(std::mem::take(&mut recorder.0.lock())), [1, 256, 256, 256, 232]);
+
+        // Nobody waits for these.
+        (0..100).for_each(|group| drop(submit(group, 1)));
+        tokio::time::sleep(2 * INTERVAL).await;
+        let by_shard = sizes(std::mem::take(&mut recorder.0.lock()));
+        assert_eq!((by_shard.len(), by_shard.iter().sum()), (2, 100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn receipts_of_one_device_and_kind_merge_unless_they_may_be_refused() {
+        let (recorder, router) = setup();
+        let commands = [
+            confirm(1, 4, true, &[(2, 2)]),
+            confirm(1, 20, false, &[]),
+            confirm(1, 999, false, &[]),
+            confirm(1, 7, true, &[(1, 6)]),
+            confirm(1, 10, false, &[]),
+            confirm(1, 9, true, &[]),
+        ];
+        let results = join_all(commands.map(|it| router.submit_receipt(receipt(0, it)))).await;
+        let accepted = results.iter().map(|it| matches!(it, Ok(Outcome::Accepted(_))));
+        assert_eq!(Vec::from_iter(accepted), [true, true, false, true, true, true]);
+        let merged = vec![
+            confirm(1, 9, true, &[(2, 2), (5, 6)]),
+            confirm(1, 20, false, &[]),
+            confirm(1, 999, false, &[]),
+        ];
+        assert_eq!(*recorder.0.lock(), [merged]);
+    }
+}
