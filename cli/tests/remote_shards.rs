@@ -514,7 +514,9 @@ impl User {
         let (frame_tx, frames) = mpsc::unbounded_channel::<Value>();
         // Reads at all times, because reading answers the node's pings.
         let reader_task = tokio::spawn(async move {
-            while let Ok(Some(frame)) = reader.next().await {
+            let report =
+                |error: &transport::TransportError| println!("  the connection failed: {error}");
+            while let Ok(Some(frame)) = reader.next().await.inspect_err(report) {
                 let _ = frame_tx.send(serde_json::from_slice(&frame).expect("JSON"));
             }
         });

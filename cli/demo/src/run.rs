@@ -46,6 +46,8 @@ const ROUND_LENGTH: Duration = Duration::from_secs(60);
 const NO_CHAOS_ROUND_LENGTH: Duration = Duration::from_secs(600);
 /// How long to wait for outstanding deliveries after the read-back.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long verification waits for a majority of the nodes to be ready.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The normal rate: at most about a hundred messages per second in total.
 const NORMAL_RATE: SendRate = SendRate { pause_ms: (40, 160) };
@@ -376,7 +378,13 @@ impl DemoRun<'_> {
             self.log(format_args!("verification is disabled from now on: {failure}"));
             return Ok(());
         }
-        let live_nodes = self.live_nodes().await;
+        // A node that has just stopped leaves its shards without a leader for a moment.
+        let (deadline, mut live_nodes) =
+            (Instant::now() + ELECTION_TIMEOUT, self.live_nodes().await);
+        while live_nodes.len() * 2 <= self.cluster.len() && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            live_nodes = self.live_nodes().await;
+        }
         if live_nodes.len() * 2 <= self.cluster.len() {
             self.log(
                 "skipping verification: most nodes are down, or know a shard without a leader",
