@@ -78,8 +78,8 @@ scenario('jumping to an old message and back loads only a window of history', as
 })
 
 scenario('a search is repeated while the server indexes older messages', async () => {
-  const [{ page }] = await Promise.all([join('ida'), account('ivo')])
-  await sendBulk('ivo', 'ida', ['an old quince'])
+  const [{ page }] = await Promise.all([join('quil'), account('quon')])
+  await sendBulk('quon', 'quil', ['an old quince'])
   const indexing = (route) => route.fulfill({ json: { messages: [], incomplete: true, next_before: null } })
   await page.route(/v1\/search/, indexing)
   await page.getByRole('searchbox').fill('quince')
