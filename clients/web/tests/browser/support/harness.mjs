@@ -99,15 +99,18 @@ export async function sendBulk(from, to, items) {
   const socket = new WebSocket(`ws://127.0.0.1:${cluster.ports[0] + 3}/chat?encoding=text`)
   await until('the socket is open', () => socket.readyState === WebSocket.OPEN)
   socket.send(JSON.stringify({ token: accessToken }))
-  const payload = items.map((item, at) => ({
-    receiverId: to, messageId: `bulk ${at}`, timestamp: '', ...(typeof item === 'string' ? { messageText: item } : item),
+  const payload = items.map((item) => ({
+    receiverId: to, messageId: crypto.randomUUID(), timestamp: '', ...(typeof item === 'string' ? { messageText: item } : item),
   }))
-  let stored = 0
-  socket.onmessage = ({ data }) => { stored += (JSON.parse(data).payload ?? []).filter((item) => item.receivedServer).length }
+  // A later status repeats `receivedServer`, so count messages and not items.
+  const stored = new Set()
+  socket.onmessage = ({ data }) => {
+    for (const item of JSON.parse(data).payload ?? []) if (item.receivedServer) stored.add(item.messageId)
+  }
   for (let sent = 0; sent < payload.length; sent += BULK_FRAME_MAX) {
     const frame = payload.slice(sent, sent + BULK_FRAME_MAX)
     socket.send(JSON.stringify({ connection_id: '', payload: frame }))
-    await until('the messages are stored', () => stored >= sent + frame.length)
+    await until('the messages are stored', () => frame.every(({ messageId }) => stored.has(messageId)))
   }
   socket.close()
 }
