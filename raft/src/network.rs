@@ -51,6 +51,9 @@ pub trait Network: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, NetworkError>>;
 
+    /// Like [`Network::call`], but the request gets no response, and may be lost without notice.
+    fn send(&self, to: NodeId, request: Bytes);
+
     /// Sends a snapshot on the bulk lane: an encoded `proto::peer::SnapshotHeader`, then the
     /// chunks. Returns the result of the peer's [`crate::Raft::receive_snapshot`].
     fn send_snapshot(

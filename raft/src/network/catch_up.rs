@@ -31,7 +31,8 @@ pub(crate) fn is_far_behind(request: &AppendEntriesRequest) -> bool {
     index(request.leader_commit) > index(last_log_id(request)) + LAG_THRESHOLD_ENTRIES
 }
 
-fn last_log_id(request: &AppendEntriesRequest) -> Option<LogId> {
+/// Returns the id of the request's last entry, or of the one before it if it has none.
+pub(crate) fn last_log_id(request: &AppendEntriesRequest) -> Option<LogId> {
     request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id)
 }
 

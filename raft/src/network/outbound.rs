@@ -6,7 +6,11 @@
 use std::{future::Future, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::stream;
+use futures::{
+    FutureExt as _, Stream, StreamExt as _,
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use openraft::{
     EmptyNode, OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2, StorageError,
     errors::{NetworkError as EngineNetworkError, RPCError, ReplicationClosed, StreamingError},
@@ -177,6 +181,38 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
     }
 
+    /// Sends one request at a time, like openraft's default, except that a new commit index without
+    /// entries gets no response. That saves a quarter of a round's Raft messages, and the next
+    /// entry does not wait behind it. If it is lost, the next entry or heartbeat repeats it.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, RpcResult<AppendResult>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
+    {
+        let responses = stream::unfold(Some((self, requests, true)), move |state| {
+            let option = option.clone();
+            async move {
+                let (client, mut requests, is_first) = state?;
+                let mut request = requests.next().await?;
+                // A stream's first request may be a heartbeat or a probe, which needs its response.
+                while !is_first && request.entries.is_empty() {
+                    let GroupNetwork { group, network, .. } = &client.group_network;
+                    let commit = codec::encode_request(*group, RpcRequest::AppendEntries(request));
+                    network.send(client.to, commit);
+                    request = requests.next().await?;
+                }
+                let last = catch_up::last_log_id(&request);
+                let response = client.append_entries(request, option).await;
+                let is_stored = matches!(&response, Ok(Ok(matched)) if *matched == last);
+                Some((response, is_stored.then_some((client, requests, false))))
+            }
+        });
+        std::future::ready(Ok(responses.boxed())).boxed()
+    }
+
     async fn vote(&mut self, rpc: VoteRequest, option: RPCOption) -> RpcResult<VoteResponse> {
         match self.send_request(RpcRequest::Vote(rpc), RPCTypes::Vote, &option).await? {
             RpcResponse::Vote(response) => Ok(response),
@@ -271,7 +307,7 @@ fn to_error_source(error: io::Error) -> openraft::impls::BoxedErrorSource {
 pub(crate) fn encode_chunks(
     rows: Box<dyn RowReader>,
     bytes_max: usize,
-) -> impl futures::Stream<Item = Result<Bytes, FatalError>> + Send + 'static {
+) -> impl Stream<Item = Result<Bytes, FatalError>> + Send + 'static {
     stream::try_unfold(Some((rows, 0u64)), move |state| async move {
         let Some((mut rows, sent)) = state else {
             return Ok(None);

@@ -94,3 +94,18 @@ async fn pause_between_rounds_lets_more_readers_join() {
     assert!(shared > ATTEMPTS / 2, "{shared} of {ATTEMPTS} times");
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn heartbeat_repeats_a_commit_index_that_was_sent_one_way_and_lost() {
+    let cluster = Cluster::start(1, |_| ()).await;
+    cluster.write(GROUP, "before").await;
+    cluster.network.drop_one_way_requests();
+    let lost_before = cluster.network.one_way_requests();
+    for number in 0..3 {
+        cluster.write(GROUP, &format!("{number}")).await;
+        let is_applied = |node: &_| cluster.table(*node, GROUP).list().len() > number + 1;
+        eventually("all replicas apply it", || async { ALL_NODES.iter().all(is_applied) }).await;
+    }
+    assert!(cluster.network.one_way_requests() > lost_before);
+    cluster.stop().await;
+}

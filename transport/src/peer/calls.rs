@@ -31,6 +31,9 @@ use super::{
 
 type CallResult = Result<Bytes, PeerError>;
 
+/// The call id of a request that gets no response.
+pub(super) const ONE_WAY: u64 = 0;
+
 /// The outgoing calls of one lane to one peer. It outlives individual connections.
 #[derive(Default)]
 pub(super) struct CallQueue {
@@ -56,6 +59,17 @@ impl CallQueue {
     /// Enqueues a call. Fails immediately if it is too large, the lane is down or the queue is
     /// full.
     pub(super) fn enqueue(self: &Arc<Self>, request: Bytes) -> Result<PendingCall, PeerError> {
+        let (responder, response) = oneshot::channel();
+        let id = self.push(request, Some(responder))?;
+        Ok(PendingCall { queue: self.clone(), id, response })
+    }
+
+    /// Enqueues a request and returns its call id, which is [`ONE_WAY`] without a `responder`.
+    pub(super) fn push(
+        &self,
+        request: Bytes,
+        responder: Option<oneshot::Sender<CallResult>>,
+    ) -> Result<u64, PeerError> {
         if request.len() > PACKET_BYTES_MAX {
             return Err(PeerError::refused(code::TOO_LARGE));
         }
@@ -68,10 +82,12 @@ impl CallQueue {
         {
             return Err(PeerError::refused(code::OVERLOADED));
         }
-        state.last_call_id += 1;
-        let id = state.last_call_id;
-        let (sender, response) = oneshot::channel();
-        state.responders.insert(id, sender);
+        let mut id = ONE_WAY;
+        if let Some(responder) = responder {
+            state.last_call_id += 1;
+            id = state.last_call_id;
+            state.responders.insert(id, responder);
+        }
         state.queued_bytes += request.len();
         state.queued.push_back((id, request));
         let writer = state.writer.take();
@@ -79,7 +95,7 @@ impl CallQueue {
         if let Some(writer) = writer {
             writer.wake();
         }
-        Ok(PendingCall { queue: self.clone(), id, response })
+        Ok(id)
     }
 
     /// Starts a new connection generation and returns it. Calls fail until [`CallQueue::mark_up`].
@@ -250,11 +266,11 @@ impl RequestStream {
         {
             state.queued_bytes -= request.len();
             // Skip calls that were cancelled while queued.
-            if !state.responders.contains_key(&call) {
+            if call != ONE_WAY && !state.responders.contains_key(&call) {
                 continue;
             }
             bytes += request.len();
-            state.last_sent_id = call;
+            state.last_sent_id = state.last_sent_id.max(call);
             packets.push(Packet { call_id: call, kind: Some(Kind::Request(request)) });
         }
         if packets.is_empty() {
@@ -315,6 +331,17 @@ mod tests {
         assert_eq!(queued.wait(LONG).await, Err(PeerError::Unreachable));
         assert!(requests.next().await.is_none(), "the stream ends on disconnect");
         assert_eq!(queue.enqueue(Bytes::new()).err(), Some(PeerError::Unreachable));
+    }
+
+    #[tokio::test]
+    async fn one_way_request_keeps_its_place_among_calls() {
+        let (queue, mut requests) = connected_queue();
+        let before = call(&queue);
+        queue.push(Bytes::new(), None).expect("the queue is up");
+        let packets = requests.next().await.expect("a batch").packets;
+        assert_eq!(Vec::from_iter(packets.iter().map(|packet| packet.call_id)), [1, ONE_WAY]);
+        queue.mark_down();
+        assert_eq!(before.wait(LONG).await, Err(PeerError::Lost));
     }
 
     #[tokio::test]

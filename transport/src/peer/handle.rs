@@ -196,6 +196,14 @@ impl PeerTransport {
         }
     }
 
+    /// Sends a request that gets no response, in order with the lane's calls. It is dropped if the
+    /// peer is unreachable or the lane is full.
+    pub fn send(&self, to: u64, lane: Lane, request: Bytes) {
+        if let Some(peer) = self.shared.peers.find(to) {
+            let _ = peer.queue(lane).push(request, None);
+        }
+    }
+
     /// Sends a header and chunks (each at most 1 MiB) to a peer and waits for its response.
     ///
     /// `chunks` is polled only as fast as the peer reads. An error from it aborts the transfer and

@@ -33,6 +33,7 @@ use tonic::{Status, Streaming, transport::server::Connected};
 use super::{
     Incarnation, Lane, NodeHealth, PeerHandler, RefusedConnections,
     address_gossip::{ADDRESS_BYTES_MAX, AddressGossip},
+    calls::ONE_WAY,
     code,
     detector::FailureDetector,
     identity,
@@ -370,8 +371,7 @@ impl LaneStream {
     }
 
     fn push_response(&mut self, call: u64, response: Result<Bytes, String>) {
-        // Call id 0 means that no response is wanted.
-        if call == 0 {
+        if call == ONE_WAY {
             return;
         }
         let kind = match response {

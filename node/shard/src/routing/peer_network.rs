@@ -31,6 +31,12 @@ pub trait PeerNetwork: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
+    /// Sends a request that gets no response. See [`PeerTransport::send`]. The default makes a call
+    /// and ignores its result.
+    fn send(&self, to: u64, lane: Lane, request: Bytes) {
+        tokio::spawn(self.call(to, lane, request, Duration::from_secs(1)));
+    }
+
     /// Streams a bulk transfer. See [`PeerTransport::send_bulk`].
     fn send_bulk(
         &self,
@@ -100,6 +106,10 @@ impl PeerNetwork for PeerTransport {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         Self::call(self, to, lane, request, timeout)
+    }
+
+    fn send(&self, to: u64, lane: Lane, request: Bytes) {
+        Self::send(self, to, lane, request);
     }
 
     fn send_bulk(

@@ -247,6 +247,12 @@ impl Network for PeerClient {
         Box::pin(async move { call.await.map_err(network_error) })
     }
 
+    fn send(&self, to: NodeId, request: Bytes) {
+        if let Some(network) = self.network.get() {
+            network.send(to.0, Lane::Raft, request);
+        }
+    }
+
     fn send_snapshot(
         &self,
         to: NodeId,

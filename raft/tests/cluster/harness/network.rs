@@ -33,6 +33,10 @@ struct NetworkState {
     dead: BTreeSet<(NodeId, NodeId)>,
     delay: Duration,
     calls: u64,
+    /// The number of requests that wanted no response.
+    one_way_requests: u64,
+    /// Whether such requests are lost.
+    drops_one_way: bool,
     /// The number of snapshot transfers to running groups. Each part counts as one.
     snapshots: u64,
     /// The number of snapshot chunks sent.
@@ -168,6 +172,14 @@ impl TestNetwork {
         self.with_state(|state| state.calls)
     }
 
+    pub(crate) fn one_way_requests(&self) -> u64 {
+        self.with_state(|state| state.one_way_requests)
+    }
+
+    pub(crate) fn drop_one_way_requests(&self) {
+        self.with_state(|state| state.drops_one_way = true);
+    }
+
     fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
         self.with_state(|state| state.cut.contains(&(from, to)))
     }
@@ -221,6 +233,13 @@ impl Network for Endpoint {
             Ok(response)
         }
         .boxed()
+    }
+
+    fn send(&self, to: NodeId, request: Bytes) {
+        self.network.with_state(|state| state.one_way_requests += 1);
+        if !self.network.with_state(|state| state.drops_one_way) {
+            tokio::spawn(self.call(to, request, Duration::from_secs(1)));
+        }
     }
 
     fn send_snapshot(
