@@ -9,11 +9,13 @@
 //! A client pings after three fifths, so only if the server is late. It closes the connection after
 //! one timeout, because it can use another node.
 //!
-//! Times come from the tokio clock, and an idle connection wakes once per ping.
+//! Times come from the tokio clock. Pings go out up to a tenth of their interval early, on a grid
+//! that all connections share, so that one wakeup of the thread serves many idle connections.
 
 use std::{
     future::Future,
     pin::Pin,
+    sync::LazyLock,
     task::{Context, Poll},
     time::Duration,
 };
@@ -61,7 +63,7 @@ impl KeepAlive {
             Role::Server => (timeout * 2 / 5, timeout * SERVER_GRACE_TIMEOUTS),
             Role::Client => (timeout * 3 / 5, Duration::ZERO),
         };
-        let next_check = now + interval;
+        let next_check = ping_time(now, interval);
         Self {
             timeout,
             interval,
@@ -119,7 +121,7 @@ impl KeepAlive {
     /// not blame the peer for its own stall.
     pub(super) fn check(&mut self) -> Result<bool, TransportError> {
         let now = Instant::now();
-        let due = self.last_received + self.interval;
+        let due = ping_time(self.last_received, self.interval);
         if self.unanswered_ping_at.is_none() && now < due {
             self.next_check = due;
             return Ok(false);
@@ -132,9 +134,16 @@ impl KeepAlive {
         if now >= deadline {
             return Err(TransportError::KeepAliveTimeout);
         }
-        self.next_check = (now + self.interval).min(deadline);
+        self.next_check = ping_time(now, self.interval).min(deadline);
         Ok(true)
     }
+}
+
+/// Returns the last point of the shared grid that is at most `interval` after `since`.
+fn ping_time(since: Instant, interval: Duration) -> Instant {
+    static GRID_START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    let (latest, step_ns) = (since + interval, (interval / 10).as_nanos().max(1));
+    latest - Duration::from_nanos_u128(latest.duration_since(*GRID_START).as_nanos() % step_ns)
 }
 
 /// The keep-alive timer of a connection.
@@ -189,6 +198,14 @@ mod tests {
         assert_eq!(next_check_result(&mut keepalive, start).await, (2.0, Ok(true)));
         assert_eq!(next_check_result(&mut keepalive, start).await, (4.0, Ok(true)));
         assert_silent_then_closed(&mut keepalive, start, 5).await;
+    }
+
+    #[test]
+    fn idle_connections_share_ten_wakeups_per_interval() {
+        let start = Instant::now() + Duration::from_secs(86_400);
+        let opened = (0..2000).map(|ms| start + Duration::from_millis(ms));
+        let pings = opened.map(|at| KeepAlive::new(Role::Server, TIMEOUT, at).next_check());
+        assert!(std::collections::BTreeSet::from_iter(pings).len() <= 11);
     }
 
     #[tokio::test(start_paused = true)]
