@@ -103,6 +103,13 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
+    /// Compare Synod with etcd, NATS and ejabberd, using one load client for all.
+    #[command(disable_help_flag = true)]
+    Compare {
+        /// Systems and options; `--help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Run the long checks that precede a release, with fixed seeds and scenarios (about an hour).
     ReleaseCheck {
         /// Run only these steps.
@@ -166,6 +173,7 @@ fn main() -> ExitCode {
         Task::Edges => report("edges", &edges::check(&SourceTree::read())),
         Task::Jepsen { arguments } => return jepsen::run(&arguments),
         Task::Perf { arguments } => perf::run(&arguments),
+        Task::Compare { arguments } => perf::compare(&arguments),
         Task::ReleaseCheck { list: true, .. } => release_check::list(),
         Task::ReleaseCheck { steps, .. } => release_check::run(&steps),
         Task::S3 => s3::run(),

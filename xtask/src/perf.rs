@@ -1,4 +1,4 @@
-//! `cargo xtask perf …`: builds and runs the crate `tests/perf`.
+//! `cargo xtask perf …` and `cargo xtask compare …`: build and run `tests/perf` and `tests/compare`.
 
 use crate::{paths, subprocess};
 
@@ -8,4 +8,13 @@ pub(crate) fn run(arguments: &[String]) -> bool {
     let mut perf = subprocess::program(paths::target_dir().join("debug/perf"));
     subprocess::succeeds(subprocess::cargo().args(["build", "--package", "perf"]))
         && subprocess::succeeds(perf.args(arguments))
+}
+
+/// Returns whether all systems were measured. The package is outside the workspace.
+pub(crate) fn compare(arguments: &[String]) -> bool {
+    let target = paths::target_dir().join("compare");
+    let mut build = subprocess::cargo();
+    build.args(["build", "--release", "--locked", "--target-dir"]).arg(&target);
+    subprocess::succeeds(build.current_dir(paths::workspace_root().join("tests/compare")))
+        && subprocess::succeeds(subprocess::program(target.join("release/compare")).args(arguments))
 }

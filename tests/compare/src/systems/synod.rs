@@ -1,0 +1,202 @@
+//! Synod: the demo's three nodes on their defaults. Clients send JSON over WebSocket with TLS, and
+//! read the history over HTTPS.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
+use reqwest::{Method, RequestBuilder};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_rustls::{client::TlsStream, rustls::ClientConfig};
+use tokio_tungstenite::tungstenite::{
+    Message, client::IntoClientRequest as _, protocol::WebSocketConfig,
+};
+use tokio_tungstenite::{WebSocketStream, client_async_with_config};
+
+use super::{Conversation, PAGE_MESSAGES, Sender, System, Texts, connect_tls, port, trust};
+use crate::servers::{Servers, retry};
+
+/// Time for a new cluster to spread its leaders.
+const BALANCE_DELAY: Duration = Duration::from_secs(5);
+
+type Socket = WebSocketStream<TlsStream<TcpStream>>;
+
+#[derive(Clone)]
+pub struct Synod {
+    tls: Arc<ClientConfig>,
+    http: reqwest::Client,
+    api_key: String,
+}
+
+/// The fields of a server frame that matter here.
+#[derive(Deserialize)]
+struct Frame {
+    #[serde(default)]
+    payload: Vec<Item>,
+    error: Option<Value>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Item {
+    message_id: Option<String>,
+    message_text: Option<String>,
+    error: Option<Value>,
+}
+
+impl Synod {
+    pub async fn start(servers: &mut Servers, binary: Option<&Path>) -> Result<Self> {
+        let binary = binary.map_or_else(build, |binary| Ok(binary.to_owned()))?;
+        let binary = binary.canonicalize().with_context(|| format!("no {}", binary.display()))?;
+        let mut demo = Command::new(binary);
+        demo.args(["demo", "--no-chaos", "--data", "demo", "--port-base", &port(0, 0).to_string()]);
+        servers.spawn(&mut demo)?;
+        let key_file = servers.path("demo/api-key");
+        retry(async || Ok(key_file.metadata()?)).await?;
+        tokio::time::sleep(BALANCE_DELAY).await;
+        let tls = trust(&servers.path("demo/ca.pem"))?;
+        let http = reqwest::Client::builder().no_proxy().use_preconfigured_tls((*tls).clone());
+        let api_key = std::fs::read_to_string(key_file)?.trim().to_owned();
+        Ok(Self { tls, http: http.build()?, api_key })
+    }
+
+    fn request(&self, method: Method, user: usize, path: &str) -> RequestBuilder {
+        self.http.request(method, format!("https://127.0.0.1:{}{path}", port(user, 0)))
+    }
+
+    /// Calls the backend API, as `acting` if given. A node limits new connections, so this retries.
+    async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        acting: Option<usize>,
+        body: Value,
+    ) -> Result<Value> {
+        retry(async || {
+            let mut request = self.request(method.clone(), 0, path).bearer_auth(&self.api_key);
+            if let Some(user) = acting {
+                request = request.header("Synod-User", format!("u{user}"));
+            }
+            let response = request.body(body.to_string()).send().await?.error_for_status()?;
+            Ok(serde_json::from_slice(&response.bytes().await?)?)
+        })
+        .await
+    }
+
+    /// Signs a user in. Returns the access token and the connection.
+    async fn connect(&self, user: usize) -> Result<(String, Socket)> {
+        let path = format!("/v1/admin/users/u{user}/sessions");
+        let session = self.call(Method::POST, &path, None, json!({})).await?;
+        let token = session["accessToken"].as_str().context("no access token")?;
+        let mut socket = retry(async || {
+            let mut request = "wss://127.0.0.1/chat?encoding=text".into_client_request()?;
+            request.headers_mut().insert("authorization", format!("Bearer {token}").parse()?);
+            let stream = connect_tls(&self.tls, port(user, 0)).await?;
+            // The library clears the whole buffer before each read.
+            let config = WebSocketConfig::default().read_buffer_size(4096);
+            Ok(client_async_with_config(request, stream, Some(config)).await?.0)
+        })
+        .await?;
+        next_items(&mut socket).await.context("no greeting")?;
+        Ok((token.to_owned(), socket))
+    }
+}
+
+/// Builds the release binary, unless it is current, and returns its path.
+fn build() -> Result<PathBuf> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let status = Command::new("cargo").args(["build", "--release"]).current_dir(&root).status()?;
+    ensure!(status.success(), "cannot build Synod");
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
+    Ok(root.join(target).join("release/synod"))
+}
+
+async fn next_items(socket: &mut Socket) -> Result<Vec<Item>> {
+    loop {
+        let Message::Text(text) = socket.next().await.context("disconnected")?? else { continue };
+        let frame: Frame = serde_json::from_str(&text)?;
+        if frame.error.is_some() || frame.payload.iter().any(|item| item.error.is_some()) {
+            bail!("refused: {text}");
+        }
+        return Ok(frame.payload);
+    }
+}
+
+impl System for Synod {
+    type Sender = SynodSender;
+
+    async fn open(&self, conversation: Conversation) -> Result<SynodSender> {
+        let sender = conversation.sender;
+        for user in conversation.readers().chain([sender]) {
+            self.call(Method::PUT, &format!("/v1/admin/users/u{user}"), None, json!({})).await?;
+        }
+        let mut to = ("receiverId", format!("u{}", sender + 1));
+        if conversation.is_group() {
+            to = ("groupId", format!("g{sender}"));
+            let members: Vec<_> = conversation.readers().map(|user| format!("u{user}")).collect();
+            let group = json!({ "groupId": to.1, "name": "compare", "members": members });
+            self.call(Method::POST, "/v1/groups", Some(sender), group).await?;
+        }
+        let (token, socket) = self.connect(sender).await?;
+        Ok(SynodSender { synod: self.clone(), user: sender, token, socket, to, sent: 0 })
+    }
+
+    async fn subscribe(&self, _: Conversation, reader: usize) -> Result<Texts> {
+        let frames = stream::try_unfold(self.connect(reader).await?.1, async |mut socket| {
+            let items = next_items(&mut socket).await?.into_iter();
+            let texts = items.filter_map(|item| item.message_text).map(anyhow::Ok);
+            anyhow::Ok(Some((stream::iter(texts), socket)))
+        });
+        Ok(frames.try_flatten().boxed_local())
+    }
+}
+
+pub struct SynodSender {
+    synod: Synod,
+    user: usize,
+    token: String,
+    socket: Socket,
+    /// The field that addresses the conversation, and its value.
+    to: (&'static str, String),
+    sent: u64,
+}
+
+/// Ids increase, like the UUIDv7 ids of the SDKs.
+fn message_id(position: u64) -> String {
+    format!("{position:032}")
+}
+
+impl Sender for SynodSender {
+    async fn send(&mut self, text: &str) -> Result<u64> {
+        self.sent += 1;
+        let (id, (field, to)) = (message_id(self.sent), &self.to);
+        let item = format!(r#""{field}":"{to}","messageId":"{id}","messageText":"{text}""#);
+        self.socket.send(Message::text(format!(r#"{{"payload":[{{{item}}}]}}"#))).await?;
+        let is_response = |item: &Item| item.message_id.as_ref() == Some(&id);
+        while !next_items(&mut self.socket).await?.iter().any(is_response) {}
+        Ok(self.sent)
+    }
+
+    async fn read_page(&mut self, position: u64) -> Result<usize> {
+        #[derive(Deserialize)]
+        struct Page {
+            messages: Vec<Messages>,
+        }
+        #[derive(Deserialize)]
+        struct Messages {
+            payload: Vec<IgnoredAny>,
+        }
+        let after = message_id(position);
+        let path = format!("/messages/{}?limit={PAGE_MESSAGES}&after_id={after}", self.to.1);
+        let request = self.synod.request(Method::GET, self.user, &path).bearer_auth(&self.token);
+        let body = request.send().await?.error_for_status()?.bytes().await?;
+        let page: Page = serde_json::from_slice(&body)?;
+        Ok(page.messages.iter().map(|messages| messages.payload.len()).sum())
+    }
+}

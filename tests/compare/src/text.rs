@@ -1,0 +1,40 @@
+//! Message texts. Filler would flatter a system that compresses, so they consist of words with the
+//! frequencies of natural language (Zipf's law).
+
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+const VOCABULARY_WORDS: usize = 100_000;
+
+static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
+static WORDS: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let mut random = fastrand::Rng::with_seed(1);
+    // Frequent words are short.
+    let word = |rank: usize| (0..2 + rank.ilog2() / 2).map(|_| random.lowercase()).collect();
+    (1..=VOCABULARY_WORDS).map(word).collect()
+});
+
+/// Builds the vocabulary and starts the clock, before anything is timed.
+pub fn prepare() {
+    LazyLock::force(&WORDS);
+    LazyLock::force(&EPOCH);
+}
+
+/// Returns a text of `bytes` that starts with the time at which it is due. It has only digits,
+/// letters and spaces, so no protocol has to escape it.
+pub fn generate(bytes: usize, due: Instant) -> String {
+    let mut text = due.duration_since(*EPOCH).as_micros().to_string();
+    while text.len() < bytes {
+        // A rank whose logarithm is uniform has a probability proportional to 1 / rank.
+        let rank = (VOCABULARY_WORDS as f64).powf(fastrand::f64()) as usize;
+        text.push(' ');
+        text.push_str(&WORDS[rank - 1]);
+    }
+    text.truncate(bytes);
+    text
+}
+
+/// Returns the time at which a generated text was due, or `None` for any other text.
+pub fn due(text: &str) -> Option<Instant> {
+    Some(*EPOCH + Duration::from_micros(text.split_once(' ')?.0.parse().ok()?))
+}

@@ -1,0 +1,243 @@
+//! The work that every system does. A failed request, a short page or a message that is not
+//! delivered ends the comparison with an error.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, ensure};
+use clap::{Args, value_parser};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
+use tokio::time::{sleep_until, timeout};
+
+use crate::servers::Servers;
+use crate::systems::{Conversation, PAGE_MESSAGES, Sender, System, Texts};
+use crate::text;
+
+const FEW_CLIENTS: usize = 16;
+const PACED_PAIRS: u32 = 100;
+const GROUP_READERS: usize = 100;
+/// Messages in each conversation whose history is read.
+const HISTORY_MESSAGES: usize = 500;
+const CONCURRENT_CONNECTS: usize = 8;
+/// A message that has not arrived after this long counts as lost.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The size of the work.
+#[derive(Args)]
+pub struct Options {
+    /// Duration of each workload.
+    #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..=3600))]
+    seconds: u32,
+    /// Size of a message's text.
+    #[arg(long, default_value_t = 300, value_parser = value_parser!(u16).range(20..=60_000))]
+    bytes: u16,
+    /// Clients in the workload with the most.
+    #[arg(long, default_value_t = 256, value_parser = value_parser!(u16).range(1..=4000))]
+    clients: u16,
+    /// Messages per second while the delivery time is measured.
+    #[arg(long, default_value_t = 1000, value_parser = value_parser!(u32).range(100..=100_000))]
+    rate: u32,
+}
+
+#[derive(Clone, Copy)]
+pub enum Better {
+    Higher,
+    Lower,
+}
+
+/// One cell of the table.
+#[derive(Clone)]
+pub struct Measurement {
+    pub title: String,
+    pub better: Better,
+    pub value: f64,
+}
+
+/// Runs all workloads, each with new users.
+pub async fn run(
+    system: &impl System,
+    servers: &Servers,
+    options: &Options,
+) -> Result<Vec<Measurement>> {
+    let mut run = Run {
+        system,
+        duration: Duration::from_secs(options.seconds.into()),
+        bytes: options.bytes.into(),
+        next_user: 0,
+    };
+    let Options { clients, rate, .. } = *options;
+    let mut delivery = run.paced_delivery(rate).await.context("delivery")?;
+    let fan_out = run.fan_out().await.context("fan-out")?;
+    let history = run.history().await.context("history")?;
+    let mut one = run.closed_loop(1, servers).await.context("one client")?;
+    let few = run.closed_loop(FEW_CLIENTS, servers).await.context("few clients")?;
+    let mut many = run.closed_loop(clients.into(), servers).await.context("many clients")?;
+
+    let higher = |title: String, value| Measurement { title, better: Better::Higher, value };
+    let lower = |title: String, value| Measurement { title, better: Better::Lower, value };
+    Ok(vec![
+        lower("1 client, median acknowledgement, ms".into(), quantile(&mut one.latencies_ms, 0.5)),
+        higher(format!("{FEW_CLIENTS} clients, messages/s"), few.rate),
+        higher(format!("{clients} clients, messages/s"), many.rate),
+        lower(
+            format!("{clients} clients, p99 acknowledgement, ms"),
+            quantile(&mut many.latencies_ms, 0.99),
+        ),
+        lower(format!("{clients} clients, server CPU per message, µs"), many.cpu_us),
+        lower(format!("{rate} messages/s, median delivery, ms"), quantile(&mut delivery, 0.5)),
+        higher(format!("Fan-out to {GROUP_READERS} readers, deliveries/s"), fan_out),
+        higher(
+            format!("History, {FEW_CLIENTS} clients, pages of {PAGE_MESSAGES} per second"),
+            history,
+        ),
+    ])
+}
+
+/// Returns the value below which `fraction` of `values` lie. `values` must not be empty.
+pub fn quantile(values: &mut [f64], fraction: f64) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[((values.len() - 1) as f64 * fraction).round() as usize]
+}
+
+struct Run<'a, S> {
+    system: &'a S,
+    duration: Duration,
+    bytes: usize,
+    next_user: usize,
+}
+
+struct Sends {
+    /// Acknowledged messages per second.
+    rate: f64,
+    latencies_ms: Vec<f64>,
+    /// The servers' CPU time per message.
+    cpu_us: f64,
+}
+
+impl<S: System> Run<'_, S> {
+    /// Opens `count` conversations of new users.
+    async fn open(
+        &mut self,
+        count: usize,
+        readers: usize,
+    ) -> Result<Vec<(Conversation, S::Sender)>> {
+        let (system, first) = (self.system, self.next_user);
+        self.next_user += count * (readers + 1);
+        let opened = (first..self.next_user).step_by(readers + 1).map(|sender| async move {
+            let conversation = Conversation { sender, readers };
+            Ok((conversation, system.open(conversation).await?))
+        });
+        stream::iter(opened).buffered(CONCURRENT_CONNECTS).try_collect().await
+    }
+
+    /// Connects all readers of these conversations.
+    async fn subscribe(&self, opened: &[(Conversation, S::Sender)]) -> Result<Vec<Texts>> {
+        let readers = opened.iter().flat_map(|(conversation, _)| {
+            conversation.readers().map(|reader| self.system.subscribe(*conversation, reader))
+        });
+        stream::iter(readers).buffered(CONCURRENT_CONNECTS).try_collect().await
+    }
+
+    /// Each client sends its next message once the last is acknowledged. No reader is connected.
+    async fn closed_loop(&mut self, clients: usize, servers: &Servers) -> Result<Sends> {
+        let mut opened = self.open(clients, 1).await?;
+        let (cpu_before, started) = (servers.cpu_time(), Instant::now());
+        let clients = opened.iter_mut().map(async |(_, sender)| {
+            let mut latencies = Vec::new();
+            while started.elapsed() < self.duration {
+                let sent = Instant::now();
+                sender.send(&text::generate(self.bytes, sent)).await?;
+                latencies.push(ms_since(sent));
+            }
+            anyhow::Ok(latencies)
+        });
+        let latencies_ms = try_join_all(clients).await?.concat();
+        let count = latencies_ms.len() as f64;
+        let rate = count / started.elapsed().as_secs_f64();
+        let cpu_us = servers.cpu_time().saturating_sub(cpu_before).as_micros() as f64 / count;
+        Ok(Sends { rate, latencies_ms, cpu_us })
+    }
+
+    /// Sends on a fixed schedule. Returns each message's time to its reader in milliseconds, counted
+    /// from when it was due, so that a stall also counts for the messages that it holds up.
+    async fn paced_delivery(&mut self, rate: u32) -> Result<Vec<f64>> {
+        let mut opened = self.open(PACED_PAIRS as usize, 1).await?;
+        let mut readers = self.subscribe(&opened).await?;
+        let (started, gap) = (Instant::now(), Duration::from_secs(1) / rate);
+        let each = self.duration.as_secs() as u32 * rate / PACED_PAIRS;
+        let senders = opened.iter_mut().zip(0..).map(async |((_, sender), pair)| {
+            for turn in 0..each {
+                let due = started + gap * (turn * PACED_PAIRS + pair);
+                // Timers fire up to a millisecond late, which is no fault of the system.
+                let due = if due > Instant::now() { wait_until(due).await } else { due };
+                sender.send(&text::generate(self.bytes, due)).await?;
+            }
+            anyhow::Ok(())
+        });
+        let readers = readers.iter_mut().map(async |reader| {
+            let mut latencies = Vec::new();
+            for _ in 0..each {
+                latencies.push(ms_since(receive(reader).await?));
+            }
+            Ok(latencies)
+        });
+        Ok(tokio::try_join!(try_join_all(senders), try_join_all(readers))?.1.concat())
+    }
+
+    /// Sends to a group, each message once all readers have the last. Returns deliveries per second.
+    async fn fan_out(&mut self) -> Result<f64> {
+        let mut opened = self.open(1, GROUP_READERS).await?;
+        let mut readers = self.subscribe(&opened).await?;
+        let (started, mut deliveries) = (Instant::now(), 0);
+        while started.elapsed() < self.duration {
+            let text = text::generate(self.bytes, Instant::now());
+            let received = try_join_all(readers.iter_mut().map(receive));
+            deliveries += tokio::try_join!(opened[0].1.send(&text), received)?.1.len();
+        }
+        Ok(deliveries as f64 / started.elapsed().as_secs_f64())
+    }
+
+    /// Each client fills a conversation, then reads from random places. Returns pages per second.
+    async fn history(&mut self) -> Result<f64> {
+        let mut opened = self.open(FEW_CLIENTS, 1).await?;
+        let fills = opened.iter_mut().map(async |(_, sender)| {
+            let mut positions = Vec::new();
+            for _ in 0..HISTORY_MESSAGES {
+                positions.push(sender.send(&text::generate(self.bytes, Instant::now())).await?);
+            }
+            anyhow::Ok(positions)
+        });
+        let positions = try_join_all(fills).await?;
+        let started = Instant::now();
+        let readers = opened.iter_mut().zip(&positions).map(async |((_, sender), positions)| {
+            let mut pages = 0;
+            while started.elapsed() < self.duration {
+                let after = positions[fastrand::usize(..HISTORY_MESSAGES - PAGE_MESSAGES)];
+                let count = sender.read_page(after).await?;
+                ensure!(count == PAGE_MESSAGES, "a page has {count} messages");
+                pages += 1;
+            }
+            anyhow::Ok(f64::from(pages))
+        });
+        Ok(try_join_all(readers).await?.iter().sum::<f64>() / started.elapsed().as_secs_f64())
+    }
+}
+
+/// Waits for the next generated text, and returns when it was due.
+async fn receive(reader: &mut Texts) -> Result<Instant> {
+    loop {
+        let next = timeout(DELIVERY_TIMEOUT, reader.next()).await.context("a message was lost")?;
+        if let Some(due) = text::due(&next.context("a reader was disconnected")??) {
+            return Ok(due);
+        }
+    }
+}
+
+/// Sleeps until `due`, and returns the time at which it woke.
+async fn wait_until(due: Instant) -> Instant {
+    sleep_until(due.into()).await;
+    Instant::now()
+}
+
+fn ms_since(earlier: Instant) -> f64 {
+    earlier.elapsed().as_secs_f64() * 1000.0
+}
