@@ -28,6 +28,15 @@ async fn pipelined_calls_arrive_in_order_and_get_matching_responses() {
 }
 
 #[tokio::test]
+async fn one_way_request_is_handled_in_order_with_calls() {
+    let (a, b) = connected_pair(Options::default).await;
+    b.recorder.calls.lock().clear();
+    a.transport.send(2, Lane::Raft, number(1));
+    assert_eq!(a.transport.call(2, Lane::Raft, number(2), TEST_TIMEOUT).await, Ok(number(2)));
+    assert_eq!(*b.recorder.calls.lock(), [1, 2].map(|n| (1, Lane::Raft, number(n))));
+}
+
+#[tokio::test]
 async fn handler_refusal_carries_its_code() {
     let (a, _b) = connected_pair(Options::default).await;
     let result =

@@ -15,6 +15,7 @@ use anyhow::{Context as _, Result, bail};
 use clap::{Parser, ValueEnum, value_parser};
 use servers::Servers;
 use systems::{Ejabberd, Etcd, Nats, Synod, System};
+use tokio::signal::unix::{SignalKind, signal};
 use workloads::{Better, Measurement};
 
 /// Compare Synod with etcd, NATS and ejabberd, and print a Markdown table.
@@ -61,8 +62,10 @@ async fn main() -> Result<()> {
     let arguments = Arguments::parse();
     text::prepare();
     // Returning drops the running servers, which stops them.
+    let mut terminate = signal(SignalKind::terminate())?;
     tokio::select! {
         result = compare(&arguments) => result,
+        _ = terminate.recv() => bail!("terminated"),
         _ = tokio::signal::ctrl_c() => bail!("interrupted"),
     }
 }
@@ -88,7 +91,8 @@ async fn measure(name: Name, servers: &mut Servers, given: &Arguments) -> Result
         servers: &Servers,
         given: &Arguments,
     ) -> Result<Vec<Measurement>> {
-        workloads::run(&system, servers, &given.load).await
+        let work = workloads::run(&system, servers, &given.load);
+        tokio::time::timeout(given.load.time_limit(), work).await.context("a request hangs")?
     }
     match name {
         Name::Etcd => run(Etcd::start(servers).await?, servers, given).await,

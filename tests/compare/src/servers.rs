@@ -1,6 +1,7 @@
 //! The server processes of one system, and their temporary directory.
 
 use std::fs::{self, File, Permissions};
+use std::net::TcpListener;
 use std::os::unix::{fs::PermissionsExt as _, process::CommandExt as _};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -13,6 +14,7 @@ use tempfile::TempDir;
 
 /// How long a server may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 const LOG: &str = "servers.log";
 
 /// Dropping it kills the processes and deletes their data.
@@ -27,6 +29,17 @@ impl Servers {
         // PostgreSQL may run as another user.
         let mode = Permissions::from_mode(0o711);
         let directory = tempfile::Builder::new().prefix("compare").permissions(mode).tempdir()?;
+        let is_in_memory = rustix::fs::statfs(directory.path())?.f_type == TMPFS_MAGIC;
+        ensure!(
+            !is_in_memory,
+            "fsync is free in {}; set TMPDIR to a disk",
+            directory.path().display()
+        );
+        // A server left over from another run would be measured in place of the new one.
+        for port in [0, 1, 2].map(|node| crate::systems::port(node, 0)) {
+            TcpListener::bind(("127.0.0.1", port))
+                .with_context(|| format!("port {port} is in use"))?;
+        }
         Ok(Self { children: Vec::new(), directory })
     }
 

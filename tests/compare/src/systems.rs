@@ -63,12 +63,12 @@ pub trait Sender {
     /// Sends a message and waits for its acknowledgement. Returns its position in the history.
     async fn send(&mut self, text: &str) -> Result<u64>;
 
-    /// Fetches [`PAGE_MESSAGES`] that follow `position`, and returns how many arrived.
-    async fn read_page(&mut self, position: u64) -> Result<usize>;
+    /// Returns the texts of up to [`PAGE_MESSAGES`] that follow `position`.
+    async fn read_page(&mut self, position: u64) -> Result<Vec<String>>;
 }
 
 /// Returns port `offset` (0 to 9) of the node that serves `user`.
-fn port(user: usize, offset: u16) -> u16 {
+pub fn port(user: usize, offset: u16) -> u16 {
     19400 + 10 * (user % 3) as u16 + offset
 }
 

@@ -34,7 +34,7 @@ pub fn generate(bytes: usize, due: Instant) -> String {
     text
 }
 
-/// Returns the time at which a generated text was due, or `None` for any other text.
-pub fn due(text: &str) -> Option<Instant> {
-    Some(*EPOCH + Duration::from_micros(text.split_once(' ')?.0.parse().ok()?))
+/// Returns the time at which a generated text was due.
+pub fn due(text: &str) -> anyhow::Result<Instant> {
+    Ok(*EPOCH + Duration::from_micros(text.split(' ').next().unwrap_or(text).parse()?))
 }

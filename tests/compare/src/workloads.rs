@@ -1,5 +1,5 @@
-//! The work that every system does. A failed request, a short page or a message that is not
-//! delivered ends the comparison with an error.
+//! The work that every system does. A failed request, or a delivery or page that differs from
+//! what was sent, ends the comparison with an error.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use clap::{Args, value_parser};
 use futures_util::{StreamExt as _, TryStreamExt as _, future::try_join_all, stream};
 use tokio::time::{sleep_until, timeout};
 
-use crate::servers::Servers;
+use crate::servers::{Servers, retry};
 use crate::systems::{Conversation, PAGE_MESSAGES, Sender, System, Texts};
 use crate::text;
 
@@ -18,6 +18,8 @@ const GROUP_READERS: usize = 100;
 /// Messages in each conversation whose history is read.
 const HISTORY_MESSAGES: usize = 500;
 const CONCURRENT_CONNECTS: usize = 8;
+/// Time for a new cluster to spread its leaders and finish starting.
+const SETTLE_DELAY: Duration = Duration::from_secs(3);
 /// A message that has not arrived after this long counts as lost.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -36,6 +38,13 @@ pub struct Options {
     /// Messages per second while the delivery time is measured.
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u32).range(100..=100_000))]
     rate: u32,
+}
+
+impl Options {
+    /// Returns a time in which any working system finishes all workloads.
+    pub fn time_limit(&self) -> Duration {
+        Duration::from_secs(600 + 20 * u64::from(self.seconds))
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -64,18 +73,25 @@ pub async fn run(
         bytes: options.bytes.into(),
         next_user: 0,
     };
+    tokio::time::sleep(SETTLE_DELAY).await;
     let Options { clients, rate, .. } = *options;
     let mut delivery = run.paced_delivery(rate).await.context("delivery")?;
     let fan_out = run.fan_out().await.context("fan-out")?;
     let history = run.history().await.context("history")?;
-    let mut one = run.closed_loop(1, servers).await.context("one client")?;
     let few = run.closed_loop(FEW_CLIENTS, servers).await.context("few clients")?;
     let mut many = run.closed_loop(clients.into(), servers).await.context("many clients")?;
+    // A client at the leader saves a hop, so each node gets its turn.
+    run.duration /= 3;
+    let mut one_ms = 0.0;
+    for _ in 0..3 {
+        let mut one = run.closed_loop(1, servers).await.context("one client")?;
+        one_ms += quantile(&mut one.latencies_ms, 0.5) / 3.0;
+    }
 
     let higher = |title: String, value| Measurement { title, better: Better::Higher, value };
     let lower = |title: String, value| Measurement { title, better: Better::Lower, value };
     Ok(vec![
-        lower("1 client, median acknowledgement, ms".into(), quantile(&mut one.latencies_ms, 0.5)),
+        lower("1 client, median acknowledgement, ms".into(), one_ms),
         higher(format!("{FEW_CLIENTS} clients, messages/s"), few.rate),
         higher(format!("{clients} clients, messages/s"), many.rate),
         lower(
@@ -137,23 +153,31 @@ impl<S: System> Run<'_, S> {
         stream::iter(readers).buffered(CONCURRENT_CONNECTS).try_collect().await
     }
 
-    /// Each client sends its next message once the last is acknowledged. No reader is connected.
+    /// Each client sends its next message once the last is acknowledged, and in the end reads its
+    /// newest page back. No reader is connected.
     async fn closed_loop(&mut self, clients: usize, servers: &Servers) -> Result<Sends> {
         let mut opened = self.open(clients, 1).await?;
         let (cpu_before, started) = (servers.cpu_time(), Instant::now());
         let clients = opened.iter_mut().map(async |(_, sender)| {
-            let mut latencies = Vec::new();
+            let (mut history, mut latencies) = (History::default(), Vec::new());
             while started.elapsed() < self.duration {
                 let sent = Instant::now();
-                sender.send(&text::generate(self.bytes, sent)).await?;
+                history.send(sender, text::generate(self.bytes, sent)).await?;
                 latencies.push(ms_since(sent));
             }
-            anyhow::Ok(latencies)
+            anyhow::Ok((history, latencies))
         });
-        let latencies_ms = try_join_all(clients).await?.concat();
+        let (histories, latencies): (Vec<_>, Vec<_>) =
+            try_join_all(clients).await?.into_iter().unzip();
+        let latencies_ms = latencies.concat();
         let count = latencies_ms.len() as f64;
         let rate = count / started.elapsed().as_secs_f64();
         let cpu_us = servers.cpu_time().saturating_sub(cpu_before).as_micros() as f64 / count;
+        for ((_, sender), history) in opened.iter_mut().zip(&histories) {
+            let after = history.texts.len().saturating_sub(PAGE_MESSAGES + 1);
+            // A system may answer from a replica that lags.
+            retry(async || history.read_page(sender, after).await).await?;
+        }
         Ok(Sends { rate, latencies_ms, cpu_us })
     }
 
@@ -165,22 +189,29 @@ impl<S: System> Run<'_, S> {
         let (started, gap) = (Instant::now(), Duration::from_secs(1) / rate);
         let each = self.duration.as_secs() as u32 * rate / PACED_PAIRS;
         let senders = opened.iter_mut().zip(0..).map(async |((_, sender), pair)| {
+            let mut history = History::default();
             for turn in 0..each {
                 let due = started + gap * (turn * PACED_PAIRS + pair);
                 // Timers fire up to a millisecond late, which is no fault of the system.
                 let due = if due > Instant::now() { wait_until(due).await } else { due };
-                sender.send(&text::generate(self.bytes, due)).await?;
+                history.send(sender, text::generate(self.bytes, due)).await?;
             }
-            anyhow::Ok(())
+            anyhow::Ok(history.texts)
         });
+        let mut latencies = Vec::new();
         let readers = readers.iter_mut().map(async |reader| {
-            let mut latencies = Vec::new();
+            let mut texts = Vec::new();
             for _ in 0..each {
-                latencies.push(ms_since(receive(reader).await?));
+                texts.push((receive(reader).await?, Instant::now()));
             }
-            Ok(latencies)
+            anyhow::Ok(texts)
         });
-        Ok(tokio::try_join!(try_join_all(senders), try_join_all(readers))?.1.concat())
+        let (sent, received) = tokio::try_join!(try_join_all(senders), try_join_all(readers))?;
+        for (sent, (text, at)) in sent.iter().flatten().zip(received.iter().flatten()) {
+            ensure!(sent == text, "a reader received another message than was sent");
+            latencies.push((*at - text::due(text)?).as_secs_f64() * 1000.0);
+        }
+        Ok(latencies)
     }
 
     /// Sends to a group, each message once all readers have the last. Returns deliveries per second.
@@ -191,7 +222,9 @@ impl<S: System> Run<'_, S> {
         while started.elapsed() < self.duration {
             let text = text::generate(self.bytes, Instant::now());
             let received = try_join_all(readers.iter_mut().map(receive));
-            deliveries += tokio::try_join!(opened[0].1.send(&text), received)?.1.len();
+            let (_, received) = tokio::try_join!(opened[0].1.send(&text), received)?;
+            ensure!(received.iter().all(|it| *it == text), "a reader received another message");
+            deliveries += received.len();
         }
         Ok(deliveries as f64 / started.elapsed().as_secs_f64())
     }
@@ -200,20 +233,22 @@ impl<S: System> Run<'_, S> {
     async fn history(&mut self) -> Result<f64> {
         let mut opened = self.open(FEW_CLIENTS, 1).await?;
         let fills = opened.iter_mut().map(async |(_, sender)| {
-            let mut positions = Vec::new();
+            let mut history = History::default();
             for _ in 0..HISTORY_MESSAGES {
-                positions.push(sender.send(&text::generate(self.bytes, Instant::now())).await?);
+                history.send(sender, text::generate(self.bytes, Instant::now())).await?;
             }
-            anyhow::Ok(positions)
+            anyhow::Ok(history)
         });
-        let positions = try_join_all(fills).await?;
+        let histories = try_join_all(fills).await?;
+        // Lets a replica that lags catch up.
+        tokio::time::sleep(Duration::from_millis(500)).await;
         let started = Instant::now();
-        let readers = opened.iter_mut().zip(&positions).map(async |((_, sender), positions)| {
+        let readers = opened.iter_mut().zip(&histories).map(async |((_, sender), history)| {
             let mut pages = 0;
             while started.elapsed() < self.duration {
-                let after = positions[fastrand::usize(..HISTORY_MESSAGES - PAGE_MESSAGES)];
-                let count = sender.read_page(after).await?;
-                ensure!(count == PAGE_MESSAGES, "a page has {count} messages");
+                history
+                    .read_page(sender, fastrand::usize(..HISTORY_MESSAGES - PAGE_MESSAGES))
+                    .await?;
                 pages += 1;
             }
             anyhow::Ok(f64::from(pages))
@@ -222,14 +257,32 @@ impl<S: System> Run<'_, S> {
     }
 }
 
-/// Waits for the next generated text, and returns when it was due.
-async fn receive(reader: &mut Texts) -> Result<Instant> {
-    loop {
-        let next = timeout(DELIVERY_TIMEOUT, reader.next()).await.context("a message was lost")?;
-        if let Some(due) = text::due(&next.context("a reader was disconnected")??) {
-            return Ok(due);
-        }
+/// What one sender has sent.
+#[derive(Default)]
+struct History {
+    texts: Vec<String>,
+    positions: Vec<u64>,
+}
+
+impl History {
+    async fn send(&mut self, sender: &mut impl Sender, text: String) -> Result<()> {
+        self.positions.push(sender.send(&text).await?);
+        self.texts.push(text);
+        Ok(())
     }
+
+    /// Reads the page that follows the message with index `after`, and checks it.
+    async fn read_page(&self, sender: &mut impl Sender, after: usize) -> Result<()> {
+        let page = sender.read_page(self.positions[after]).await?;
+        let expected = self.texts[after + 1..].iter().take(PAGE_MESSAGES);
+        ensure!(page.iter().eq(expected), "a page differs from what was sent");
+        Ok(())
+    }
+}
+
+async fn receive(reader: &mut Texts) -> Result<String> {
+    let next = timeout(DELIVERY_TIMEOUT, reader.next()).await.context("a message was lost")?;
+    next.context("a reader was disconnected")?
 }
 
 /// Sleeps until `due`, and returns the time at which it woke.

@@ -1,7 +1,7 @@
 //! ejabberd: one node with TLS, and one PostgreSQL with fsync. Nothing is replicated.
 //!
-//! A message is acknowledged with stream management (XEP-0198), after it is in the sender's archive
-//! (XEP-0313). A group is a room (XEP-0045). The paths are those of Debian's packages.
+//! A message is acknowledged with stream management (XEP-0198), after it is archived (XEP-0313).
+//! A group is a room (XEP-0045). The paths are those of Debian's packages.
 
 use std::os::unix::{fs::chown, process::CommandExt as _};
 use std::path::PathBuf;
@@ -141,13 +141,13 @@ impl Connection {
         Ok(self.xml.get_mut().flush().await?)
     }
 
-    /// Writes `xml` and reads up to the element named `response`. Returns how many bodies arrived.
-    async fn request(&mut self, xml: &str, response: &str) -> Result<usize> {
+    /// Writes `xml` and reads up to the element named `response`. Returns the bodies on the way.
+    async fn request(&mut self, xml: &str, response: &str) -> Result<Vec<String>> {
         self.write(xml).await?;
-        let mut bodies = 0;
+        let mut bodies = Vec::new();
         loop {
             let element = self.read().await?;
-            bodies += usize::from(element.body.is_some());
+            bodies.extend(element.body);
             match element.name.as_str() {
                 "message" | "presence" | "iq" => self.received += 1,
                 "r" => {
@@ -254,7 +254,7 @@ impl Sender for EjabberdSender {
         Ok(SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros() as u64)
     }
 
-    async fn read_page(&mut self, position: u64) -> Result<usize> {
+    async fn read_page(&mut self, position: u64) -> Result<Vec<String>> {
         let query = format!(
             "<iq type='set' id='1'><query xmlns='urn:xmpp:mam:2'>\
              <set xmlns='http://jabber.org/protocol/rsm'>\

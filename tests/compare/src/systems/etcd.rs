@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use prost::{Message, bytes::Bytes};
+use prost::Message;
 use tonic::{Request, client::Grpc, transport::Channel};
 use tonic_prost::ProstCodec;
 
@@ -99,9 +99,10 @@ impl Sender for EtcdSender {
         Ok(self.sent)
     }
 
-    async fn read_page(&mut self, position: u64) -> Result<usize> {
+    async fn read_page(&mut self, position: u64) -> Result<Vec<String>> {
         let range = Range { limit: PAGE_MESSAGES as i64, ..after(self.conversation, position) };
-        Ok(self.call::<RangeResponse>("/etcdserverpb.KV/Range", range).await?.kvs.len())
+        let page: RangeResponse = self.call("/etcdserverpb.KV/Range", range).await?;
+        Ok(page.kvs.into_iter().map(|pair| pair.value).collect())
     }
 }
 
@@ -128,8 +129,8 @@ struct Range {
 
 #[derive(Message)]
 struct RangeResponse {
-    #[prost(bytes = "bytes", repeated, tag = "2")]
-    kvs: Vec<Bytes>,
+    #[prost(message, repeated, tag = "2")]
+    kvs: Vec<KeyValue>,
 }
 
 #[derive(Message)]

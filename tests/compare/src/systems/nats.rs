@@ -114,16 +114,19 @@ impl Sender for NatsSender {
     }
 
     /// Uses a batched direct get, which any replica answers and which may be stale.
-    async fn read_page(&mut self, position: u64) -> Result<usize> {
+    async fn read_page(&mut self, position: u64) -> Result<Vec<String>> {
         let get =
             json!({ "seq": position + 1, "next_by_subj": self.subject, "batch": PAGE_MESSAGES });
         let (subject, inbox) = ("$JS.API.DIRECT.GET.chat", self.inbox.clone());
         self.client.publish_with_reply(subject, inbox, get.to_string().into()).await?;
-        let mut count = 0;
-        // A status message ends the batch.
-        while self.responses.next().await.context("disconnected")?.status.is_none() {
-            count += 1;
+        let mut texts = Vec::new();
+        loop {
+            let message = self.responses.next().await.context("disconnected")?;
+            // A status message ends the batch.
+            if message.status.is_some() {
+                return Ok(texts);
+            }
+            texts.push(String::from_utf8(message.payload.into())?);
         }
-        Ok(count)
     }
 }

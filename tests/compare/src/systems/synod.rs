@@ -4,13 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use futures_util::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
 use reqwest::{Method, RequestBuilder};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio_rustls::{client::TlsStream, rustls::ClientConfig};
@@ -22,9 +20,6 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 use super::{Conversation, PAGE_MESSAGES, Sender, System, Texts, connect_tls, port, trust};
 use crate::servers::{Servers, retry};
 
-/// Time for a new cluster to spread its leaders.
-const BALANCE_DELAY: Duration = Duration::from_secs(5);
-
 type Socket = WebSocketStream<TlsStream<TcpStream>>;
 
 #[derive(Clone)]
@@ -34,7 +29,7 @@ pub struct Synod {
     api_key: String,
 }
 
-/// The fields of a server frame that matter here.
+/// The fields of a server frame or history page that matter here.
 #[derive(Deserialize)]
 struct Frame {
     #[serde(default)]
@@ -57,12 +52,14 @@ impl Synod {
         let mut demo = Command::new(binary);
         demo.args(["demo", "--no-chaos", "--data", "demo", "--port-base", &port(0, 0).to_string()]);
         servers.spawn(&mut demo)?;
-        let key_file = servers.path("demo/api-key");
-        retry(async || Ok(key_file.metadata()?)).await?;
-        tokio::time::sleep(BALANCE_DELAY).await;
+        let api_key = retry(async || {
+            let key = std::fs::read_to_string(servers.path("demo/api-key"))?;
+            ensure!(!key.is_empty(), "the demo has written no API key");
+            Ok(key.trim().to_owned())
+        });
+        let api_key = api_key.await?;
         let tls = trust(&servers.path("demo/ca.pem"))?;
         let http = reqwest::Client::builder().no_proxy().use_preconfigured_tls((*tls).clone());
-        let api_key = std::fs::read_to_string(key_file)?.trim().to_owned();
         Ok(Self { tls, http: http.build()?, api_key })
     }
 
@@ -183,20 +180,17 @@ impl Sender for SynodSender {
         Ok(self.sent)
     }
 
-    async fn read_page(&mut self, position: u64) -> Result<usize> {
+    async fn read_page(&mut self, position: u64) -> Result<Vec<String>> {
         #[derive(Deserialize)]
         struct Page {
-            messages: Vec<Messages>,
-        }
-        #[derive(Deserialize)]
-        struct Messages {
-            payload: Vec<IgnoredAny>,
+            messages: Vec<Frame>,
         }
         let after = message_id(position);
         let path = format!("/messages/{}?limit={PAGE_MESSAGES}&after_id={after}", self.to.1);
         let request = self.synod.request(Method::GET, self.user, &path).bearer_auth(&self.token);
         let body = request.send().await?.error_for_status()?.bytes().await?;
         let page: Page = serde_json::from_slice(&body)?;
-        Ok(page.messages.iter().map(|messages| messages.payload.len()).sum())
+        let items = page.messages.into_iter().flat_map(|frame| frame.payload);
+        Ok(items.filter_map(|item| item.message_text).collect())
     }
 }

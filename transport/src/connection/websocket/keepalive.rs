@@ -205,7 +205,8 @@ mod tests {
         let start = Instant::now() + Duration::from_secs(86_400);
         let opened = (0..2000).map(|ms| start + Duration::from_millis(ms));
         let pings = opened.map(|at| KeepAlive::new(Role::Server, TIMEOUT, at).next_check());
-        assert!(std::collections::BTreeSet::from_iter(pings).len() <= 11);
+        assert!((10..=11).contains(&std::collections::BTreeSet::from_iter(pings).len()));
+        assert!(ping_time(start, TIMEOUT) <= start + TIMEOUT, "never late");
     }
 
     #[tokio::test(start_paused = true)]
