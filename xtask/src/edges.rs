@@ -97,6 +97,10 @@ fn check_manifest(crate_dir: &str, text: &str) -> Vec<Finding> {
     let Ok(manifest) = text.parse::<Table>() else {
         return vec![Finding::new(&path, 0, "is not valid TOML")];
     };
+    // A package with a workspace of its own is not part of this build.
+    if manifest.contains_key("workspace") {
+        return Vec::new();
+    }
     let package =
         manifest.get("package").and_then(|it| it.get("name")?.as_str()).unwrap_or_default();
     let Some(layer) = layer_of(package) else {
@@ -251,6 +255,7 @@ mod tests {
     fn local_version_and_crate_without_a_layer_are_reported() {
         assert_eq!(findings("node", "[dependencies]\nbytes = \"1\"\n").len(), 1);
         assert_eq!(findings("attic", "").len(), 1);
+        assert_eq!(findings("attic", "[workspace]\n"), []);
         assert_eq!(findings("node", "[dependencies").len(), 1);
     }
 }
