@@ -34,7 +34,16 @@ pub struct Synod {
 struct Frame {
     #[serde(default)]
     payload: Vec<Item>,
+    /// A history page, or what was stored while the reader was connecting.
+    #[serde(default)]
+    messages: Vec<Frame>,
     error: Option<Value>,
+}
+
+impl Frame {
+    fn into_items(self) -> impl Iterator<Item = Item> {
+        self.payload.into_iter().chain(self.messages.into_iter().flat_map(|frame| frame.payload))
+    }
 }
 
 #[derive(Deserialize)]
@@ -121,7 +130,7 @@ async fn next_items(socket: &mut Socket) -> Result<Vec<Item>> {
         if frame.error.is_some() || frame.payload.iter().any(|item| item.error.is_some()) {
             bail!("refused: {text}");
         }
-        return Ok(frame.payload);
+        return Ok(frame.into_items().collect());
     }
 }
 
@@ -181,16 +190,11 @@ impl Sender for SynodSender {
     }
 
     async fn read_page(&mut self, position: u64) -> Result<Vec<String>> {
-        #[derive(Deserialize)]
-        struct Page {
-            messages: Vec<Frame>,
-        }
         let after = message_id(position);
         let path = format!("/messages/{}?limit={PAGE_MESSAGES}&after_id={after}", self.to.1);
         let request = self.synod.request(Method::GET, self.user, &path).bearer_auth(&self.token);
         let body = request.send().await?.error_for_status()?.bytes().await?;
-        let page: Page = serde_json::from_slice(&body)?;
-        let items = page.messages.into_iter().flat_map(|frame| frame.payload);
-        Ok(items.filter_map(|item| item.message_text).collect())
+        let page: Frame = serde_json::from_slice(&body)?;
+        Ok(page.into_items().filter_map(|item| item.message_text).collect())
     }
 }
