@@ -44,6 +44,7 @@ mod membership;
 mod moderation;
 mod nested_json;
 mod operator_races;
+mod partial_failures;
 mod pasted_input;
 mod policies;
 mod receipts;

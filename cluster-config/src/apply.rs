@@ -136,6 +136,8 @@ pub(crate) fn bootstrap_node(spec: &crate::NodeSpec) -> Node {
         weight: spec.weight,
         state: NodeState::Ready,
         identity: None,
+        capacity: crate::Capacity::Available,
+        failed_move: None,
     }
 }
 
@@ -148,6 +150,7 @@ pub(crate) fn initial_meta_voters(nodes: &BTreeMap<NodeId, Node>) -> Vec<NodeId>
 }
 
 /// Applies a command to a bootstrapped cluster. Returns `None` if it changes nothing.
+#[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 fn apply_to_config(
     config: &mut ClusterConfig,
     at_ms: u64,
@@ -164,6 +167,12 @@ fn apply_to_config(
             }
             existing.addresses = addresses.clone();
             Ok(Some(Event::AddressesChanged { node: *node }))
+        }
+        Command::ReportCapacity { node, capacity } => {
+            membership::set_capacity(config, *node, *capacity)
+        }
+        Command::SetFailedMove { node, group } => {
+            membership::set_failed_move(config, *node, *group)
         }
         Command::ChangeSetting(setting) => {
             check_bound(setting.is_within_bounds(), setting.name())?;
@@ -297,6 +306,15 @@ fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
             format!("node {node}: {} -> {}", before.as_str(), after.as_str())
         }
         Event::AddressesChanged { node } => format!("node {node}: new addresses"),
+        Event::CapacityChanged { node, capacity } => {
+            format!("node {node}: disk capacity is {}", capacity.as_str())
+        }
+        Event::FailedMoveChanged { node, group: Some(group) } => {
+            format!("{}: gave up the move to node {node}", group_label(*group))
+        }
+        Event::FailedMoveChanged { node, group: None } => {
+            format!("node {node}: may receive replicas again")
+        }
         Event::SettingChanged(setting) => format!("setting {setting}"),
         Event::TokenKeyAdded(id) => format!("token key {id} added"),
         Event::TokenKeyRetired(id) => format!("token key {id} retired"),

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AcmeAccount, AcmeEvent, Addresses, AdmissionState, ApiKey, ApiScope, AuditRecord, CaKeyPair,
-    CertificateStatus, ClusterId, FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId, NodeState,
-    OperatorClaim, PublicCertificate, PushKey, Refusal, Setting, SizeReport, TokenKey,
+    Capacity, CertificateStatus, ClusterId, FeatureLevel, Fingerprint, GroupId, JoinToken, NodeId,
+    NodeState, OperatorClaim, PublicCertificate, PushKey, Refusal, Setting, SizeReport, TokenKey,
 };
 
 /// Describes a node at bootstrap or when it asks to join.
@@ -59,6 +59,20 @@ pub enum Command {
         node: NodeId,
         /// The new addresses.
         addresses: Addresses,
+    },
+    /// Reports how much room a node has for replicas. Proposed by that node.
+    ReportCapacity {
+        /// The reporting node.
+        node: NodeId,
+        /// Its capacity.
+        capacity: Capacity,
+    },
+    /// Sets or clears [`Node::failed_move`](crate::Node::failed_move).
+    SetFailedMove {
+        /// The node that was to receive a replica.
+        node: NodeId,
+        /// The group whose move is given up, or `None` to try the node again.
+        group: Option<GroupId>,
     },
     /// Changes one replicated setting.
     ChangeSetting(Setting),
@@ -252,6 +266,20 @@ pub enum Outcome {
 pub enum Event {
     /// The cluster was bootstrapped.
     Bootstrapped,
+    /// A node has more or less room for replicas.
+    CapacityChanged {
+        /// The affected node.
+        node: NodeId,
+        /// Its capacity.
+        capacity: Capacity,
+    },
+    /// A move to a node was given up, or the node is tried again.
+    FailedMoveChanged {
+        /// The affected node.
+        node: NodeId,
+        /// The group whose move was given up.
+        group: Option<GroupId>,
+    },
     /// A node's lifecycle state changed.
     NodeStateChanged {
         /// The affected node.

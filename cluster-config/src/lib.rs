@@ -64,7 +64,7 @@ pub use config::{
 pub use hook::BeforeSendHook;
 pub use ids::{CLUSTER_ID_BYTES_MAX, ClusterId, ClusterIdError, GroupId, NodeId, SLOTS, Slot};
 pub use level::{FeatureLevel, RELEASE_BYTES_MAX, RaisedLevel, UnsupportedLevel};
-pub use node::{Addresses, Node, NodeState};
+pub use node::{Addresses, Capacity, Node, NodeState};
 pub use placement::place_shards;
 pub use plan::{PlanLimits, SplitObstacle, plan, plan_split, preview_plan};
 pub use push_key::PushKey;

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Fingerprint;
+use crate::{Fingerprint, GroupId};
 
 /// A node's listen addresses, each `host:port`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +30,52 @@ pub struct Node {
     /// The hash of the node's public key; `None` until a bootstrap node has registered it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Fingerprint>,
+    /// How much room the node last reported on its disk.
+    #[serde(default, skip_serializing_if = "Capacity::is_available")]
+    pub capacity: Capacity,
+    /// A group whose move to this node was recently given up. While it is set, the planner gives
+    /// the node no replicas.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failed_move: Option<GroupId>,
+}
+
+impl Node {
+    /// Returns whether a replica that is sent to this node would probably not arrive.
+    pub(crate) fn cannot_receive(&self) -> bool {
+        self.capacity == Capacity::Full || self.failed_move.is_some()
+    }
+}
+
+/// How much room a node has for replicas, from most to least.
+///
+/// A full node gives replicas only to available ones, and an available one is not full after it
+/// has received them. So no replica moves back and forth.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Capacity {
+    /// It has room for any shard.
+    #[default]
+    Available,
+    /// It gets a replica only if a shard lacks a voter and no available node can be that voter.
+    Limited,
+    /// Less than its disk reserve is free. It gets no replicas, and gives up those that it has.
+    Full,
+}
+
+impl Capacity {
+    #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+    fn is_available(&self) -> bool {
+        *self == Capacity::Available
+    }
+
+    /// Returns the stable name shown to operators.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Capacity::Available => "available",
+            Capacity::Limited => "limited",
+            Capacity::Full => "full",
+        }
+    }
 }
 
 /// The lifecycle state of a node.

@@ -11,6 +11,8 @@
 //! - No two voters share a zone while another zone is available.
 //! - No leaving or lost node is a voter if another node can replace it. A lost voter is replaced
 //!   rather than just dropped, because fewer voters tolerate fewer failures.
+//! - No node with a full disk is a shard's voter if a node with room can replace it, and no move
+//!   waits for a node that cannot receive it.
 //! - Voters are balanced by the shards' sizes and leaderships by their number, both in proportion to
 //!   the nodes' weights.
 
@@ -92,7 +94,16 @@ fn desired_voters(config: &ClusterConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
         let current = to_set(config.target_voters(*group));
         let pinned = config.shards.get(group).is_some_and(|shard| shard.is_pinned());
         let max = if group.is_meta() { META_VOTERS_MAX } else { config.replication };
-        let to = if pinned { current.clone() } else { loads.desired_voters(*group, &current, max) };
+        let voters = to_set(config.replicas(*group));
+        let is_blocked = current.difference(&voters).any(|id| config.nodes[id].cannot_receive());
+        let mut to = match (pinned, is_blocked) {
+            (true, _) => current.clone(),
+            (false, true) => loads.desired_voters(*group, &voters, max),
+            (false, false) => loads.desired_voters(*group, &current, max),
+        };
+        if !pinned && !group.is_meta() && config.move_target(*group).is_none() && to == current {
+            loads.relieve_full_voter(*group, &mut to);
+        }
         if !group.is_meta() {
             loads.record_move(*group, &current, &to);
         }

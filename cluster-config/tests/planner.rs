@@ -5,16 +5,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use cluster_config::{
-    Addresses, AdmissionState, ClusterConfig, ClusterId, Command, GroupId, Node, NodeId, NodeSpec,
-    NodeState, Outcome, PlanLimits, Refusal, SLOTS, Setting, Shard, TokenKey, apply, place_shards,
-    plan, preview_plan,
+    Addresses, AdmissionState, Capacity, ClusterConfig, ClusterId, Command, GroupId, Node, NodeId,
+    NodeSpec, NodeState, Outcome, PlanLimits, Refusal, SLOTS, Setting, Shard, TokenKey, apply,
+    place_shards, plan, preview_plan,
 };
 use proptest::prelude::*;
 
 pub(crate) fn node(zone: Option<String>, weight: u32, state: NodeState) -> Node {
     let address = || "h:1".to_owned();
     let addresses = Addresses { client: address(), peer: address(), operations: address() };
-    Node { addresses, zone, weight, state, identity: None }
+    Node {
+        addresses,
+        zone,
+        weight,
+        state,
+        identity: None,
+        capacity: Capacity::Available,
+        failed_move: None,
+    }
 }
 
 pub(crate) fn uniform_nodes(count: u64) -> BTreeMap<NodeId, Node> {
@@ -335,5 +343,66 @@ fn two_node_cluster_has_all_votes_on_one_node() {
         let (shrunk, _) = converge(config);
         assert_eq!(shrunk.nodes.len(), 2);
         assert_eq!(voters_of_all_groups(&shrunk).len(), 1, "{:?}", shrunk.shards);
+    }
+}
+
+fn with_node(mut config: ClusterConfig, id: u64, change: impl FnOnce(&mut Node)) -> ClusterConfig {
+    let record = config.nodes.entry(NodeId(id));
+    change(record.or_insert_with(|| node(None, 1, NodeState::Ready)));
+    config
+}
+
+/// Applies one plan, and finishes no move.
+fn start_moves(config: ClusterConfig) -> ClusterConfig {
+    let commands = plan(&config, PlanLimits::default());
+    let mut state = Some(config);
+    commands.iter().for_each(|command| drop(apply(&mut state, 0, "planner", command)));
+    state.expect("bootstrapped")
+}
+
+fn replica_counts(config: &ClusterConfig) -> Vec<usize> {
+    config.nodes.keys().map(|id| replica_count(&config.shards, *id)).collect()
+}
+
+#[test]
+fn full_node_gives_its_replicas_only_to_nodes_with_room() {
+    let full = with_node(bootstrap(&uniform_nodes(3), 4, 3), 1, |it| it.capacity = Capacity::Full);
+    let limited = with_node(full, 4, |it| it.capacity = Capacity::Limited);
+    assert_eq!(replica_counts(&converge(limited.clone()).0), [4, 4, 4, 0]);
+    assert_eq!(replica_counts(&converge(with_node(limited, 5, |_| {})).0), [0, 4, 4, 0, 4]);
+}
+
+#[test]
+fn move_to_a_node_that_cannot_receive_it_goes_elsewhere_or_is_undone() {
+    let faults: [fn(&mut Node); 2] =
+        [|it| it.capacity = Capacity::Full, |it| it.failed_move = Some(GroupId(1))];
+    let finish = |config| {
+        preview_plan(&ClusterConfig { bootstrap_nodes: u32::MAX, ..start_moves(config) }).1
+    };
+    for fault in faults {
+        let leaving = bootstrap(&uniform_nodes(3), 2, 3);
+        let leaving = with_node(leaving, 3, |it| it.state = NodeState::Leaving);
+        let stuck = with_node(start_moves(with_node(leaving, 4, |_| {})), 4, fault);
+        assert!(stuck.target_voters(GroupId(1)).contains(&NodeId(4)));
+        assert_eq!(replica_counts(&finish(stuck.clone())), [2, 2, 2, 0]);
+        let roomy = with_node(stuck, 5, |it| it.capacity = Capacity::Limited);
+        assert_eq!(replica_counts(&finish(roomy)), [2, 2, 0, 2]);
+    }
+}
+
+proptest! {
+    #[test]
+    fn plans_end_and_give_a_full_node_nothing(
+        nodes in any_nodes(), shards in 1..12_u32, capacities in any::<[u8; 12]>(),
+    ) {
+        let mut config = bootstrap(&nodes, shards, 3);
+        for ((id, node), draw) in nodes.into_iter().zip(capacities) {
+            let all = [Capacity::Available, Capacity::Limited, Capacity::Full];
+            config.nodes.insert(id, Node { capacity: all[usize::from(draw % 3)], ..node });
+        }
+        let (after, _) = converge(config.clone());
+        for (id, _) in config.nodes.iter().filter(|(_, node)| node.capacity == Capacity::Full) {
+            prop_assert!(after.groups_of(*id).iter().all(|it| config.groups_of(*id).contains(it)));
+        }
     }
 }

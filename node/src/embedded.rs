@@ -27,6 +27,7 @@ use control::identity;
 use delivery::fanout::{MailboxConfig, SessionRegistry};
 use delivery::remote_events::EventBuffer;
 use futures::future::BoxFuture;
+use operator::operations::{self, ServingState};
 use proto::keys;
 use raft::{GroupId, NodeId, Raft};
 use runtime::background::BackgroundRuntime;
@@ -189,7 +190,9 @@ impl EmbeddedNode {
                 Ok(client_side) => client_side,
                 Err(error) => return error,
             };
-            ready(ClientGateway { api_state, sessions });
+            let node = self.running.node.clone();
+            node.serving_state.send_replace(ServingState::Serving);
+            ready(ClientGateway { api_state, sessions, node });
             std::future::pending().await
         };
         tokio::select! {
@@ -485,9 +488,22 @@ impl NodeView {
 pub struct ClientGateway {
     api_state: Arc<ApiState>,
     sessions: Sessions,
+    node: NodeHandle,
 }
 
 impl ClientGateway {
+    /// Returns what `/readyz` would answer.
+    #[must_use]
+    pub fn readiness(&self) -> api_types::cluster::NodeReadiness {
+        operations::readiness(&self.node)
+    }
+
+    /// Returns what `/status` would answer.
+    #[must_use]
+    pub fn status(&self) -> api_types::cluster::NodeStatus {
+        operations::node_status(&self.node)
+    }
+
     /// Serves one client connection until it closes.
     #[must_use]
     pub fn serve(&self, connection: FramedConnection) -> BoxFuture<'static, ()> {

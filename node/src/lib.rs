@@ -31,6 +31,7 @@ mod embedded;
 pub mod fuzzing;
 mod node_handle;
 mod peer_server;
+mod progress;
 mod run;
 mod systemd;
 #[cfg(test)]

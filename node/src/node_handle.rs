@@ -5,8 +5,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus};
+use api_types::cluster::{
+    ConnectionDirection, PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus,
+};
 use backup::BackupService;
 use cluster_config::{ClusterConfig, NodeState};
 use control::digest::{DigestSchedule, DigestService, Divergence};
@@ -27,13 +30,17 @@ use runtime::wake_batcher::WakeBatcher;
 use shard::meta::MetaClient;
 use shard::meta::config_watch::ClusterConfigWatch;
 use shard::routing::peers::PeerClient;
-use shard::routing::replica_status::{RemoteReports, has_quorum};
+use shard::routing::replica_status::RemoteReports;
 use shard::routing::rpc::RpcHandlers;
 use shard::trace::MessageTracer;
 use tokio::sync::watch;
+use tokio::time::Instant;
+use transport::peer::Direction;
 use workers::cleanup::CleanupHints;
 use workers::push::PushHints;
 use workers::retention::RetentionHints;
+
+use crate::progress::Obstacle;
 
 /// Handles to the components of a running node. It is created before the cluster config is known,
 /// so that the operations port can serve during startup.
@@ -63,6 +70,9 @@ pub(crate) struct NodeHandle {
     pub(crate) has_acme_names: bool,
     /// Whether the node accepts clients.
     pub(crate) serving_state: Arc<watch::Sender<ServingState>>,
+    /// Why the node sends its clients away, while it cannot serve them.
+    pub(crate) obstacle: watch::Sender<Option<Obstacle>>,
+    pub(crate) started_at: Instant,
     /// Users that may need a push notification.
     pub(crate) push_hints: PushHints,
     /// How far the events of each shard have reached this node's sessions.
@@ -119,6 +129,8 @@ impl NodeHandle {
             ]),
             has_acme_names: !config.acme.names.is_empty(),
             serving_state: Arc::default(),
+            obstacle: watch::Sender::new(None),
+            started_at: Instant::now(),
             push_hints: PushHints::default(),
             cleanup_hints: CleanupHints::default(),
             retention_hints: RetentionHints::default(),
@@ -151,6 +163,14 @@ impl AdminBackend for NodeHandle {
 
     fn now_ms(&self) -> u64 {
         SystemClock.now().0
+    }
+
+    fn uptime(&self) -> Duration {
+        self.started_at.elapsed()
+    }
+
+    fn cannot_serve(&self) -> Option<String> {
+        self.obstacle.borrow().map(|obstacle| obstacle.to_string())
     }
 
     fn cluster_name(&self) -> String {
@@ -200,7 +220,9 @@ impl AdminBackend for NodeHandle {
                 ShardStatus {
                     group: group.id().0,
                     leader: status.leader.map(|leader| leader.0),
-                    quorum: has_quorum(&status.voters, is_reachable),
+                    quorum: status.has_quorum(is_reachable),
+                    stalled: status.is_stalled,
+                    stalled_voters: status.stalled_voters.iter().map(|node| node.0).collect(),
                     role,
                     term: status.term,
                     applied: status.applied_index.unwrap_or(0),
@@ -222,6 +244,13 @@ impl AdminBackend for NodeHandle {
             id: id.0,
             alive: *id == self.id || self.peers.is_alive(id.0),
             client: node.addresses.client.clone(),
+            peer: node.addresses.peer.clone(),
+            blocked: self.peers.blocked_direction(id.0).map(|direction| match direction {
+                Direction::Inbound => ConnectionDirection::Inbound,
+                Direction::Outbound => ConnectionDirection::Outbound,
+            }),
+            silent_seconds: self.peers.silent_seconds(id.0),
+            failed_move: node.failed_move.map(|group| group.0),
             draining: matches!(node.state, NodeState::Draining | NodeState::Leaving)
                 || *id == self.id && self.serving_state() == ServingState::Drained,
             round_trip_us: self.round_trips.micros(id.0),
@@ -311,7 +340,7 @@ impl AdminBackend for NodeHandle {
 
 impl NodeHandle {
     /// Returns the latest cluster config applied on this node.
-    fn cluster_config(&self) -> Option<Arc<ClusterConfig>> {
+    pub(crate) fn cluster_config(&self) -> Option<Arc<ClusterConfig>> {
         self.cluster.get()?.borrow().clone()
     }
 
@@ -343,9 +372,10 @@ impl NodeHandle {
         };
         let expected = self.expected_groups().unwrap_or_default();
         let keeps_quorum = |group: &Group| {
-            let voters = group.status().voters;
-            let is_being_added = !expected.contains(&group.id().0) && !voters.contains(&self.id);
-            is_being_added || has_quorum(&voters, is_available)
+            let status = group.status();
+            let is_being_added =
+                !expected.contains(&group.id().0) && !status.voters.contains(&self.id);
+            is_being_added || status.has_quorum(is_available)
         };
         *self.serving_state.borrow() == ServingState::Serving
             && self.assigned_groups().iter().all(keeps_quorum)

@@ -22,7 +22,7 @@ use backup::BackupService;
 use cluster_config::{ClusterConfig, Command, Fingerprint, NodeState, UnsupportedLevel};
 use control::compaction::{CompactIndex, Compactor};
 use control::identity::{self, KnownPeer};
-use control::membership::{AssetInventory, MembershipController};
+use control::membership::{AssetInventory, BackupState, LocalBackups, MembershipController};
 use control::shard_sizes::SizeReporter;
 use control::shard_supervisor::ShardSupervisor;
 use control::{boot, digest};
@@ -448,9 +448,8 @@ impl RunningNode {
             meta: meta.clone(),
             owners: access.owners.clone(),
             assets: Arc::new(ServedAssets(Arc::clone(&self.uploads))),
-            is_backup_running: Arc::new(move || {
-                backups.get().is_some_and(BackupService::is_running)
-            }),
+            backups: Arc::new(ServedBackups(backups)),
+            snapshot_bytes_per_s: self.config.storage.snapshot_bytes_per_s,
         };
         membership.register_handlers(&self.node.handlers);
         membership
@@ -545,6 +544,24 @@ impl AssetInventory for ServedAssets {
                 None => true,
             }
         })
+    }
+}
+
+/// Connects the membership controller to the backup service, which is set once the node has joined.
+struct ServedBackups(Arc<OnceLock<BackupService>>);
+
+impl LocalBackups for ServedBackups {
+    fn state(&self) -> BackupState {
+        self.0.get().map_or_else(BackupState::default, |backups| BackupState {
+            is_running: backups.is_running(),
+            newest_at_ms: backups.status().newest_at_ms,
+        })
+    }
+
+    fn start(&self) {
+        if let Some(backups) = self.0.get() {
+            backups.start_unless_failing();
+        }
     }
 }
 

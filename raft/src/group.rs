@@ -39,6 +39,19 @@ pub struct GroupStatus {
     pub learners: BTreeSet<NodeId>,
     /// Whether a joint consensus change of the voters is in progress.
     pub in_joint_consensus: bool,
+    /// Whether this replica has had unapplied entries for three seconds, and has applied none.
+    pub is_stalled: bool,
+    /// The voters that have lacked entries for three seconds, and have stored none. Empty unless
+    /// this replica is the leader.
+    pub stalled_voters: BTreeSet<NodeId>,
+}
+
+impl GroupStatus {
+    /// Returns whether a majority of the voters is reachable and not known to be stalled.
+    pub fn has_quorum(&self, is_reachable: impl Fn(NodeId) -> bool) -> bool {
+        let working = self.voters.difference(&self.stalled_voters);
+        working.filter(|node| is_reachable(**node)).count() * 2 > self.voters.len()
+    }
 }
 
 /// A handle to one Raft group. Cheap to clone.

@@ -48,6 +48,7 @@ mod maintenance;
 mod membership;
 mod multi_raft;
 mod network;
+mod progress;
 mod proposal;
 mod recovery;
 mod replica;

@@ -37,15 +37,21 @@ pub(crate) struct LocalHealth {
     slow_disk: AtomicBool,
     low_disk: AtomicBool,
     critical_disk: AtomicBool,
+    pub(crate) partitioned: AtomicBool,
     pub(crate) shutting_down: AtomicBool,
 }
 
 impl LocalHealth {
     pub(crate) fn load(&self) -> NodeHealth {
-        let flags = [&self.shutting_down, &self.critical_disk, &self.low_disk, &self.slow_disk];
-        let [shutting_down, critical_disk, low_disk, slow_disk] =
-            flags.map(|flag| flag.load(Ordering::Acquire));
-        NodeHealth { shutting_down, critical_disk, diverged: false, low_disk, slow_disk }
+        let load = |flag: &AtomicBool| flag.load(Ordering::Acquire);
+        NodeHealth {
+            shutting_down: load(&self.shutting_down),
+            critical_disk: load(&self.critical_disk),
+            partitioned: load(&self.partitioned),
+            low_disk: load(&self.low_disk),
+            slow_disk: load(&self.slow_disk),
+            ..NodeHealth::default()
+        }
     }
 
     fn check_disk(&self, journal: &store::Journal) {

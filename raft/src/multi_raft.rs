@@ -365,6 +365,11 @@ impl Raft {
         self.inner.health.load()
     }
 
+    /// Sets [`NodeHealth::partitioned`] for this node, and returns whether that changed it.
+    pub fn set_partitioned(&self, partitioned: bool) -> bool {
+        self.inner.health.partitioned.swap(partitioned, Ordering::AcqRel) != partitioned
+    }
+
     /// Marks this node as shutting down. From now on it campaigns last and transfers away any
     /// leadership that it gets.
     pub fn prepare_to_stop(&self) {

@@ -23,9 +23,14 @@ pub struct NodeHealth {
     /// Less than half of the disk reserve is free. The node accepts no commands, even as a
     /// follower, and falls behind until space is freed.
     pub critical_disk: bool,
+    /// The node lacks entries of one group and stores none. Known only to the group's leader.
+    pub stalled: bool,
     /// The node's state of one group differs from that of the majority. Not reported by the node
     /// itself, but set per group with [`crate::Group::set_diverged`].
     pub diverged: bool,
+    /// The node reaches fewer nodes than one of its peers does. The clients of the nodes that it
+    /// cannot reach could not use a group that it leads.
+    pub partitioned: bool,
     /// The node is low on disk space.
     pub low_disk: bool,
     /// The node's disk is slow.

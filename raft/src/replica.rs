@@ -22,6 +22,7 @@ use crate::fatal_latch::FatalLatch;
 use crate::maintenance::LocalHealth;
 use crate::membership::leadership::LeadershipState;
 use crate::membership::reconfiguration::learners;
+use crate::progress::ProgressTracker;
 use crate::proposal::queue::{DiskSpace, ProposalQueue, ReplicaRole};
 use crate::proposal::read_index::ReadRounds;
 use crate::recovery::suspect_log::SuspectLogState;
@@ -58,6 +59,7 @@ pub(crate) struct Replica {
     pub(crate) health: Arc<LocalHealth>,
     /// Replicas whose state differs from that of the majority.
     pub(crate) diverged: Mutex<BTreeSet<NodeId>>,
+    pub(crate) progress: Mutex<ProgressTracker>,
     /// Shutdown was requested, so it is not an error when openraft stops.
     pub(crate) shutting_down: AtomicBool,
     /// openraft has stopped or is about to, so its metrics are ignored.
@@ -113,13 +115,14 @@ impl Replica {
         node == self.node || self.network.is_alive(node)
     }
 
-    /// Returns the health that `node` reports, plus whether its replica of this group has diverged.
+    /// Returns the health that `node` reports, plus what is known of its replica of this group.
     pub(crate) fn health_of(&self, node: NodeId) -> NodeHealth {
         let reported = match node == self.node {
             true => self.health.load(),
             false => self.network.health(node),
         };
-        NodeHealth { diverged: self.diverged.lock().contains(&node), ..reported }
+        let stalled = self.progress.lock().is_voter_stalled(node);
+        NodeHealth { stalled, diverged: self.diverged.lock().contains(&node), ..reported }
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
@@ -205,7 +208,13 @@ impl Replica {
             }
         });
         self.notify_state_machine(view.is_leader, view.term);
+        let (is_stalled, stalled_voters) = {
+            let progress = self.progress.lock();
+            (progress.is_stalled(), progress.stalled_voters())
+        };
         let status = GroupStatus {
+            is_stalled,
+            stalled_voters,
             leader,
             is_leader: view.is_leader,
             term: view.term,
@@ -303,8 +312,21 @@ impl Replica {
     /// Runs the periodic checks: proposal timeouts, status refresh and elections.
     pub(crate) fn tick(self: &Arc<Self>, now: Instant) {
         self.queue.tick(now);
+        self.track_progress();
         let leaderless = self.refresh_status();
         self.tick_election(now, leaderless);
+    }
+
+    fn track_progress(&self) {
+        let (last_index, matched) = {
+            let metrics = self.engine.metrics();
+            let metrics = metrics.borrow_watched();
+            let is_voter = |node: u64| metrics.membership_config.voter_ids().any(|id| id == node);
+            let voters = metrics.replication.iter().flatten().filter(|(node, _)| is_voter(**node));
+            let matched = voters.map(|(node, at)| (NodeId(*node), at.as_ref().map(|at| at.index)));
+            (metrics.last_log_index, matched.collect())
+        };
+        self.progress.lock().tick(last_index, self.state_machine.applied_index(), &matched);
     }
 }
 

@@ -103,6 +103,7 @@ impl GroupStartup {
             fatal_latch: inner.fatal_latch.clone(),
             health: inner.health.clone(),
             diverged: parking_lot::Mutex::default(),
+            progress: parking_lot::Mutex::default(),
             shutting_down: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
             leader_term: Arc::default(),

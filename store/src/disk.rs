@@ -85,7 +85,7 @@ const RESERVE_BYTES_MAX: u64 = 4 << 30;
 impl DiskSpace {
     /// Returns the bytes to keep free for work in progress: 5% of the disk, but at most 4 GiB and
     /// at least 512 MiB (or half of a disk under 1 GiB).
-    fn reserve(self) -> u64 {
+    pub(crate) fn reserve(self) -> u64 {
         let minimum = RESERVE_BYTES_MIN.min(self.total_bytes / SMALL_DISK_RESERVE_DIVISOR);
         (self.total_bytes / RESERVE_DIVISOR).clamp(minimum, RESERVE_BYTES_MAX)
     }

@@ -181,6 +181,10 @@ pub struct JournalStats {
     pub disk_low: bool,
     /// Whether the last [`Journal::check_disk_health`] found the disk slow.
     pub disk_slow: bool,
+    /// Whether writes have been waiting for about three seconds, and none has finished.
+    pub disk_stalled: bool,
+    /// The disk is low once fewer bytes than this are free; 0 if its size is unknown.
+    pub reserve_bytes: u64,
     /// The durable end of the journal, as one number. It never decreases, even across restarts, so
     /// a lower value reveals a disk that was rolled back.
     pub durable_position: u64,
@@ -337,6 +341,7 @@ impl Journal {
     pub fn check_disk_health(&self) -> bool {
         let shared = &self.inner.shared;
         let health = shared.slow_disk_detector.check(shared.now());
+        shared.slow_disk_detector.check_stalled(shared.queue.queued_bytes() > 0);
         if health.needs_probe {
             shared.maintenance.schedule_probe();
         }

@@ -385,7 +385,8 @@ async fn supervise(
         biased;
         () = state.stop.cancelled() => {}
         (result, ..) = select_all(accept_tasks) => {
-            return tracing::error!(?result, "accept loop ended unexpectedly; no longer accepting clients");
+            let error = result.err().map(tracing::field::display);
+            return tracing::error!(error, "accept loop ended unexpectedly; no longer accepting clients");
         }
     }
     state.tasks.close();

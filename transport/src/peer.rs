@@ -32,6 +32,7 @@ mod partition;
 mod registry;
 mod service;
 
+pub use detector::Direction;
 pub use error::{
     Certainty, Error, NodeRejection, PeerConnectionError, PeerError, RefusedConnections, Retry,
     code,
@@ -130,6 +131,6 @@ pub trait PeerHandler: Send + Sync + 'static {
 pub struct LivenessEvent {
     /// The peer.
     pub node: u64,
-    /// Whether the peer is connected and has sent something within the failure timeout.
+    /// Whether the peer answers requests and sends its own.
     pub alive: bool,
 }

@@ -240,7 +240,7 @@ mod tests {
             term: 1,
             applied: 1,
             last: 1,
-            size_bytes: None,
+            ..ShardStatus::default()
         };
         let status = NodeStatus {
             cluster: "demo".into(),

@@ -49,6 +49,13 @@ pub fn format_bytes(value: Option<f64>) -> String {
     unit.map_or(format!("{value:.0}"), |(unit, size)| format!("{:.1}{unit}", value / size))
 }
 
+/// Formats a time in its largest unit, rounded down: `45s`, `3m`, `5h`, `12d`.
+pub fn format_seconds(seconds: u64) -> String {
+    let unit =
+        [("d", 86_400), ("h", 3600), ("m", 60)].into_iter().find(|(_, size)| seconds >= *size);
+    unit.map_or(format!("{seconds}s"), |(unit, size)| format!("{}{unit}", seconds / size))
+}
+
 /// Prints a [`table`], or nothing if it has neither headers nor rows.
 pub fn print_table(headers: &[&str], rows: impl IntoIterator<Item = impl Into<Row>>) {
     table(headers, rows).lines().for_each(|line| outln!("{line}"));

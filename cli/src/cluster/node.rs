@@ -12,7 +12,7 @@ use api_types::cluster::{
 use client::AdminClient;
 use common::exit::CommandResult;
 use common::node_config::load_config;
-use common::output::print_table;
+use common::output::{or_dash, print_table};
 use common::scrape::Scrape;
 use common::{operations, outln, row};
 use serde::Serialize;
@@ -35,20 +35,64 @@ pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
     if !operations.is_empty() || !has_operator_token(admin) {
         return status::list_nodes(args).await;
     }
-    let mut list = admin_client(admin)?.list_nodes().await?;
-    list.nodes.iter_mut().for_each(mark_unreachable);
-    print_response(admin, &list, |list| {
-        let rows = list.nodes.iter().map(|node| {
-            let reachable = match (node.alive, node.slow_disk) {
-                (true, true) => "yes (slow disk)",
-                (true, false) => "yes",
-                (false, _) => "no",
-            };
-            let zone = node.zone.as_deref().unwrap_or("-");
-            row![node.node, node.state, reachable, node.votes.len(), node.client, zone]
-        });
-        print_table(&["node", "state", "reachable", "shards", "client address", "zone"], rows);
-    })
+    let cluster = admin_client(admin)?;
+    let (list, reports) = tokio::try_join!(cluster.list_nodes(), cluster.node_reports())?;
+    let describe = |mut node: ClusterNode| {
+        mark_unreachable(&mut node);
+        let report = reports.reports.iter().find(|report| report.node == node.node);
+        ListedNode {
+            version: report.map(|report| report.version.as_str()),
+            uptime_seconds: report.map(|report| report.uptime_seconds),
+            disk_free_bytes: report.and_then(|report| report.disk.free_bytes),
+            node,
+        }
+    };
+    let list =
+        NodeList { epoch: list.epoch, nodes: list.nodes.into_iter().map(describe).collect() };
+    print_response(admin, &list, print_nodes)
+}
+
+/// The output of `synod node ls`.
+#[derive(Serialize)]
+#[serde(tag = "schema", rename = "synod/cluster-nodes/v1")]
+struct NodeList<'a> {
+    epoch: u64,
+    nodes: Vec<ListedNode<'a>>,
+}
+
+/// The optional fields are null if the node does not respond.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ListedNode<'a> {
+    #[serde(flatten)]
+    node: ClusterNode,
+    version: Option<&'a str>,
+    uptime_seconds: Option<u64>,
+    disk_free_bytes: Option<u64>,
+}
+
+fn print_nodes(list: &NodeList<'_>) {
+    let rows = list.nodes.iter().map(|listed| {
+        let node = &listed.node;
+        let reachable = match (node.alive, node.slow_disk) {
+            (true, true) => "yes (slow disk)",
+            (true, false) => "yes",
+            (false, _) => "no",
+        };
+        let zone = or_dash(node.zone.as_ref());
+        let mut row = row![node.node, node.state, reachable, node.votes.len(), node.client, zone];
+        row.extend(status::process_cells(
+            listed.version,
+            listed.uptime_seconds,
+            listed.disk_free_bytes,
+        ));
+        row
+    });
+    let headers = ["node", "state", "reachable", "shards", "client address", "zone"];
+    print_table(&[&headers[..], &status::PROCESS_HEADERS].concat(), rows);
+    for ListedNode { node, .. } in list.nodes.iter().filter(|listed| !listed.node.alive) {
+        outln!("{}", status::describe_down_node(node.node, node.silent_seconds));
+    }
 }
 
 /// The replicated state of a dead node stays `ready` until `repair_after` has passed. Operators

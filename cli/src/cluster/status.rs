@@ -1,16 +1,18 @@
 //! `synod status`, `health`, `node ls` and `shard ls`: query every node and combine the replies
 //! into one view of the cluster.
 
+mod problems;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use api_types::cluster::{DiskStatus, NodeStatus};
+use api_types::cluster::NodeStatus;
 use common::address::Address;
 use common::exit::{CommandResult, Exit, Failure};
 use common::operations::{self, StatusReply};
-use common::output::{counted, format_bytes, join_ids, print_table};
+use common::output::{counted, format_bytes, format_seconds, join_ids, or_dash, print_table};
 use common::{context, outln, row};
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -20,8 +22,8 @@ use crate::admin::{AdminArgs, OperationsArgs};
 use crate::node_clients::{NodeClients, missing_nodes};
 use crate::server::doctor::{CLOCK_SKEW_FIX, CLOCK_SKEW_MAX_MS};
 
-/// The next step when nodes cannot reach each other.
-const PARTITION_ADVICE: &str = "run `synod doctor --config FILE` on that node";
+/// The columns of `node ls` that describe a node's process.
+pub(super) const PROCESS_HEADERS: [&str; 3] = ["version", "uptime", "disk free"];
 
 /// Timeout for querying the nodes that the first replies reveal. Together with `STATUS_TIMEOUT` it
 /// stays below one second.
@@ -54,7 +56,7 @@ pub(crate) enum Health {
     /// The cluster serves requests, but a node is down or has a disk or clock problem, or a shard
     /// has only one voter.
     Degraded,
-    /// A shard has no reachable leader, or messages are refused.
+    /// A shard has no reachable leader or cannot commit, or messages are refused.
     Unhealthy,
 }
 
@@ -353,7 +355,8 @@ impl ClusterStatus {
     }
 
     fn service_problems(&self) -> impl Iterator<Item = HealthProblem> {
-        self.drain_problem().into_iter().chain(self.latency_problems())
+        let partial_failures = self.partial_failures().into_iter();
+        partial_failures.chain(self.drain_problem()).chain(self.latency_problems())
     }
 
     pub(crate) fn health(&self) -> Health {
@@ -369,36 +372,10 @@ impl ClusterStatus {
         let any_peer_down =
             self.responding().any(|node| node.nodes.iter().any(|other| !other.alive));
         let is_healthy =
-            |node: &NodeStatus| node.damaged.is_empty() && node.disk == DiskStatus::default();
+            |node: &NodeStatus| node.damaged.is_empty() && !node.disk.low && !node.disk.slow;
         let has_fault = !self.responding().all(is_healthy) || self.excessive_clock_skew().is_some();
         let is_redundant = !any_failed && !any_peer_down && self.single_voter_report().is_none();
         if is_redundant && !has_fault { Health::Healthy } else { Health::Degraded }
-    }
-
-    /// Describes the nodes that respond to the CLI but that other responding nodes cannot reach,
-    /// which indicates a network partition. The reports of a fully isolated node do not count
-    /// against nodes that still reach a peer.
-    fn partition_descriptions(&self) -> Vec<String> {
-        let reaches_any =
-            |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);
-        let partitioned = self.responding().filter_map(|target| {
-            let cannot_reach = |other: &&NodeStatus| {
-                let reported_down =
-                    other.nodes.iter().any(|peer| peer.id == target.node && !peer.alive);
-                reported_down && (reaches_any(other) || !reaches_any(target))
-            };
-            let reporters: Vec<String> =
-                self.responding().filter(cannot_reach).map(|n| n.node.to_string()).collect();
-            let description = || {
-                format!(
-                    "node {} is running, but unreachable from node {}",
-                    target.node,
-                    reporters.join(", ")
-                )
-            };
-            (!reporters.is_empty()).then(description)
-        });
-        partitioned.collect()
     }
 
     /// Returns the reasons why the cluster is not healthy, each as a description and a next step.
@@ -416,11 +393,6 @@ impl ClusterStatus {
             .collect();
         let down = down.iter().map(|node| format!("node {node} is unreachable"));
         reasons.extend(down.map(|description| (description, "synod node ls".to_owned())));
-        reasons.extend(
-            self.partition_descriptions()
-                .into_iter()
-                .map(|description| (description, PARTITION_ADVICE.to_owned())),
-        );
         let low = match self.is_out_of_space() {
             true => {
                 "disk space is low here and on too many replicas of a shard: new messages are \
@@ -430,7 +402,8 @@ impl ClusterStatus {
         };
         let slow = "its disk is slow, so the node does not lead any shard";
         for node in self.responding() {
-            let disk = [(node.disk.low, low), (node.disk.slow, slow)].into_iter();
+            let disk =
+                [(node.disk.low, low), (node.disk.slow && !node.disk.stalled, slow)].into_iter();
             let disk = disk.filter(|(applies, _)| *applies).map(|(_, description)| description);
             let problems = node.damaged.iter().map(String::as_str).chain(disk);
             let next_step = || format!("synod node show {}", node.node);
@@ -481,7 +454,8 @@ impl ClusterStatus {
                 Ok(status) => json!({
                     kind: address, "up": true, "node": status.node,
                     "connections": status.connections, "leads": status.led_group_count(),
-                    "shards": status.shards, "peers": status.nodes,
+                    "shards": status.shards, "peers": status.nodes, "version": status.version,
+                    "uptimeSeconds": status.uptime_seconds, "diskFreeBytes": status.disk.free_bytes,
                 }),
                 Err(error) => json!({
                     kind: address, "up": false, "error": error.to_string(),
@@ -523,17 +497,28 @@ pub(crate) async fn run(args: OperationsArgs) -> CommandResult {
 pub(crate) async fn health(args: OperationsArgs) -> CommandResult {
     let cluster = query(&args).await?;
     let (health, reasons) = (cluster.health(), cluster.reasons());
+    let warnings = Vec::from_iter(cluster.backup_warning());
     if args.admin.json {
         let reasons: Vec<Value> = reasons
             .iter()
             .map(|(description, next_step)| json!({ "problem": description, "next": next_step }))
             .collect();
         let health = health.as_str();
-        outln!("{}", json!({ "schema": "synod/health/v1", "health": health, "reasons": reasons }));
+        let warnings: Vec<Value> = warnings
+            .iter()
+            .map(|(description, next_step)| json!({ "problem": description, "next": next_step }))
+            .collect();
+        let schema = "synod/health/v1";
+        let report =
+            json!({ "schema": schema, "health": health, "reasons": reasons, "warnings": warnings });
+        outln!("{report}");
     } else {
         outln!("{}", health.as_str());
         for (description, next_step) in reasons {
             outln!("  {description}  → {next_step}");
+        }
+        for (description, next_step) in warnings {
+            eprintln!("warning: {description}  → {next_step}");
         }
     }
     Ok(health.exit())
@@ -552,10 +537,37 @@ pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
 }
 
 fn print_nodes(cluster: &ClusterStatus) {
-    print_table(
-        &["node", "state", "leader of", "groups", "connections", "address"],
-        node_rows(cluster),
-    );
+    let headers = ["node", "state", "leader of", "groups", "connections", "address"];
+    print_table(&[&headers[..], &PROCESS_HEADERS].concat(), node_rows(cluster));
+    for id in missing_nodes(cluster.nodes.iter()).into_keys() {
+        let reports = cluster.responding().flat_map(|node| &node.nodes).filter(|it| it.id == id);
+        // A report without a time is from a node that reaches it, and sorts first.
+        if let Some(seconds) = reports.map(|it| it.silent_seconds).min().flatten() {
+            outln!("{}", describe_down_node(id, Some(seconds)));
+        }
+    }
+}
+
+/// Returns the cells under [`PROCESS_HEADERS`].
+pub(super) fn process_cells(
+    version: Option<&str>,
+    uptime_seconds: Option<u64>,
+    disk_free_bytes: Option<u64>,
+) -> Vec<String> {
+    let free = format_bytes(disk_free_bytes.map(|bytes| bytes as f64));
+    row![or_dash(version), or_dash(uptime_seconds.map(format_seconds)), free]
+}
+
+/// Says when an unreachable node was last heard, and what to do.
+pub(super) fn describe_down_node(node: u64, silent_seconds: Option<u64>) -> String {
+    match silent_seconds {
+        Some(0) => format!("node {node} is running, but not fully connected  → synod health"),
+        seconds => format!(
+            "node {node} has not been heard for {}  → start it or repair its network; if it is \
+             gone for good, run `synod node replace {node}`",
+            seconds.map_or("an unknown time".to_owned(), format_seconds)
+        ),
+    }
 }
 
 /// Returns a row for each node that responded or is down, ordered by id.
@@ -570,7 +582,13 @@ fn node_rows(cluster: &ClusterStatus) -> Vec<Vec<String>> {
         };
         let state = if reports(node.node).any(|node| node.draining) { "drained" } else { "up" };
         let (leads, groups) = (node.led_group_count(), node.shards.len());
-        rows.insert(node.node, row![node.node, state, leads, groups, node.connections, address]);
+        let mut row = row![node.node, state, leads, groups, node.connections, address];
+        row.extend(process_cells(
+            Some(&node.version),
+            Some(node.uptime_seconds),
+            node.disk.free_bytes,
+        ));
+        rows.insert(node.node, row);
     }
     let mut down = missing_nodes(cluster.nodes.iter());
     down.retain(|id, client| {
@@ -636,7 +654,9 @@ pub(crate) fn format_lag(lag: impl IntoIterator<Item = (u64, u64)>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use api_types::cluster::{PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus};
+    use api_types::cluster::{
+        ConnectionDirection, DiskStatus, PeerStatus, RemoteShardStatus, ReplicaRole, ShardStatus,
+    };
 
     use super::*;
     use common::operations::NodeRequestError;
@@ -650,7 +670,7 @@ mod tests {
             term,
             applied: 1,
             last: 1,
-            size_bytes: None,
+            ..ShardStatus::default()
         };
         let peer = |id, alive| PeerStatus { id, alive, ..PeerStatus::default() };
         NodeStatus {
@@ -873,6 +893,57 @@ mod tests {
         assert_eq!(reasons, ["node 3 is running, but unreachable from node 1, 2"]);
     }
 
+    fn descriptions(cluster: &ClusterStatus) -> Vec<String> {
+        cluster.reasons().into_iter().map(|(description, _)| description).collect()
+    }
+
+    fn status_mut(cluster: &mut ClusterStatus, node: usize) -> &mut NodeStatus {
+        cluster.nodes[node - 1].1.as_mut().expect("the node responded")
+    }
+
+    #[test]
+    fn health_names_the_node_direction_and_port_of_a_one_way_block() {
+        let peer = |_, id| PeerStatus { peer: format!("n{id}:7401"), ..PeerStatus::default() };
+        let mut cluster = three_nodes(peer);
+        for other in [1, 2] {
+            let seen = &mut status_mut(&mut cluster, other).nodes[2];
+            (seen.alive, seen.blocked) = (false, Some(ConnectionDirection::Outbound));
+            let seen = &mut status_mut(&mut cluster, 3).nodes[other - 1];
+            (seen.alive, seen.blocked) = (false, Some(ConnectionDirection::Inbound));
+        }
+        let expected = "connections from nodes 1, 2 to the peer port of node 3 (n3:7401) fail, \
+                        although those in the other direction work";
+        assert_eq!(descriptions(&cluster), [expected]);
+        // The blocked node's own report is enough.
+        cluster.nodes.drain(..2);
+        assert!(descriptions(&cluster).contains(&expected.to_owned()));
+    }
+
+    #[test]
+    fn stalled_voter_degrades_and_a_leader_that_cannot_commit_is_unhealthy() {
+        let mut cluster = three_nodes(|_, _| PeerStatus::default());
+        status_mut(&mut cluster, 1).shards[0].stalled_voters = vec![3];
+        assert_eq!(cluster.health(), Health::Degraded);
+        assert!(descriptions(&cluster)[0].starts_with("node 3 stores no new entries of group 0"));
+        status_mut(&mut cluster, 1).shards[0].stalled = true;
+        assert_eq!(cluster.health(), Health::Unhealthy);
+    }
+
+    #[test]
+    fn missing_or_old_backup_is_a_warning() {
+        let warning = |newest_at_ms| {
+            let mut cluster = three_nodes(|_, _| PeerStatus::default());
+            let status = status_mut(&mut cluster, 2);
+            status.now_ms = 9_000_000;
+            (status.backups.newest_at_ms, status.backups.every_seconds) = (newest_at_ms, 3600);
+            assert_eq!(cluster.health(), Health::Healthy);
+            cluster.backup_warning().map(|(description, _)| description)
+        };
+        assert_eq!(warning(None).as_deref(), Some("no running node has a backup"));
+        assert_eq!(warning(Some(0)).as_deref(), Some("the newest backup, on node 2, is 2h old"));
+        assert_eq!(warning(Some(2_000_000)), None);
+    }
+
     #[test]
     fn single_voter_shards_degrade_health() {
         let shards = [(0, 1, Some(1)), (1, 1, Some(1))];
@@ -917,8 +988,9 @@ mod tests {
             };
             cluster_of((1..).zip(disks).map(node).collect(), false)
         };
-        let (healthy, slow) = (DiskStatus::default(), DiskStatus { low: false, slow: true });
-        let full = DiskStatus { low: true, slow: false };
+        let (healthy, slow) =
+            (DiskStatus::default(), DiskStatus { slow: true, ..Default::default() });
+        let full = DiskStatus { low: true, ..healthy };
         for bad in [slow, full] {
             let cluster = with([healthy, bad, healthy]);
             assert_eq!(cluster.health(), Health::Degraded);

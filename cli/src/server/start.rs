@@ -220,7 +220,8 @@ async fn reload_on_sighup(reload: Arc<ConfigReloader>) {
         let reload = Arc::clone(&reload);
         match tokio::task::spawn_blocking(move || reload.reload()).await {
             Ok(Ok(ReloadReport { applied, needs_restart })) => {
-                tracing::info!(?applied, ?needs_restart, "configuration reloaded");
+                let (applied, needs_restart) = (applied.join(", "), needs_restart.join(", "));
+                tracing::info!(%applied, %needs_restart, "configuration reloaded");
             }
             Ok(Err(error)) => {
                 tracing::error!(%error, "configuration reload failed: nothing was changed")

@@ -41,6 +41,9 @@ mod persistence;
 mod relations;
 mod rest;
 mod search;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulation;
 pub mod store;
 mod task;
 mod timeline;

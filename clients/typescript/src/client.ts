@@ -746,7 +746,7 @@ export class Client {
         // REST calls of all tabs follow the connection, since the first node may be gone.
         this.#rest.baseUrl = update.origin ?? this.#rest.origin
         if (update.state === 'off') return this.#setConnection({ status: 'offline', error: update.problem && new SynodError(update.problem) })
-        this.#setConnection({ status: 'online', transport: update.transport })
+        this.#setConnection({ status: 'online', transport: update.transport, error: update.problem && new SynodError(update.problem) })
         // The leader may be new, and requests made while offline were dropped.
         this.#watch()
         this.#profileCache.retryNow()

@@ -204,7 +204,7 @@ describe('receiving', () => {
     expect(framesSent(core.handle({ kind: 'read', conversation: A, seq: 5 }, 1))).toMatchObject([{ type: 'confirm', seq: 5, read: true }])
     expect(core.handle({ kind: 'read', conversation: A, seq: 3 }, 2)).toEqual([])
     core.handle({ kind: 'closed', code: 1001 }, 3)
-    expect(framesSent(open(core, 4, { node: 2 }))).toEqual([])
+    expect(framesSent(open(core, now, { node: 2 }))).toEqual([])
     expect(framesSent(caughtUp(core, 5))).toMatchObject([{ type: 'confirm', conversation: A, seq: 5, read: true }])
   })
 
@@ -266,14 +266,39 @@ describe('connection', () => {
 
   test('dials other nodes when the origin routes back to the draining node', () => {
     const { core } = connected()
-    const goAway = () => core.handle({ kind: 'frame', frame: { type: 'goAway', resume: '', nodes: ['b:1', 'c:1'] } }, 1)
+    let now = 0
+    const goAway = () => core.handle({ kind: 'frame', frame: { type: 'goAway', resume: '', nodes: ['b:1', 'c:1'] } }, (now += 20_000))
     const others: Action = { type: 'dial', addresses: ['b:1', 'c:1'] }
     expect(goAway()).toEqual([{ type: 'dial', addresses: ['', 'b:1', 'c:1'] }])
-    expect(open(core, 2)).toContainEqual(others)
-    core.handle({ kind: 'dialFailed' }, 3)
+    expect(open(core, now)).toContainEqual(others)
+    core.handle({ kind: 'dialFailed' }, now)
     expect(goAway()).toEqual([others]) // Skips the origin this time.
-    expect(open(core, 4, { node: 2 }).filter((action) => action.type === 'dial')).toEqual([])
+    expect(open(core, now, { node: 2 }).filter((action) => action.type === 'dial')).toEqual([])
     expect(goAway()).toEqual([{ type: 'dial', addresses: ['', 'b:1', 'c:1'] }])
+  })
+
+  test('tries another node after unavailable, and reports and backs off if that one fails too', () => {
+    const { core, first } = connected(outgoing('one', 1))
+    const dials = (actions: Action[]) => actions.filter((action) => action.type === 'dial')
+    const states = (actions: Action[]) => actions.flatMap((action) => (action.type === 'emit' && action.update.kind === 'connection' ? [action.update.problem?.code] : []))
+    const answer = (actions: Action[], result: object, now: number) => core.handle({ kind: 'frame', frame: { type: 'sent', tag: sends(actions)[0]!.tag, ...result } as ServerFrame }, now)
+    const unavailable = { problem: problem('unavailable', { retryable: true }) }
+    const once = answer(first, unavailable, 1)
+    expect([dials(once), states(once)]).toEqual([[DIAL_ORIGIN], []])
+    const twice = answer(open(core, 2, { node: 2 }), unavailable, 3)
+    expect([dials(twice), states(twice)]).toEqual([[], ['unavailable']])
+    expect(dials(core.handle({ kind: 'tick' }, 3_700))).toEqual([])
+    expect(dials(core.handle({ kind: 'tick' }, 3_800))).toHaveLength(1)
+    const third = open(core, 3_900, { node: 3 })
+    expect(states(third)).toEqual(['unavailable'])
+    expect(states(answer(third, { stored: { seq: 1, at: 1, order: 1 } }, 4_000))).toEqual([undefined])
+  })
+
+  test('dials another node first after one has refused the connection as unavailable', () => {
+    const core = new Core(() => 0)
+    open(core, 0, { nodes: ['b:1', 'c:1'] })
+    core.handle({ kind: 'frame', frame: { type: 'problem', problem: problem('unavailable') } }, 1)
+    expect(core.handle({ kind: 'closed', code: 1011 }, 1)).toContainEqual({ type: 'dial', addresses: ['b:1', 'c:1', ''] })
   })
 
   test('falls back to the advertised nodes when the connection drops', () => {

@@ -8,7 +8,7 @@
 // A channel has no delivery cursor. Its head says where live delivery starts, timelines fetch what
 // precedes it, and only reads are confirmed.
 
-import { isAuthProblem, type Problem } from './errors.js'
+import { isAuthProblem, localProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
 import { withChange, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp, type SeqRange } from './records.js'
@@ -84,7 +84,7 @@ export type Action =
 
 /** A transient event, which is never stored. */
 export type LiveEvent =
-  /** `problem` says why the connection is off, if that is known. */
+  /** `problem` says why the connection is off, if that is known, or that the service is unavailable although it is on. */
   | { kind: 'connection'; state: 'on' | 'off'; retryAt: number; transport?: 'webtransport' | 'websocket'; origin?: string; problem?: Problem | undefined }
   | { kind: 'progress'; progress: UploadProgress }
   | { kind: 'typing'; conversation: ConversationId; user: string; on: boolean }
@@ -113,6 +113,11 @@ const RETRY_INITIAL_MS = 1_000
 const MEMBERSHIP_GRACE_MS = 3_000
 const REFRESH_INTERVAL_MS_MIN = 5_000
 const FALLBACK_NODES_MAX = 3
+/** A node that cannot serve within this time of the previous one suggests that none can. */
+const OUTAGE_WINDOW_MS = 12_000
+/** The client then moves on only after half to all of this time. A node closes the connection five seconds after `goAway`. */
+const OUTAGE_DELAY_MS = 5_000
+const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at the moment.', { retryable: true })
 
 /** Close code for an invalid token. Any other code just leads to a reconnect. */
 const UNAUTHENTICATED = 4401
@@ -133,6 +138,8 @@ export class Core {
   #state: 'off' | 'authenticating' | 'on' = 'off'
   #dialling = false
   #attempts = 0
+  /** Connections since the last welcome that a node refused as `unavailable`. Each moves the first address to dial on by one. */
+  #refusedDials = 0
   #closeReason: Problem | undefined
   #retryAt = 0
   /** When the last frame arrived, or when throttling ends. */
@@ -166,9 +173,15 @@ export class Core {
   #caughtUp = false
   #renewAt = Infinity
   #fallbackNodes: string[] = []
-  /** The connected node, and the node that sent `goAway`; 0 for none. */
+  /** The connected node, and the node that sent `goAway` or could not serve; 0 for none. */
   #node = 0
   #drainingNode = 0
+  /** When a node last sent `goAway` or answered `unavailable`, unless a message was stored since. */
+  #refusedAt = -Infinity
+  /** When to dial another node while this connection stays in use. */
+  #leaveAt = Infinity
+  /** The application was told that the service is unavailable. */
+  #isUnavailable = false
   readonly #pageRequestedAt = new Map<string, number>()
   #watched: string[] = []
   #background = false
@@ -181,7 +194,8 @@ export class Core {
   get wakeAt(): number {
     const times = [...this.#backoffs.values()].map((backoff) => backoff.until)
     if (this.#state === 'off' && !this.#dialling) times.push(this.#retryAt)
-    if (this.#state === 'on') times.push(this.#renewAt)
+    if (this.#state === 'on') times.push(this.#renewAt, this.#leaveAt)
+    if (this.#isUnavailable && this.#backoffs.size === 0) times.push(this.#refusedAt + OUTAGE_WINDOW_MS)
     if (this.#state === 'authenticating') times.push(this.#lastReceivedAt + PING_TIMEOUT_MS * this.#timeoutFactor)
     if (this.#state !== 'off') {
       let pingAt = this.#lastReceivedAt + (this.#inFlight.size > 0 ? BUSY_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS)
@@ -236,6 +250,7 @@ export class Core {
       case 'encrypt': case 'syncBackup': case 'tick': break
     }
     this.#checkConnection(now)
+    this.#checkAvailability(now)
     this.#checkToken(now)
     this.#flushOutbox(now)
     this.#flushChannelReads(now)
@@ -245,6 +260,7 @@ export class Core {
   #onOpened({ token, resume, renewAt }: Extract<CoreEvent, { kind: 'opened' }>, now: number): void {
     this.#state = 'authenticating'
     this.#node = 0
+    this.#leaveAt = Infinity
     this.#renewAt = renewAt
     this.#dialling = false
     this.#lastReceivedAt = now
@@ -262,6 +278,7 @@ export class Core {
     // Jitter keeps all clients from reconnecting at once. The first retry is almost immediate.
     this.#retryAt = now + this.random() * backoff + (this.#attempts === 0 ? 0 : backoff / 2)
     this.#attempts += 1
+    if (this.#closeReason?.code === 'unavailable') this.#refusedDials += 1
     // A suspension can be lifted, so it must not cost the session.
     if (code === UNAUTHENTICATED && this.#closeReason?.code !== 'suspended') this.#actions.push({ type: 'invalidateToken' })
     this.#emit({ kind: 'connection', state: 'off', retryAt: this.#retryAt, problem: this.#closeReason })
@@ -270,7 +287,9 @@ export class Core {
 
   #checkConnection(now: number): void {
     if (this.#state === 'off') {
-      if (!this.#dialling && now >= this.#retryAt) this.#dial()
+      if (this.#dialling || now < this.#retryAt) return
+      const addresses = ['', ...this.#fallbackNodes]
+      this.#dial([...addresses.splice(this.#refusedDials % addresses.length), ...addresses])
       return
     }
     const silent = now - this.#lastReceivedAt
@@ -317,6 +336,7 @@ export class Core {
     this.#lastReceivedAt = now
     const pending = 'tag' in frame ? this.#inFlight.get(frame.tag) : undefined
     if ('tag' in frame) this.#inFlight.delete(frame.tag)
+    if (pending && 'problem' in frame && frame.problem?.code === 'unavailable') this.#onRefusedByNode(now)
     switch (frame.type) {
       case 'welcome': this.#onWelcome(frame); break
       case 'sent': if (pending?.kind === 'message') this.#onSent(pending, frame, now); break
@@ -341,7 +361,7 @@ export class Core {
       case 'newGroup': this.#actions.push({ type: 'syncList' }); break
       case 'left': this.#record({ type: 'left', conversation: frame.conversation }); break
       case 'resume': if (frame.token) this.#record({ type: 'resume', token: frame.token }); break
-      case 'goAway': this.#onGoAway(frame); break
+      case 'goAway': this.#onGoAway(frame, now); break
       case 'nodes': this.#fallbackNodes = frame.nodes.slice(0, FALLBACK_NODES_MAX); break
       case 'problem':
         // The connection is about to close, and a proxy may not forward the close code.
@@ -357,10 +377,34 @@ export class Core {
     }
   }
 
-  /** Dials another node. The old connection stays in use until the new one opens. */
-  #onGoAway({ resume, nodes }: Extract<ServerFrame, { type: 'goAway' }>): void {
+  #onGoAway({ resume, nodes }: Extract<ServerFrame, { type: 'goAway' }>, now: number): void {
     if (resume) this.#record({ type: 'resume', token: resume })
     if (nodes.length > 0) this.#fallbackNodes = nodes.slice(0, FALLBACK_NODES_MAX)
+    this.#onRefusedByNode(now)
+  }
+
+  /** Leaves a node that sent `goAway` or cannot serve: at once, or with a delay and jitter if the previous one did no better. */
+  #onRefusedByNode(now: number): void {
+    const isRepeated = now < this.#refusedAt + OUTAGE_WINDOW_MS
+    this.#refusedAt = now
+    if (this.#dialling || this.#leaveAt !== Infinity) return
+    this.#leaveAt = isRepeated ? now + (OUTAGE_DELAY_MS * (1 + this.random())) / 2 : now
+    if (isRepeated) this.#setUnavailable(true)
+  }
+
+  #setUnavailable(isUnavailable: boolean): void {
+    if (isUnavailable === this.#isUnavailable) return
+    this.#isUnavailable = isUnavailable
+    if (this.#state === 'on') this.#emitOn()
+  }
+
+  #emitOn(): void { this.#emit({ kind: 'connection', state: 'on', retryAt: 0, ...(this.#isUnavailable ? { problem: UNAVAILABLE } : {}) }) }
+
+  /** Dials another node when that is due. The old connection stays in use until the new one opens. */
+  #checkAvailability(now: number): void {
+    if (this.#backoffs.size === 0 && now >= this.#refusedAt + OUTAGE_WINDOW_MS) this.#setUnavailable(false)
+    if (this.#state !== 'on' || now < this.#leaveAt) return
+    this.#leaveAt = Infinity
     // The configured URL routes to this node.
     const isSameNode = this.#drainingNode > 0 && this.#node === this.#drainingNode
     this.#drainingNode = this.#node
@@ -374,6 +418,7 @@ export class Core {
     if (node !== this.#drainingNode) this.#drainingNode = 0
     else this.#dial(this.#fallbackNodes) // The configured URL routed to the draining node.
     this.#attempts = 0
+    this.#refusedDials = 0
     this.#inFlight.clear()
     this.#backoffs.clear()
     this.#pageRequestedAt.clear()
@@ -385,7 +430,7 @@ export class Core {
     this.#caughtUp = false
     if (resume) this.#record({ type: 'resume', token: resume })
     this.#actions.push({ type: 'syncList' })
-    this.#emit({ kind: 'connection', state: 'on', retryAt: 0 })
+    this.#emitOn()
     if (this.#watched.length > 0) this.#sendWatch()
   }
 
@@ -548,6 +593,8 @@ export class Core {
     this.#notMemberSince.delete(id)
     if (stored) {
       this.#backoffs.delete(conversation)
+      this.#refusedAt = -Infinity
+      this.#setUnavailable(false)
       this.#lastStored.set(conversation, fingerprint(id))
       // A device's own message is not echoed on the same connection.
       if (this.#deliveredSeqs.get(conversation) === stored.seq - 1) this.#deliveredSeqs.set(conversation, stored.seq)

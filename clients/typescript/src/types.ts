@@ -70,7 +70,10 @@ export interface ConnectionState {
   /** While `offline` and signed in, the client keeps reconnecting and messages wait in the outbox. */
   status: 'connecting' | 'online' | 'offline'
   transport?: 'websocket' | 'webtransport' | undefined
-  /** Why the client is offline, if it knows: for example the code `suspended`. */
+  /**
+   * Why the client is offline, if it knows: for example the code `suspended`. The code `unavailable`
+   * means that several attempts have found no node that can serve, and also occurs while `online`.
+   */
   error?: SynodError | undefined
 }
 

@@ -74,6 +74,8 @@ pub(super) fn admit(
         weight: spec.weight,
         state: NodeState::Joining,
         identity: Some(identity),
+        capacity: crate::Capacity::Available,
+        failed_move: None,
     };
     if let Some(old) = replaces {
         let existing = config.nodes.get_mut(&old).ok_or(Refusal::NoSuchNode(old))?;

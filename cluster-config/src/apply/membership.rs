@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{check_bound, out_of_bounds};
 use crate::config::{META_VOTERS_MAX, REPLICATION_MAX};
-use crate::{ClusterConfig, Event, GroupId, NodeId, NodeState, Refusal};
+use crate::{Capacity, ClusterConfig, Event, GroupId, NodeId, NodeState, Refusal};
 
 type CommandResult = Result<Option<Event>, Refusal>;
 
@@ -96,6 +96,26 @@ pub(super) fn cancel_move(config: &mut ClusterConfig, group: GroupId) -> Command
     }
     let cancelled = config.move_target_mut(group).take();
     Ok(cancelled.map(|_| Event::MoveCancelled { group }))
+}
+
+pub(super) fn set_capacity(
+    config: &mut ClusterConfig,
+    node: NodeId,
+    capacity: Capacity,
+) -> CommandResult {
+    let record = config.nodes.get_mut(&node).ok_or(Refusal::NoSuchNode(node))?;
+    let changed = std::mem::replace(&mut record.capacity, capacity) != capacity;
+    Ok(changed.then_some(Event::CapacityChanged { node, capacity }))
+}
+
+pub(super) fn set_failed_move(
+    config: &mut ClusterConfig,
+    node: NodeId,
+    group: Option<GroupId>,
+) -> CommandResult {
+    let record = config.nodes.get_mut(&node).ok_or(Refusal::NoSuchNode(node))?;
+    let changed = std::mem::replace(&mut record.failed_move, group) != group;
+    Ok(changed.then_some(Event::FailedMoveChanged { node, group }))
 }
 
 /// Sets whether the planner skips this shard.

@@ -73,7 +73,8 @@ fn find_balancing_move(
     for out in ready.iter().rev().filter(|out| !roles.receivers.contains(*out)) {
         let limit = loads.receiver_limit(*out);
         let is_below_limit = |id: NodeId, more: u128| loads.load(id, more) < limit;
-        let receivers = ready.iter().filter(|id| !roles.givers.contains(*id));
+        let receivers =
+            ready.iter().filter(|id| !roles.givers.contains(*id) && loads.has_room(**id));
         for id in receivers.filter(|id| is_below_limit(**id, SMALL_SHARD_LOAD)) {
             let can_swap = |group: &&GroupId| {
                 let current = &desired[*group];

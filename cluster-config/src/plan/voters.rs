@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::to_set;
 use crate::size::{TOLERANCE_DIVISOR, small_shard_bytes};
-use crate::{ClusterConfig, GroupId, Node, NodeId, NodeState};
+use crate::{Capacity, ClusterConfig, GroupId, Node, NodeId, NodeState};
 
 /// The load of one replica of a small shard. A larger shard has more, in proportion to its size.
 pub(super) const SMALL_SHARD_LOAD: u128 = 1_000_000;
@@ -81,21 +81,54 @@ impl<'a> NodeLoads<'a> {
         matches!(self.state(id), Some(Ready | Draining | Joining))
     }
 
-    /// Returns the nodes that may become voters.
     pub(super) fn ready(&self) -> impl Iterator<Item = NodeId> {
         let ready = self.nodes.iter().filter(|(_, node)| node.state == NodeState::Ready);
         ready.map(|(id, _)| *id)
     }
 
+    /// Returns the nodes that may become voters of a group that lacks one.
+    fn candidates(&self) -> impl Iterator<Item = NodeId> {
+        self.ready().filter(|id| !self.nodes[id].cannot_receive())
+    }
+
+    /// Returns whether the ready node `id` may get a replica that could also stay where it is.
+    pub(super) fn has_room(&self, id: NodeId) -> bool {
+        let node = &self.nodes[&id];
+        node.capacity == Capacity::Available && !node.cannot_receive()
+    }
+
+    /// Replaces one voter whose disk is full, if a node has room and zone diversity allows it.
+    pub(super) fn relieve_full_voter(&self, group: GroupId, to: &mut BTreeSet<NodeId>) {
+        let conflicts = self.zone_conflicts(to);
+        let swaps = self.swaps(to).filter(|(out, id)| {
+            self.nodes[out].capacity == Capacity::Full
+                && self.zone_conflicts(&swapped(to, *out, *id)) <= conflicts
+        });
+        let best = swaps.min_by_key(|(out, id)| {
+            (self.load(*id, self.shard_load(group)), *id, self.load(*out, 0), *out)
+        });
+        if let Some((out, id)) = best {
+            *to = swapped(to, out, id);
+        }
+    }
+
+    /// Returns each pair of a voter in `to` and another node that has room.
+    fn swaps(&self, to: &BTreeSet<NodeId>) -> impl Iterator<Item = (NodeId, NodeId)> {
+        to.iter().flat_map(move |out| {
+            let free = self.ready().filter(move |id| !to.contains(id) && self.has_room(*id));
+            free.map(move |id| (*out, id))
+        })
+    }
+
     /// Returns the desired number of voters: an odd number, and 1 with fewer than three nodes.
     /// Joining nodes and lost current voters count, since they may be available soon, but the
-    /// result never exceeds the current voters plus the ready nodes.
+    /// result never exceeds the current voters plus the candidates.
     fn desired_count(&self, current: &BTreeSet<NodeId>, max: u32) -> usize {
         let counts = |id: &&NodeId| {
             self.may_stay(**id) || self.state(**id) == Some(NodeState::Lost) && current.contains(id)
         };
         let nodes = self.nodes.keys().filter(counts).count();
-        let others = self.ready().filter(|id| !current.contains(id)).count();
+        let others = self.candidates().filter(|id| !current.contains(id)).count();
         let count = round_down_to_odd(nodes.min(max as usize));
         round_down_to_odd(count.min(current.len() + others))
     }
@@ -129,10 +162,11 @@ impl<'a> NodeLoads<'a> {
         to
     }
 
-    /// Returns the best node to add: least used zone, then lowest weighted load, then lowest id.
+    /// Returns the best node to add: most room, least used zone, lowest weighted load, lowest id.
     fn best_candidate(&self, to: &BTreeSet<NodeId>, shard_load: u128) -> Option<NodeId> {
-        let free = self.ready().filter(|id| !to.contains(id));
-        free.min_by_key(|id| (self.zone_peers(*id, to), self.load(*id, shard_load), *id))
+        self.candidates().filter(|id| !to.contains(id)).min_by_key(|id| {
+            (self.nodes[id].capacity, self.zone_peers(*id, to), self.load(*id, shard_load), *id)
+        })
     }
 
     /// Removes the worst voter by the same criteria, starting with departing nodes.
@@ -157,10 +191,7 @@ impl<'a> NodeLoads<'a> {
         if conflicts == 0 {
             return None;
         }
-        let swaps = to.iter().flat_map(|out| {
-            let free = self.ready().filter(|id| !to.contains(id));
-            free.map(move |id| (*out, id))
-        });
+        let swaps = self.swaps(to);
         let after = |(out, id): &(NodeId, NodeId)| self.zone_conflicts(&swapped(to, *out, *id));
         let better = swaps.map(|swap| (after(&swap), swap)).filter(|(after, _)| *after < conflicts);
         let best = better.min_by_key(|(after, (out, id))| {

@@ -152,6 +152,10 @@ bugs! {
         "A leader purges the entries that a replica needs after the snapshot that it is receiving";
     RemoteErrorIsFatal, "remote_error_is_fatal", "node", "isolation", "an unreachable shard",
         "A shard that cannot be reached closes a new connection, as a storage error does";
+    LeaderStaysBehindCut, "leader_stays_behind_cut", "node", "availability", "one link is cut",
+        "A node keeps its leaderships although a peer cannot reach it";
+    StalledNodeKeepsClients, "stalled_node_keeps_clients", "node", "availability", "a blocked port, a hung disk",
+        "A node that cannot serve stays ready and sends no client away";
     ChannelMemberPosts, "channel_member_posts", "chat", "channel", "none",
         "An ordinary member's post in a channel is stored";
     EditNotStored, "edit_not_stored", "node", "changes", "none",

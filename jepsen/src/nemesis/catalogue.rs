@@ -4,6 +4,7 @@ use crate::disk::CorruptionKind;
 
 use super::Fault;
 use super::faults::Target;
+use super::faults::blocked_port::BlockedPort;
 use super::faults::ca_rotation::CaRotation;
 use super::faults::clock::{ClockFault, ClockFaultKind};
 use super::faults::corruption::{CorruptionFault, CorruptionTarget};
@@ -57,6 +58,7 @@ pub fn catalogue() -> Vec<Box<dyn Fault>> {
     ] {
         all.push(Box::new(PartitionFault::new(name, shape)));
     }
+    all.push(Box::new(BlockedPort::default()));
     add_network_faults(&mut all);
     add_disk_faults(&mut all);
     add_host_faults(&mut all);

@@ -2,7 +2,8 @@
 //! took effect.
 //!
 //! Partitions, one-way or symmetric, are sets of source addresses, so updating a set changes the
-//! partition atomically.
+//! partition atomically. Dropping by source breaks TCP in both directions. To break only the
+//! connections that others open, block a port.
 
 use crate::cluster::{HarnessError, Host};
 
@@ -20,6 +21,7 @@ table inet jepsen {
   counter moved {}
   chain loss { }
   chain large { }
+  chain port { }
   chain in {
     type filter hook input priority -10; policy accept;
     iif lo accept
@@ -28,6 +30,7 @@ table inet jepsen {
     ip saddr @refused counter name refused drop
     jump loss
     jump large
+    jump port
   }
   chain leaving { type filter hook postrouting priority -150; policy accept; }
   chain arriving { type filter hook prerouting priority -310; policy accept; }
@@ -123,6 +126,19 @@ impl Firewall<'_> {
         self.namespace.nft(&script).map(drop)
     }
 
+    /// Silently drops incoming TCP packets for `port`. `None` turns this off.
+    ///
+    /// # Errors
+    /// If the rules cannot be changed.
+    pub fn block_port(&self, port: Option<u16>) -> Result<(), HarnessError> {
+        let mut script = "flush chain inet jepsen port\n".to_owned();
+        if let Some(port) = port {
+            script +=
+                &format!("add rule inet jepsen port tcp dport {port} counter name cut drop\n");
+        }
+        self.namespace.nft(&script).map(drop)
+    }
+
     /// Rewrites the source address of UDP datagrams to `port` from `own` to `other`, and translates
     /// replies back. This simulates NAT rebinding or a phone that changes networks. `None` turns it
     /// off.
@@ -179,7 +195,8 @@ fn parse_packet_count(text: &str) -> Option<u64> {
 
 /// Returns whether the sets and fault chains in a table listing are all empty.
 fn has_no_fault_rules(text: &str) -> bool {
-    let fault_rules = ["elements = ", "numgen", "meta length", "saddr set", "daddr set"];
+    let fault_rules =
+        ["elements = ", "numgen", "meta length", "tcp dport", "saddr set", "daddr set"];
     !fault_rules.iter().any(|word| text.contains(word))
 }
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api_types::cluster::{FailedBackup, NodeBackups, RunningBackup};
+use api_types::cluster::{BackupStatus, FailedBackup, NodeBackups, RunningBackup};
 use assets::WeakAssetService;
 use assets::objects::ObjectStoreClient;
 use chat::Timestamp;
@@ -96,12 +96,14 @@ struct RunState {
     failures: u32,
     /// No scheduled backup starts before this time.
     retry_at: Option<Instant>,
+    /// The start of the newest stored backup, in Unix milliseconds, when the directory was last read.
+    newest_at_ms: Option<u64>,
 }
 
 impl RunState {
     /// Records the result of the running backup. `None` means that shutdown cancelled it.
     fn finish(&mut self, result: Option<Result<(), Error>>, entropy: &dyn Entropy) {
-        let Self { running, failed, failures, retry_at } = self;
+        let Self { running, failed, failures, retry_at, .. } = self;
         let ended = running.take();
         (*failed, *retry_at) = (None, None);
         let (Some(Err(error)), Some((id, _))) = (result, ended) else {
@@ -143,6 +145,20 @@ impl BackupService {
     /// Returns whether this node is taking a backup.
     pub fn is_running(&self) -> bool {
         self.0.state.lock().running.is_some()
+    }
+
+    /// Returns how recent this node's backups are. Does not read the disk.
+    pub fn status(&self) -> BackupStatus {
+        let every_seconds = self.0.deps.config.backup.every_seconds;
+        BackupStatus { newest_at_ms: self.0.state.lock().newest_at_ms, every_seconds }
+    }
+
+    /// Starts a backup, unless one is running or the last one has failed recently.
+    pub fn start_unless_failing(&self) {
+        if self.0.state.lock().remaining_backoff().is_zero() {
+            // Fails only if one is running.
+            let _ = self.start();
+        }
     }
 
     /// Starts a backup in the background and returns its id.
@@ -220,6 +236,7 @@ impl BackupService {
         });
         let (pruned, manifest) = published.await?;
         report_success(&manifest, pruned, started.elapsed());
+        self.0.state.lock().newest_at_ms = Some(manifest.started_at_ms);
         if let Err(error) = self.prune_archive(archiver::REPLAYABLE_BACKUPS_MAX).await {
             tracing::warn!(%error, "cannot remove obsolete log archive segments");
         }
@@ -344,14 +361,9 @@ impl BackupService {
             let marker = self.mirror_marker_path();
             set_mirrored_gauge(blocking(move || read_mirror_marker(&marker, &store)).await);
         }
-        if interval.is_zero() {
-            return;
-        }
+        let pause = if interval.is_zero() { POLL_INTERVAL } else { POLL_INTERVAL.min(interval) };
         loop {
-            tokio::time::sleep(POLL_INTERVAL.min(interval)).await;
-            if !self.is_meta_leader() {
-                continue;
-            }
+            tokio::time::sleep(pause).await;
             let Ok(times) = self.load_backup_times().await else { continue };
             if self.time_until_next(&times).await.is_some_and(|next| next.is_zero()) {
                 // Fails only if a requested backup has just started.
@@ -390,6 +402,7 @@ impl BackupService {
             tracing::error!(%error, "cannot read the backup directory");
         }
         let newest_ms = times.as_ref().ok().and_then(|times| newest_start_ms(times));
+        self.0.state.lock().newest_at_ms = newest_ms;
         set_newest_gauge(newest_ms, config.backup.every_seconds > 0);
         times
     }

@@ -146,10 +146,12 @@ impl EmptyDiskCheck<'_> {
             return;
         }
         let others = self.others.iter().zip(responses);
-        let unresponsive: Vec<_> =
-            others.filter(|(_, response)| response.is_none()).map(|(id, _)| id).collect();
+        let unresponsive: Vec<_> = others
+            .filter(|(_, response)| response.is_none())
+            .map(|(id, _)| id.to_string())
+            .collect();
         tracing::info!(
-            ?unresponsive,
+            unresponsive = %unresponsive.join(", "),
             "waiting for all nodes in cluster.nodes to respond before bootstrapping: this \
              disk is empty, and an unresponsive node may belong to an existing cluster"
         );

@@ -41,6 +41,10 @@ const REWRITE_RATIO_MAX: u64 = 4;
 /// Free space that a round needs besides a copy of the live rows: new journal segments and the
 /// rows that are written meanwhile.
 const HEADROOM_BYTES: u64 = 128 << 20;
+/// The same for tables that are nearly empty.
+const HEADROOM_BYTES_MIN: u64 = 16 << 20;
+/// The pause after a round that lacked space. Replicas that move away lower what it needs.
+const NO_SPACE_RETRY: Duration = Duration::from_secs(20);
 /// Log entries stay at least this long for followers that lag, unless the deadline is too short.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(60);
 
@@ -136,7 +140,9 @@ impl Compactor {
             };
             if let Err(error) = result {
                 tracing::warn!(%error, "deleted messages remain on disk; compaction will retry");
-                sleep((interval / 4).min(RETRY_MAX)).await;
+                let lacks_space = matches!(error, CompactionError::NoSpace { .. });
+                sleep((interval / 4).min(if lacks_space { NO_SPACE_RETRY } else { RETRY_MAX }))
+                    .await;
                 continue;
             }
             let seconds = started.elapsed().as_secs();
@@ -155,7 +161,8 @@ impl Compactor {
     /// One round. `live_bytes` estimates the size of the compacted tables.
     async fn run_round(&self, live_bytes: u64) -> Result<(), CompactionError> {
         let tables = async {
-            self.require_space(live_bytes)?;
+            // A full node that has given its replicas away must be able to get the space back.
+            self.require_space(live_bytes + (live_bytes + HEADROOM_BYTES_MIN).min(HEADROOM_BYTES))?;
             let tables = Arc::clone(&self.tables);
             blocking(move || tables.compact()).await.map_err(CompactionError::Tables)
         };
@@ -172,9 +179,8 @@ impl Compactor {
         self.schedule.deadline.max(RETRY_MAX)
     }
 
-    /// Fails unless `bytes` can be written without filling the disk, which would stop the node.
-    fn require_space(&self, bytes: u64) -> Result<(), CompactionError> {
-        let needed = bytes + HEADROOM_BYTES;
+    /// Fails unless `needed` bytes can be written without filling the disk, which would stop the node.
+    fn require_space(&self, needed: u64) -> Result<(), CompactionError> {
         match FsDisk::read_only(&self.data).space() {
             Some(space) if space.free_bytes < needed => {
                 Err(CompactionError::NoSpace { needed, free: space.free_bytes })
@@ -184,7 +190,7 @@ impl Compactor {
     }
 
     async fn compact_journal(&self) -> Result<(), CompactionError> {
-        self.require_space(0)?;
+        self.require_space(HEADROOM_BYTES)?;
         let retired = timeout(self.time_limit(), self.retire_segments()).await;
         retired.or(Err(CompactionError::JournalTimeout))
     }

@@ -10,11 +10,14 @@
 //! `cluster-config` crate decides the target, and the `raft` crate carries out each membership
 //! change.
 
+mod backups;
+mod capacity;
 mod controller;
 pub mod explain;
 mod feature_level;
 mod reconciler;
 mod split;
+mod stuck_moves;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,6 +32,7 @@ use shard::routing::peers::PeerClient;
 use shard::routing::router::SlotOwners;
 use tokio_util::sync::CancellationToken;
 
+pub use backups::{BackupState, LocalBackups};
 pub use controller::DRAIN_PERIOD;
 
 use crate::upgrade;
@@ -51,8 +55,10 @@ pub struct MembershipController {
     pub owners: SlotOwners,
     /// Tells whether files still depend on a leaving node.
     pub assets: Arc<dyn AssetInventory>,
-    /// Returns whether this node is taking a backup.
-    pub is_backup_running: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// This node's backups.
+    pub backups: Arc<dyn LocalBackups>,
+    /// This node's `storage.snapshot_bytes_per_s`.
+    pub snapshot_bytes_per_s: u64,
 }
 
 /// Tells whether a leaving node is still needed for the assets that it stores.
@@ -163,6 +169,7 @@ impl MembershipController {
             tasks.spawn_until_stopped("metadata group membership", this.reconcile_group(group));
         }
         tasks.spawn_until_stopped("planner", self.clone().run_controller());
+        tasks.spawn_until_stopped("capacity", self.clone().report_capacity());
         let grace =
             if bootstrapped { Duration::ZERO } else { feature_level::ROLLBACK_GRACE_PERIOD };
         tasks.spawn_until_stopped("feature level", self.clone().run_level_upgrades(grace));

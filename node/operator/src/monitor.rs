@@ -112,7 +112,7 @@ async fn log_quorum(monitor: &Monitor) {
             tracing::error!(
                 affected,
                 groups = shards.len(),
-                ?unreachable,
+                unreachable = %unreachable.iter().map(u64::to_string).collect::<Vec<_>>().join(", "),
                 "quorum lost: this node cannot reach a majority of the voters and refuses requests \
                  for the affected groups; start the unreachable nodes or repair the network"
             );

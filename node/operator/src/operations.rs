@@ -3,7 +3,7 @@
 //! * `GET /metrics`: metrics in the Prometheus text format.
 //! * `GET /livez`: liveness probe.
 //! * `GET /readyz`: readiness probe. Succeeds if the node serves clients, has caught up since it
-//!   started, and reaches the majority. With `?shards=all`, every shard must also have a leader.
+//!   started, reaches the majority, and has no reason to send them away. With `?shards=all`, every shard must also have a leader.
 //! * `GET /status`: this node's view of the cluster.
 //! * `POST /fault`: partitions this node from others, for demos and tests. The config file must
 //!   enable it.
@@ -29,6 +29,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use api_types::cluster::{
     DiskStatus, NodeReadiness, NodeStatus, OperationsError, Partition, PeerStatus,
@@ -44,7 +45,6 @@ use runtime::reload::ConfigReloader;
 use serde::Deserialize;
 use shard::meta::MetaClient;
 use tokio::net::TcpListener;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use transport::client_listener::serve_small_requests;
 
@@ -75,6 +75,14 @@ pub trait AdminBackend: Send + Sync + 'static {
     fn node_id(&self) -> u64;
     /// Returns the wall-clock time in Unix milliseconds.
     fn now_ms(&self) -> u64;
+    /// Returns how long the node has run.
+    fn uptime(&self) -> Duration {
+        Duration::ZERO
+    }
+    /// Says why the node sends its clients away although nobody has drained it.
+    fn cannot_serve(&self) -> Option<String> {
+        None
+    }
     /// Returns the name of the node's cluster.
     fn cluster_name(&self) -> String;
     /// Returns the cluster's feature level, or `None` until the cluster config is known.
@@ -147,13 +155,12 @@ pub struct OperationsState {
     /// The running node.
     pub node: Arc<dyn AdminBackend>,
     metrics: MetricsHandle,
-    started_at: Instant,
 }
 
 impl OperationsState {
-    /// Creates the state. The uptime metric counts from this call.
+    /// Creates the state.
     pub fn new(node: Arc<dyn AdminBackend>, metrics: MetricsHandle) -> Self {
-        Self { node, metrics, started_at: Instant::now() }
+        Self { node, metrics }
     }
 
     /// Renders the recorded metrics in the Prometheus text format.
@@ -164,7 +171,7 @@ impl OperationsState {
     /// Renders the recorded and the sampled metrics in the Prometheus text format.
     pub(crate) fn scrape(&self) -> Response {
         let mut text = self.recorded_metrics();
-        let uptime = self.started_at.elapsed().as_secs_f64();
+        let uptime = self.node.uptime().as_secs_f64();
         text.push_str(&sampled::render(&sampled::samples(&*self.node, uptime)));
         ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], text).into_response()
     }
@@ -243,7 +250,7 @@ async fn readyz(
 }
 
 /// Returns whether the node is ready, and the reasons if it is not.
-pub(crate) fn readiness(node: &dyn AdminBackend) -> NodeReadiness {
+pub fn readiness(node: &dyn AdminBackend) -> NodeReadiness {
     let reasons = not_ready_reasons(node, None);
     NodeReadiness { ready: reasons.is_empty(), reasons }
 }
@@ -267,6 +274,8 @@ fn not_ready_reasons(node: &dyn AdminBackend, required: Option<RequiredShards>) 
     if node.is_draining() {
         reasons.push("this node is draining or being decommissioned".to_owned());
     }
+    reasons
+        .extend(node.cannot_serve().map(|why| format!("this node sends its clients away: {why}")));
     let Some(expected) = node.expected_groups() else {
         reasons.push("the cluster config is not known yet".to_owned());
         return reasons;
@@ -337,12 +346,14 @@ async fn status(State(state): State<OperationsState>) -> Response {
 }
 
 /// Returns the node's view of the cluster.
-pub(crate) fn node_status(node: &dyn AdminBackend) -> NodeStatus {
-    let store::JournalStats { disk_low: low, disk_slow: slow, .. } = node.journal_stats();
+pub fn node_status(node: &dyn AdminBackend) -> NodeStatus {
+    let journal = node.journal_stats();
     let (single_voters, single_voters_next) = node.single_voters();
     NodeStatus {
         cluster: node.cluster_name(),
         node: node.node_id(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        uptime_seconds: node.uptime().as_secs(),
         connections: node.session_count() as u64,
         level: node.feature_level(),
         now_ms: node.now_ms(),
@@ -352,7 +363,14 @@ pub(crate) fn node_status(node: &dyn AdminBackend) -> NodeStatus {
         single_voters,
         single_voters_next,
         damaged: node.damage_reports(),
-        disk: DiskStatus { low, slow },
+        disk: DiskStatus {
+            low: journal.disk_low,
+            slow: journal.disk_slow,
+            stalled: journal.disk_stalled,
+            free_bytes: journal.free_bytes,
+        },
+        cannot_serve: node.cannot_serve(),
+        backups: node.backups().map(|backups| backups.status()).unwrap_or_default(),
     }
 }
 

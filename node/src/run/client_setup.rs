@@ -2,7 +2,6 @@
 //! of the shards, and starts the client listener.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::ApiState;
 use api::web_transport::WebTransportInfo;
@@ -14,9 +13,8 @@ use auth::issuers::{Issuers, KeyFetcher, NoKeyFetcher};
 use auth::passwords::PasswordService;
 use auth::rate_limits::RateLimits;
 use auth::tokens::{self, KeySet, SigningSeed, TokenKeySource, TokenService};
-use cluster_config::ClusterConfig;
 use control::identity::{AcmeRenewer, CertificateRenewer, IdentityError, TlsEndpoints};
-use control::membership::{self, DRAIN_PERIOD};
+use control::membership;
 use delivery::partial::PartialBroadcaster;
 use delivery::presence::{PeerPresence, Presence, PresencePoller, RemotePresence};
 use delivery::typing::TypingNotifier;
@@ -32,8 +30,6 @@ use shard::meta::cluster_view::ClusterView;
 use shard::meta::config_watch::ClusterConfigWatch;
 use shard::read::history::HistoryReader;
 use tokio::sync::watch;
-use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 use transport::client_listener::{self, Limits};
 use transport::outgoing;
 use transport::{BrowserIdentity, ServerIdentity};
@@ -43,14 +39,9 @@ use workers::push::{self, Pusher, VapidKeySource};
 use workers::retention;
 
 use super::shard_access::ShardAccess;
-use super::shutdown::SHUTDOWN_DRAIN_PERIOD;
 use super::{Error, RunningNode, read_file};
-use crate::node_handle::NodeHandle;
+use crate::progress;
 use crate::systemd::SystemdNotifier;
-
-/// How often to re-evaluate whether connections should move away. Disk space and peer liveness
-/// change without a config update.
-const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl RunningNode {
     /// Serves clients until the node stops.
@@ -246,11 +237,10 @@ impl RunningNode {
         self.start_feed_tasks(&api_state);
         self.start_retention(&api_state);
         self.start_presence(&context);
-        let (drain_period, stop) = (Arc::clone(&self.drain_period), self.stop.clone());
-        self.tasks.spawn_finite(
-            "connection drain",
-            update_drain_period(self.node.clone(), config_rx.clone(), drain_period, stop),
-        );
+        progress::register_requests(&self.node);
+        let drain_period = Arc::clone(&self.drain_period);
+        let monitor = progress::monitor(self.node.clone(), config_rx.clone(), drain_period);
+        self.tasks.spawn_finite("progress", self.tasks.until_stopped(monitor));
         let other_addresses = self.watch_redirect_addresses(config_rx);
         let drain_period = self.drain_period.subscribe();
         let (wake_batcher, stop) = (self.node.wake_batcher.clone(), self.stop.clone());
@@ -537,42 +527,6 @@ impl TokenKeySource for ClusterTokenKeys {
     fn current(&self) -> Arc<KeySet> {
         self.0.borrow().clone()
     }
-}
-
-/// Sets `drain_period` while client connections should move to other nodes: when this node is
-/// drained or decommissioned, or its disk is too full to take new messages while another node has
-/// space.
-async fn update_drain_period(
-    node: NodeHandle,
-    mut config_rx: ClusterConfigWatch,
-    drain_period: Arc<watch::Sender<Option<Duration>>>,
-    stop: CancellationToken,
-) {
-    loop {
-        let config = config_rx.borrow_and_update().clone();
-        let should_drain = config.is_some_and(|config| {
-            membership::should_redirect_clients(&config, node.id, |other| {
-                node.peers.is_alive(other.0)
-            }) || *node.serving_state.borrow() == ServingState::Drained && node.has_reachable_peer()
-                || node.raft.health().critical_disk && any_peer_has_space(&node, &config)
-        });
-        let period = should_drain.then_some(DRAIN_PERIOD);
-        // Do not override the shorter period of a shutdown.
-        let is_stopping = *drain_period.borrow() == Some(SHUTDOWN_DRAIN_PERIOD);
-        drain_period.send_if_modified(|current| {
-            !is_stopping && std::mem::replace(current, period) != period
-        });
-        let config_change = timeout(DRAIN_CHECK_INTERVAL, config_rx.changed());
-        if matches!(stop.run_until_cancelled(config_change).await, None | Some(Ok(Err(_)))) {
-            return;
-        }
-    }
-}
-
-/// Returns whether another reachable node has free disk space.
-fn any_peer_has_space(node: &NodeHandle, config: &ClusterConfig) -> bool {
-    let has_space = |id: u64| node.peers.is_alive(id) && !node.peers.health(id).disk_low;
-    config.nodes.keys().any(|id| *id != node.id && has_space(id.0))
 }
 
 fn redirect_addresses(node: raft::NodeId, config_rx: &ClusterConfigWatch) -> Vec<String> {

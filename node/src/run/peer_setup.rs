@@ -115,11 +115,15 @@ pub(super) async fn announce_addresses(meta: MetaClient, node: NodeId, addresses
     while config_rx.wait_for(is_outdated).await.is_ok() {
         match meta.propose("system", &command).await {
             Ok(Outcome::Refused(refusal)) => {
-                return tracing::error!(%refusal, ?addresses, "the cluster refused this node's addresses; correct `advertise` in \
+                return tracing::error!(%refusal, addresses.client, addresses.peer, "the cluster refused this node's addresses; correct `advertise` in \
                          the config file");
             }
             Ok(_) => {
-                tracing::info!(?addresses, "updated this node's addresses in the cluster config")
+                tracing::info!(
+                    addresses.client,
+                    addresses.peer,
+                    "updated this node's addresses in the cluster config"
+                )
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot update this node's addresses in the cluster config; retrying");

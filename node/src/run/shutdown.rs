@@ -14,7 +14,7 @@ use super::RunningNode;
 use crate::node_handle::NodeHandle;
 
 /// The period over which a stopping node moves its client connections to other nodes.
-pub(super) const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
+const SHUTDOWN_DRAIN_PERIOD: Duration = Duration::from_secs(1);
 /// How long a stopping node waits for its leaderships and connections to move.
 const HANDOFF_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often it checks for remaining sessions.

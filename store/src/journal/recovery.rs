@@ -111,7 +111,7 @@ fn report_cut(
     let groups = suspects.groups();
     if !groups.is_empty() {
         tracing::warn!(
-            ?groups,
+            groups = %groups.iter().map(u32::to_string).collect::<Vec<_>>().join(", "),
             "these groups may have lost entries in a cut journal batch; this node does not vote in \
              them until it has heard from a leader or from all other voters"
         );

@@ -282,6 +282,8 @@ impl JournalShared {
             disk_full: self.queue.is_disk_full(),
             disk_low: space.is_some_and(|space| self.counts_as_low(space)),
             disk_slow: self.slow_disk_detector.is_slow(),
+            disk_stalled: self.slow_disk_detector.is_stalled(),
+            reserve_bytes: space.map_or(0, DiskSpace::reserve),
             durable_position: self.durable_position.lock().to_u64(),
         }
     }

@@ -23,6 +23,8 @@ const SAMPLES_MIN: usize = 5;
 /// A batch is stuck after this many consecutive checks find it unfinished. Counting checks instead
 /// of time keeps a paused process from blaming its disk.
 const STUCK_CHECKS: u32 = 10;
+/// The disk is stalled after this many consecutive checks find writes waiting and none finished.
+const STALLED_CHECKS: u32 = 30;
 /// How long latency must stay low before a slow disk counts as healthy.
 const RECOVERY_PERIOD: Duration = Duration::from_secs(30);
 /// Upper bound for the recovery period as relapses double it.
@@ -50,6 +52,8 @@ struct DetectorState {
     writes_started: u64,
     /// The oldest unfinished write, and how many consecutive checks have seen it.
     stuck_checks: (u64, u32),
+    /// How many consecutive checks have found writes waiting since one last finished.
+    stalled_checks: u32,
     slow: bool,
     /// While the disk is slow: since when its latency has been low.
     healthy_since: Option<Duration>,
@@ -77,6 +81,7 @@ impl SlowDiskDetector {
     pub(crate) fn finish_write(&self, number: u64, now: Duration) {
         let mut state = self.state.lock();
         let since = state.in_flight.remove(&number).expect("each batch ends once");
+        state.stalled_checks = 0;
         if state.samples.len() == SAMPLES_MAX {
             state.samples.pop_front();
         }
@@ -86,6 +91,18 @@ impl SlowDiskDetector {
     /// Returns the result of the last check.
     pub(crate) fn is_slow(&self) -> bool {
         self.state.lock().slow
+    }
+
+    /// Returns whether writes have been waiting for a long time, and none has finished.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.state.lock().stalled_checks >= STALLED_CHECKS
+    }
+
+    /// Updates [`Self::is_stalled`]. Call it as often as [`Self::check`].
+    pub(crate) fn check_stalled(&self, has_queued_writes: bool) {
+        let mut state = self.state.lock();
+        let is_waiting = has_queued_writes || !state.in_flight.is_empty();
+        state.stalled_checks = if is_waiting { state.stalled_checks.saturating_add(1) } else { 0 };
     }
 
     /// Updates and returns the disk's status. A single caller should call it about ten times per

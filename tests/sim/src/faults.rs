@@ -23,6 +23,8 @@ pub(crate) enum Fault {
     OneWayPartition { node: usize, outbound: bool },
     /// Two nodes cannot reach each other, but all others reach both.
     Bridge(usize, usize),
+    /// No peer can connect to the node, but its own connections work.
+    BlockedPort(usize),
     /// Each node reaches only its neighbours in a ring.
     Ring,
     /// Messages are lost, duplicated and reordered (each per mille), and delayed by up to
@@ -30,6 +32,8 @@ pub(crate) enum Fault {
     FlakyNetwork { loss: u64, duplicated: u64, reordered: u64, extra_delay: Time },
     /// The node's disk is slower by this factor.
     SlowDisk(usize, u64),
+    /// No write of the node's journal completes.
+    HungDisk(usize),
     /// The node's disk is full.
     FullDisk(usize),
     /// The next fsync fails; a later one would succeed.
@@ -92,6 +96,8 @@ impl Fault {
             Self::Partition(_) => "partition",
             Self::OneWayPartition { .. } => "one-way",
             Self::Bridge(..) => "bridge",
+            Self::BlockedPort(_) => "blocked-port",
+            Self::HungDisk(_) => "hung-disk",
             Self::Ring => "ring",
             Self::FlakyNetwork { .. } => "flaky-network",
             Self::SlowDisk(..) => "slow-disk",
@@ -134,6 +140,8 @@ impl Fault {
             | Self::MisdirectedWrite(node)
             | Self::CorruptEarlierBatch(node)
             | Self::CorruptLastBatch(node)
+            | Self::BlockedPort(node)
+            | Self::HungDisk(node)
             | Self::StallRaftLane(node) => vec![*node],
             Self::SlowDisk(..)
             | Self::ClockSkew(..)
@@ -302,6 +310,25 @@ pub(crate) fn draw_deposed_leader(settings: &Settings, rng: &mut SeededRng) -> V
         ScheduledFault { at, duration: MS, fault: Fault::TransferLeadership(node) },
         ScheduledFault { at: at + 400 * MS, duration, fault: Fault::StallRaftLane(node) },
     ]
+}
+
+/// Draws a blocked port or a hung disk for a quarter of the runs with faults, if their fault mode
+/// allows one more.
+pub(crate) fn draw_partial_failure(
+    settings: &Settings,
+    planned: &[ScheduledFault],
+    rng: &mut SeededRng,
+) -> Option<ScheduledFault> {
+    if settings.fault_mode == FaultMode::NoFaults || !rng.chance(250) {
+        return None;
+    }
+    let node = rng.index(settings.nodes);
+    let fault = if rng.chance(500) { Fault::BlockedPort(node) } else { Fault::HungDisk(node) };
+    let (at, duration) = (rng.below(settings.fault_phase), rng.between(SECOND, 8 * SECOND));
+    let next = ScheduledFault { at, duration, fault };
+    let damaging = planned.iter().filter(|planned| planned.fault.corrupts_disk());
+    let mut damaged = damaging.flat_map(|planned| planned.fault.affected_nodes(settings)).collect();
+    is_allowed(settings, planned, &next, &mut damaged).then_some(next)
 }
 
 /// Returns whether the run's fault mode allows adding `next` to the schedule.

@@ -21,6 +21,7 @@ mod rng;
 mod run;
 mod run_log;
 mod salts;
+mod sdk_client;
 mod server;
 mod settings;
 mod shrink;

@@ -32,6 +32,8 @@ pub(crate) const SECOND: Time = 1000 * MS;
 pub(crate) const HEARTBEAT_INTERVAL: Time = 100 * MS;
 /// A peer is considered dead after this long without a heartbeat, as in the real peer transport.
 const DEAD_AFTER: Time = 400 * MS;
+/// Likewise if the connections of only one of the two nodes work.
+const ONE_WAY_DEAD_AFTER: Time = 5 * DEAD_AFTER;
 
 /// An event that is delivered to a node.
 pub(crate) enum NodeEvent {
@@ -122,6 +124,8 @@ type BulkStream = (usize, usize, mpsc::UnboundedSender<Result<Bytes, PeerError>>
 struct PeerLiveness {
     alive: bool,
     last_heartbeat: Time,
+    /// When a heartbeat last arrived while the ports of both nodes were open.
+    last_two_way: Time,
 }
 
 /// The range of message delays without faults.
@@ -141,6 +145,8 @@ pub(crate) struct NetworkState {
     paths: Vec<PathConditions>,
     /// The (device, node) pairs that cannot reach each other.
     pub(crate) blocked: BTreeSet<(usize, usize)>,
+    /// The nodes that accept no connections from peers, but can still open their own.
+    pub(crate) blocked_ports: BTreeSet<usize>,
     /// Connections that have lost a message. Like a real stream, they deliver nothing afterwards.
     broken_conns: BTreeSet<u64>,
     peer_liveness: Vec<PeerLiveness>,
@@ -188,6 +194,7 @@ impl SimNetwork {
             delays,
             paths: vec![PathConditions::default(); nodes * nodes],
             blocked: BTreeSet::new(),
+            blocked_ports: BTreeSet::new(),
             broken_conns: BTreeSet::new(),
             peer_liveness: vec![PeerLiveness::default(); nodes * nodes],
             last_delivery: BTreeMap::new(),
@@ -238,6 +245,9 @@ impl SimNetwork {
             .calls
             .insert(call, PendingCall { caller: from, callee: to, response_until, response_tx });
         state.trace_message("request", from, to, &request);
+        if state.blocked_ports.contains(&to) {
+            return Ok((call, response_rx));
+        }
         let number = lane_number(lane);
         for at in state.delivery_times(from, to, number) {
             let event = NodeEvent::Call { from, lane, request: request.clone(), call };
@@ -297,7 +307,7 @@ impl SimNetwork {
         state.trace_message("bulk", from, to, &header);
         let at = state.ordered_delivery_time(from, to, lane_number(Lane::Bulk));
         let incarnation = state.incarnations[to];
-        if state.path_mut(from, to).cuts == 0 {
+        if state.path_mut(from, to).cuts == 0 && !state.blocked_ports.contains(&to) {
             state.push(
                 at,
                 Event::Node {
@@ -431,8 +441,13 @@ impl SimNetwork {
     pub(crate) fn on_heartbeat(&self, from: usize, to: usize) {
         let mut state = self.0.lock();
         let (now, nodes) = (state.now, state.nodes);
+        let is_two_way = !state.blocked_ports.contains(&from) && !state.blocked_ports.contains(&to);
         let liveness = &mut state.peer_liveness[to * nodes + from];
         liveness.last_heartbeat = now;
+        if !is_two_way {
+            return;
+        }
+        liveness.last_two_way = now;
         if !std::mem::replace(&mut liveness.alive, true) {
             state.publish_liveness(to, from, true);
         }
@@ -445,7 +460,9 @@ impl SimNetwork {
         let (now, nodes) = (state.now, state.nodes);
         for other in (0..nodes).filter(|other| *other != node) {
             let liveness = state.peer_liveness[node * nodes + other];
-            if liveness.alive && now.saturating_sub(liveness.last_heartbeat) > DEAD_AFTER {
+            let expires_at = (liveness.last_heartbeat + DEAD_AFTER)
+                .min(liveness.last_two_way + ONE_WAY_DEAD_AFTER);
+            if liveness.alive && now > expires_at {
                 state.peer_liveness[node * nodes + other].alive = false;
                 state.publish_liveness(node, other, false);
                 state.fail_calls(node, other);
@@ -496,6 +513,7 @@ impl SimNetwork {
         let mut state = self.0.lock();
         state.paths.fill(PathConditions::default());
         state.blocked.clear();
+        state.blocked_ports.clear();
         state.intercept = None;
     }
 }

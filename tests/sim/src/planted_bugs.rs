@@ -58,6 +58,8 @@ pub const PLANTED_BUG_SIGNATURES: &[(&str, &[&str])] = &[
     ("read_setting_not_cached", &["queries: per-message"]),
     ("replica_claims_initial_slots", &["placement: unfinished"]),
     ("remote_error_is_fatal", &["isolation: "]),
+    ("leader_stays_behind_cut", &["availability: "]),
+    ("stalled_node_keeps_clients", &["availability: "]),
     ("channel_member_posts", &["channel: member-posted"]),
     ("stale_epoch_accepted", &["epoch: two-commits"]),
     ("pre_removal_keys_accepted", &["epoch: removed-reads"]),

@@ -64,6 +64,10 @@ impl Probe {
         }
     }
 
+    pub(crate) fn device_id(&self) -> u64 {
+        self.index as u64
+    }
+
     fn next_number(&mut self) -> u64 {
         self.counter += 1;
         self.counter
@@ -78,7 +82,10 @@ impl Probe {
 
     pub(crate) fn sign_in(&self, node: usize) {
         let (device, user) = (self.index, self.user.clone());
-        self.send_request(node, ClientRequest::SignIn { device, user, device_id: device as u64 });
+        self.send_request(
+            node,
+            ClientRequest::SignIn { device, user, device_id: self.device_id() },
+        );
     }
 
     /// Sends a REST request, and gives up the previous one.

@@ -29,7 +29,7 @@ use tokio_util::sync::CancellationToken;
 use transport::peer::{Lane, PeerError, PeerHandler};
 
 use crate::disk::SimDisk;
-use crate::network::{DeviceEvent, NodeEvent, SimNetwork, Time};
+use crate::network::{DeviceEvent, MS, NodeEvent, SimNetwork, Time};
 use crate::peer_network::SimPeerNetwork;
 use crate::rng::SeededRng;
 use crate::settings::Settings;
@@ -83,6 +83,8 @@ pub(crate) struct Server {
     rng: SeededRng,
     /// The factor by which the disk is slower than usual.
     pub(crate) disk_slowdown: Arc<Mutex<u64>>,
+    /// Whether the disk completes no operation.
+    pub(crate) is_disk_hung: bool,
     pub(crate) state: ServerState,
     /// What the journal contained before a bit of it was flipped.
     before_corruption: Option<JournalSummary>,
@@ -126,6 +128,7 @@ impl Server {
             wall_clock: Arc::new(WallClock::default()),
             rng: SeededRng::new(seed, &format!("server-{index}")),
             disk_slowdown: Arc::new(Mutex::new(1)),
+            is_disk_hung: false,
             state: ServerState::Down,
             before_corruption: None,
             startup_violations: Vec::new(),
@@ -335,6 +338,11 @@ impl Server {
             && self.process.as_ref().is_some_and(|process| process.front.lock().is_some())
     }
 
+    /// Returns the node's side that faces clients and operators, once it serves.
+    pub(crate) fn gateway(&self) -> Option<ClientGateway> {
+        self.process.as_ref()?.front.lock().clone()
+    }
+
     /// Returns whether the node will never start again.
     pub(crate) fn is_lost(&self) -> bool {
         matches!(self.state, ServerState::Corrupted(_))
@@ -427,6 +435,9 @@ impl Server {
                     let result = response.await.map_err(PeerError::Refused);
                     network.respond((index, from), 2, call, result);
                 });
+            }
+            NodeEvent::DiskStep if self.is_disk_hung => {
+                network.schedule_disk_step(index, process.incarnation, 50 * MS);
             }
             NodeEvent::DiskStep => process.disk_step(),
             NodeEvent::Frame { conn, frame } => {

@@ -116,6 +116,7 @@ fn partial_replication_episodes(seed: u64) -> Option<&'static [Episode]> {
             Episode::MessageDuringConnect,
             Episode::KnownConversation,
             Episode::SourceStalls,
+            Episode::PartialFailure,
         ]),
         6 => Some(&[Episode::RemovalDuringRead, Episode::GatewayCutOff, Episode::HalvesOnOneNode]),
         10 => Some(&[
@@ -190,7 +191,7 @@ impl Settings {
             // One remainder with partial replication, and one without.
             has_channel: matches!(plan.seed % 13, 10 | 11),
             remote_events_retention: None,
-            episodes: &[],
+            episodes: if plan.seed % 13 < 3 { &[Episode::PartialFailure] } else { &[] },
             fault_phase: rng.between(5, 14) * SECOND,
             faults: Vec::new(),
         };
@@ -256,6 +257,8 @@ impl Settings {
         faults.extend(faults::draw_deposed_leader(self, &mut deposed_rng));
         let mut move_rng = SeededRng::new(plan.seed, "moves");
         faults.extend(faults::draw_shard_moves(self, &mut move_rng));
+        let mut partial_rng = SeededRng::new(plan.seed, "partial failure");
+        faults.extend(faults::draw_partial_failure(self, &faults, &mut partial_rng));
         let is_included =
             |(number, _): &(usize, ScheduledFault)| !plan.skipped_faults.contains(number);
         faults.into_iter().enumerate().filter(is_included).map(|(_, fault)| fault).collect()

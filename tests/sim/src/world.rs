@@ -36,6 +36,7 @@ use crate::network::{
 use crate::os_random;
 use crate::probe::{PROBE_INDEX_BASE, Probe};
 use crate::run_log::RunLog;
+use crate::sdk_client::{SDK_INDEX_BASE, SdkClient};
 use crate::server::{CrashKind, Server, ServerState, client_requests::ClientRequest};
 use crate::settings::{FaultMode, Settings};
 
@@ -66,6 +67,7 @@ pub(crate) struct World {
     pub(crate) servers: Vec<Server>,
     devices: Vec<Device>,
     probes: Vec<Probe>,
+    sdk_clients: Vec<SdkClient>,
     channel: Option<channel::ChannelWorkload>,
     pub(crate) run_log: RunLog,
     now: Time,
@@ -111,6 +113,7 @@ impl World {
             servers,
             devices,
             probes: Vec::new(),
+            sdk_clients: Vec::new(),
             channel: None,
             run_log,
             network,
@@ -384,6 +387,7 @@ impl World {
         self.devices = devices;
         self.open_group_lanes();
         self.probes.iter_mut().for_each(|probe| probe.tick(self.now));
+        self.sdk_clients.iter_mut().for_each(SdkClient::tick);
         self.drive_channel();
         self.poll_feed();
         if !self.workload_active && !self.replicas_are_settled() {
@@ -449,6 +453,11 @@ impl World {
             Event::Heartbeat { from, to } => {
                 if self.servers[to].state == ServerState::Up {
                     self.network.on_heartbeat(from, to);
+                }
+            }
+            Event::Device { device, event: payload } if device >= SDK_INDEX_BASE => {
+                if let Some(client) = self.sdk_clients.get_mut(device - SDK_INDEX_BASE) {
+                    client.handle_event(payload);
                 }
             }
             Event::Device { device, event: payload } if device >= PROBE_INDEX_BASE => {

@@ -21,10 +21,10 @@ use tokio::sync::oneshot;
 use tonic::transport::Channel;
 
 use super::{
-    NodeHealth, PeerError,
+    PeerError,
     address_gossip::AddressGossip,
     code,
-    health::AtomicHealth,
+    health::LatestHealth,
     idle_timer::IdleTimer,
     limits::{BATCH_BYTES_MAX, CALLS_MAX, PACKET_BYTES_MAX, QUEUED_BYTES_MAX},
 };
@@ -216,7 +216,7 @@ pub(super) struct RequestStream {
 /// What the raft lane sends besides calls: heartbeats, this node's health and address gossip.
 pub(super) struct HeartbeatSource {
     pub(super) interval: Duration,
-    pub(super) health: Arc<AtomicHealth>,
+    pub(super) health: Arc<LatestHealth>,
     pub(super) gossip: Arc<AddressGossip>,
 }
 
@@ -238,19 +238,8 @@ impl RequestStream {
         let Some(heartbeat_source) = &self.heartbeat_source else {
             return Batch { packets, ..Batch::default() };
         };
-        let NodeHealth { disk_slow, disk_low, disk_critical, leaving, journal_position, clock_ms } =
-            heartbeat_source.health.load();
         let addresses = heartbeat_source.gossip.updates_since(&mut self.sent_version);
-        Batch {
-            packets,
-            disk_slow,
-            disk_low,
-            disk_critical,
-            leaving,
-            journal_position,
-            clock_ms,
-            addresses,
-        }
+        Batch { packets, addresses, ..heartbeat_source.health.load().to_batch() }
     }
 
     fn poll_packets(&self, cx: &mut Context<'_>) -> Poll<Option<Vec<Packet>>> {

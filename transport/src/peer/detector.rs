@@ -1,8 +1,11 @@
 //! The peer failure detector.
 //!
-//! A peer is declared dead in two cases:
+//! A peer is alive while it answers this node's requests *and* sends its own. Both ends of a link
+//! therefore reach the same verdict, even if a firewall blocks the connections of only one of them.
+//! A peer is declared dead in three cases:
 //!
 //! - Timeout: nothing was received on any lane for the failure timeout.
+//! - One way: nothing was received in one [`Direction`] for five failure timeouts.
 //! - Connection loss: an established raft lane connection ended *and* the immediate redial was
 //!   refused or broke.
 //!
@@ -33,21 +36,35 @@ use super::{
     registry::{Peer, PeerRegistry},
 };
 
+/// How many failure timeouts one direction may be silent. More than one, because on a busy machine
+/// a single connection is late more often than all of them are.
+const ONE_WAY_TIMEOUTS: u64 = 5;
+
+/// Which end opened a connection between two nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Direction {
+    /// The peer connected to this node, and sends requests.
+    Inbound,
+    /// This node connected to the peer, which answers.
+    Outbound,
+}
+
 /// The failure detector's state for one peer.
 pub(super) struct PeerLiveness {
-    /// When a packet was last received, in microseconds since the detector started.
-    last_received_us: AtomicU64,
+    /// When a packet was last received in each [`Direction`], in microseconds since the detector
+    /// started; 0 for never.
+    last_received_us: [AtomicU64; 2],
     alive: AtomicBool,
     /// Incremented when the peer is declared dead, which closes all outgoing connections to it.
     disconnects: watch::Sender<u64>,
-    /// Incremented when the peer becomes alive, which cuts the redial backoff short.
+    /// Incremented when the peer connects to this node, which cuts the redial backoff short.
     recoveries: watch::Sender<u64>,
 }
 
 impl PeerLiveness {
     pub(super) fn new() -> PeerLiveness {
         PeerLiveness {
-            last_received_us: AtomicU64::new(0),
+            last_received_us: Default::default(),
             alive: AtomicBool::new(false),
             disconnects: watch::Sender::new(0),
             recoveries: watch::Sender::new(0),
@@ -64,6 +81,16 @@ impl PeerLiveness {
 
     pub(super) fn recoveries(&self) -> watch::Receiver<u64> {
         self.recoveries.subscribe()
+    }
+
+    /// Makes the outgoing connections that wait for their next attempt dial at once.
+    pub(super) fn redial_all(&self) {
+        self.recoveries.send_modify(|n| *n += 1);
+    }
+
+    /// Returns the times of the last inbound and the last outbound packet.
+    fn last_received_us(&self) -> [u64; 2] {
+        self.last_received_us.each_ref().map(|time| time.load(Ordering::Acquire))
     }
 
     /// Signals all outgoing connections to the peer to close.
@@ -105,15 +132,33 @@ impl FailureDetector {
 
     /// Returns the time since the last packet from `peer`, or since startup if there was none.
     pub(super) fn idle_time(&self, peer: &Peer) -> Duration {
-        let last_received_us = peer.liveness.last_received_us.load(Ordering::Acquire);
-        Duration::from_micros(self.now_us().saturating_sub(last_received_us))
+        let [inbound, outbound] = peer.liveness.last_received_us();
+        Duration::from_micros(self.now_us().saturating_sub(inbound.max(outbound)))
     }
 
-    /// Records that a packet arrived from `peer`, and marks it alive.
-    pub(super) fn record_activity(&self, peer: &Peer) {
-        let liveness = &peer.liveness;
-        liveness.last_received_us.store(self.now_us(), Ordering::Release);
-        if !liveness.is_alive() {
+    /// Returns the direction that is silent, if `peer` counts as dead although the other one works.
+    pub(super) fn blocked_direction(&self, peer: &Peer) -> Option<Direction> {
+        let [inbound, outbound] = peer.liveness.last_received_us();
+        let is_heard = inbound != outbound && self.idle_time(peer) < self.failure_timeout;
+        let silent = if inbound < outbound { Direction::Inbound } else { Direction::Outbound };
+        (is_heard && self.expires_at_us(peer) <= self.now_us()).then_some(silent)
+    }
+
+    /// Returns when `peer` is dead if nothing more arrives.
+    fn expires_at_us(&self, peer: &Peer) -> u64 {
+        let [inbound, outbound] = peer.liveness.last_received_us();
+        let timeout = micros(self.failure_timeout);
+        match inbound.min(outbound) {
+            0 => 0,
+            older => (inbound.max(outbound) + timeout).min(older + ONE_WAY_TIMEOUTS * timeout),
+        }
+    }
+
+    /// Records that a packet arrived from `peer`, and marks it alive if both directions work.
+    pub(super) fn record_activity(&self, peer: &Peer, direction: Direction) {
+        let (liveness, now) = (&peer.liveness, self.now_us().max(1));
+        liveness.last_received_us[direction as usize].store(now, Ordering::Release);
+        if !liveness.is_alive() && now < self.expires_at_us(peer) {
             self.set_alive(peer, true);
             self.peer_alive.notify_one();
         }
@@ -134,7 +179,7 @@ impl FailureDetector {
         match alive {
             // Disconnect before sending the event, so that subscribers see calls fail immediately.
             false => peer.disconnect(),
-            true => peer.liveness.recoveries.send_modify(|n| *n += 1),
+            true => peer.liveness.redial_all(),
         }
         // The send fails only if there are no subscribers.
         let _ = self.events.send(LivenessEvent { node, alive });
@@ -142,7 +187,6 @@ impl FailureDetector {
 
     /// Declares peers dead when they time out. Never returns.
     pub(super) async fn run(self: Arc<Self>, peers: Arc<PeerRegistry>) {
-        let failure_timeout = micros(self.failure_timeout);
         let (mut due, mut grace_until) = (u64::MAX, 0);
         loop {
             self.wait(due, grace_until).await;
@@ -152,12 +196,10 @@ impl FailureDetector {
             }
             due = u64::MAX;
             for peer in peers.all() {
-                let liveness = &peer.liveness;
-                if !liveness.is_alive() {
+                if !peer.liveness.is_alive() {
                     continue;
                 }
-                let expires_at =
-                    liveness.last_received_us.load(Ordering::Acquire) + failure_timeout;
+                let expires_at = self.expires_at_us(&peer);
                 if expires_at <= now && grace_until <= now {
                     self.set_alive(&peer, false);
                 } else {

@@ -20,8 +20,8 @@ use super::{
     Incarnation, IncarnationError, Lane, NodeRejection, PeerConnectionError,
     address_gossip::AddressGossip,
     calls::{HeartbeatSource, RequestStream},
-    detector::FailureDetector,
-    health::AtomicHealth,
+    detector::{Direction, FailureDetector},
+    health::LatestHealth,
     identity,
     idle_timer::IdleTimer,
     limits::{BACKOFF_MAX, BACKOFF_MIN, CONNECTION_LIFETIME_MIN, DIAL_TIMEOUT},
@@ -40,7 +40,7 @@ pub(super) struct DialerState {
     pub(super) heartbeat_interval: Duration,
     pub(super) failure_timeout: Duration,
     /// This node's health, attached to raft lane requests.
-    pub(super) health: Arc<AtomicHealth>,
+    pub(super) health: Arc<LatestHealth>,
     /// The address gossip attached to raft lane requests.
     pub(super) gossip: Arc<AddressGossip>,
     /// This node's incarnation.
@@ -119,6 +119,7 @@ impl LaneConnection {
             match self.open().await {
                 Ok(opened) => {
                     self.record_status(None);
+                    self.dialer.detector.record_activity(&self.peer, Direction::Outbound);
                     let since = Instant::now();
                     let failure = self.read_responses(opened, disconnects).await;
                     self.peer.queue(self.lane).mark_down();
@@ -275,7 +276,7 @@ impl LaneConnection {
                     if let Some(timer) = &mut idle_timer {
                         timer.record_activity();
                     }
-                    self.dialer.detector.record_activity(&self.peer);
+                    self.dialer.detector.record_activity(&self.peer, Direction::Outbound);
                     queue.complete_calls(batch);
                 }
                 Ok(None) => return PeerConnectionError::Broken("the peer ended the stream".into()),

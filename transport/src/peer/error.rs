@@ -116,7 +116,7 @@ pub enum PeerConnectionError {
     #[error(transparent)]
     Rejected(#[from] NodeRejection),
     /// This node rejected the peer's incarnation.
-    #[error("rejected the peer's incarnation: {0:?}")]
+    #[error("rejected the peer's incarnation: {0}")]
     InvalidIncarnation(IncarnationError),
 }
 

@@ -13,8 +13,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Config, Error, Lane, LivenessEvent, NodeHealth, NodeRejection, PeerConnectionError, PeerError,
-    PeerHandler, PeerIdentity, RefusedConnections,
+    Config, Direction, Error, Lane, LivenessEvent, NodeHealth, NodeRejection, PeerConnectionError,
+    PeerError, PeerHandler, PeerIdentity, RefusedConnections,
     address_gossip::AddressGossip,
     bulk,
     detector::FailureDetector,
@@ -141,7 +141,8 @@ impl PeerTransport {
         tokio::spawn(async move {
             let result = task.await;
             if !stop.is_cancelled() {
-                tracing::error!(?result, "peer transport task exited unexpectedly");
+                let error = result.err().map(tracing::field::display);
+                tracing::error!(error, "peer transport task exited unexpectedly");
                 task_failed.cancel();
             }
         });
@@ -234,6 +235,11 @@ impl PeerTransport {
     /// Returns the time since the last packet from `node`, or `None` if it is not a peer.
     pub fn idle_time(&self, node: u64) -> Option<Duration> {
         self.shared.peers.find(node).map(|peer| self.shared.detector.idle_time(&peer))
+    }
+
+    /// Returns the direction that does not work, if `node` counts as dead although the other does.
+    pub fn blocked_direction(&self, node: u64) -> Option<Direction> {
+        self.shared.detector.blocked_direction(&*self.shared.peers.find(node)?)
     }
 
     /// Returns whether a call on `lane` would be sent now. A recovered peer is alive shortly before

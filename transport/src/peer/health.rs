@@ -1,6 +1,7 @@
 //! The health report that a node attaches to every request batch on the raft lane.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use parking_lot::Mutex;
+use proto::peer::Batch;
 
 /// A node's self-reported health.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -13,6 +14,8 @@ pub struct NodeHealth {
     pub disk_critical: bool,
     /// The node is about to shut down and should not lead.
     pub leaving: bool,
+    /// The node reaches fewer nodes than one of its peers does, and should not lead.
+    pub partitioned: bool,
     /// The position up to which the node's journal is durable. It only grows.
     pub journal_position: u64,
     /// The node's wall clock in milliseconds since the Unix epoch, or 0 from a release that does
@@ -20,26 +23,41 @@ pub struct NodeHealth {
     pub clock_ms: u64,
 }
 
-/// The latest [`NodeHealth`] of a node, stored in atomics.
-#[derive(Debug, Default)]
-pub(super) struct AtomicHealth {
-    disk_slow: AtomicBool,
-    disk_low: AtomicBool,
-    disk_critical: AtomicBool,
-    leaving: AtomicBool,
-    journal_position: AtomicU64,
-    clock_ms: AtomicU64,
+impl NodeHealth {
+    pub(super) fn of_batch(batch: &Batch) -> NodeHealth {
+        NodeHealth {
+            disk_slow: batch.disk_slow,
+            disk_low: batch.disk_low,
+            disk_critical: batch.disk_critical,
+            leaving: batch.leaving,
+            partitioned: batch.partitioned,
+            journal_position: batch.journal_position,
+            clock_ms: batch.clock_ms,
+        }
+    }
+
+    /// Returns an empty batch that carries this report.
+    pub(super) fn to_batch(self) -> Batch {
+        Batch {
+            disk_slow: self.disk_slow,
+            disk_low: self.disk_low,
+            disk_critical: self.disk_critical,
+            leaving: self.leaving,
+            partitioned: self.partitioned,
+            journal_position: self.journal_position,
+            clock_ms: self.clock_ms,
+            ..Batch::default()
+        }
+    }
 }
 
-impl AtomicHealth {
+/// The latest [`NodeHealth`] of a node.
+#[derive(Debug, Default)]
+pub(super) struct LatestHealth(Mutex<NodeHealth>);
+
+impl LatestHealth {
     pub(super) fn load(&self) -> NodeHealth {
-        // The fields are independent, so relaxed loads suffice.
-        let flags = [&self.disk_slow, &self.disk_low, &self.disk_critical, &self.leaving];
-        let [disk_slow, disk_low, disk_critical, leaving] =
-            flags.map(|flag| flag.load(Ordering::Relaxed));
-        let [journal_position, clock_ms] =
-            [&self.journal_position, &self.clock_ms].map(|number| number.load(Ordering::Relaxed));
-        NodeHealth { disk_slow, disk_low, disk_critical, leaving, journal_position, clock_ms }
+        *self.0.lock()
     }
 
     /// Clears a stale report, except for the journal position.
@@ -49,16 +67,14 @@ impl AtomicHealth {
 
     /// Lowers the remembered journal position, which otherwise only grows.
     pub(super) fn rewind(&self, journal_position: u64) {
-        self.journal_position.fetch_min(journal_position, Ordering::Relaxed);
+        let mut latest = self.0.lock();
+        latest.journal_position = latest.journal_position.min(journal_position);
     }
 
     pub(super) fn store(&self, health: NodeHealth) {
-        self.disk_slow.store(health.disk_slow, Ordering::Relaxed);
-        self.disk_low.store(health.disk_low, Ordering::Relaxed);
-        self.disk_critical.store(health.disk_critical, Ordering::Relaxed);
-        self.leaving.store(health.leaving, Ordering::Relaxed);
-        self.clock_ms.store(health.clock_ms, Ordering::Relaxed);
+        let mut latest = self.0.lock();
         // Batches from two connections may be processed out of order.
-        self.journal_position.fetch_max(health.journal_position, Ordering::Relaxed);
+        let journal_position = latest.journal_position.max(health.journal_position);
+        *latest = NodeHealth { journal_position, ..health };
     }
 }

@@ -35,7 +35,7 @@ use super::{
     address_gossip::{ADDRESS_BYTES_MAX, AddressGossip},
     calls::ONE_WAY,
     code,
-    detector::FailureDetector,
+    detector::{Direction, FailureDetector},
     identity,
     idle_timer::IdleTimer,
     incarnation::RaftStreamGuard,
@@ -154,7 +154,7 @@ pub(super) async fn accept(
 
 /// Performs the TLS handshake and identifies the peer. Returns `None` if the connection is refused.
 async fn authenticate(inbound: &InboundState, stream: TcpStream) -> Option<AcceptedConnection> {
-    let from = stream.peer_addr().ok();
+    let from = stream.peer_addr().ok()?;
     stream.set_nodelay(true).ok()?;
     let tls = inbound.tls.read().clone();
     let handshake = TlsAcceptor::from(tls).accept(GatedStream::new(stream, None));
@@ -162,7 +162,7 @@ async fn authenticate(inbound: &InboundState, stream: TcpStream) -> Option<Accep
         Ok(Ok(tls)) => tls,
         Ok(Err(error)) => {
             inbound.refused.handshake.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(?from, %error, "refused a peer connection: TLS handshake failed");
+            tracing::warn!(%from, %error, "refused a peer connection: TLS handshake failed");
             return None;
         }
         Err(_) => {
@@ -178,7 +178,7 @@ async fn authenticate(inbound: &InboundState, stream: TcpStream) -> Option<Accep
         inbound.refused.not_a_peer.fetch_add(1, Ordering::Relaxed);
         // Expected during a join, until this node has applied the new cluster config.
         tracing::info!(
-            ?from,
+            %from,
             "refused a connection from a node that is still joining or was removed"
         );
         return None;
@@ -268,6 +268,7 @@ pub(super) struct LaneStream {
     incarnation_id: u64,
     _stream_guard: Option<RaftStreamGuard>,
     requests: Option<Streaming<Batch>>,
+    has_received: bool,
     running: FuturesUnordered<RunningCall>,
     ready: Vec<Packet>,
     ready_bytes: usize,
@@ -293,6 +294,7 @@ impl LaneStream {
             incarnation_id,
             _stream_guard: stream_guard,
             requests: Some(requests),
+            has_received: false,
             running: FuturesUnordered::new(),
             ready: Vec::new(),
             ready_bytes: 0,
@@ -316,27 +318,14 @@ impl LaneStream {
                     self.running.clear();
                 }
                 Poll::Ready(Some(Ok(batch))) => {
-                    // Record addresses first: marking the peer alive triggers an immediate redial.
                     self.inbound.learn_addresses(&self.peer, &batch.addresses);
-                    self.inbound.detector.record_activity(&self.peer);
+                    // The first batch has the address at which to dial the peer.
+                    if !std::mem::replace(&mut self.has_received, true) {
+                        self.peer.liveness.redial_all();
+                    }
+                    self.inbound.detector.record_activity(&self.peer, Direction::Inbound);
                     if self.lane == Lane::Raft {
-                        let Batch {
-                            disk_slow,
-                            disk_low,
-                            disk_critical,
-                            leaving,
-                            journal_position,
-                            clock_ms,
-                            ..
-                        } = batch;
-                        let health = NodeHealth {
-                            disk_slow,
-                            disk_low,
-                            disk_critical,
-                            leaving,
-                            journal_position,
-                            clock_ms,
-                        };
+                        let health = NodeHealth::of_batch(&batch);
                         self.peer.record_health(self.incarnation_id, health);
                     }
                     batch.packets.into_iter().for_each(|packet| self.dispatch(packet));

@@ -60,12 +60,14 @@ impl Incarnation {
 }
 
 /// Why a peer's incarnation is rejected.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum IncarnationError {
     /// Its journal is behind the position reported earlier: the disk was rolled back, or lost
     /// acknowledged writes.
+    #[error("its journal is behind the position that it reported earlier")]
     JournalBehind,
     /// Another incarnation of the same node is running: the disk was copied.
+    #[error("another process runs as the same node")]
     Duplicate,
 }
 

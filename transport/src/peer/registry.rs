@@ -11,7 +11,7 @@ use super::{
     address_gossip::CandidateAddresses,
     calls::CallQueue,
     detector::PeerLiveness,
-    health::AtomicHealth,
+    health::LatestHealth,
     incarnation::IncarnationTracker,
     limits::{CONNECTIONS_MAX, REMOVED_PEERS_MAX, TRANSFERS_MAX},
     partition::PartitionGate,
@@ -24,7 +24,7 @@ pub(super) struct Peer {
     pub(super) gate: Arc<PartitionGate>,
     pub(super) liveness: PeerLiveness,
     /// The peer's latest health report.
-    pub(super) health: AtomicHealth,
+    pub(super) health: LatestHealth,
     pub(super) incarnations: IncarnationTracker,
     /// Cancelled when the peer is removed or the transport stops.
     pub(super) stop: CancellationToken,
@@ -45,7 +45,7 @@ impl Peer {
             addresses: CandidateAddresses::new(addresses),
             gate: Arc::default(),
             liveness: PeerLiveness::new(),
-            health: AtomicHealth::default(),
+            health: LatestHealth::default(),
             incarnations: IncarnationTracker::default(),
             stop,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),

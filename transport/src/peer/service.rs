@@ -177,7 +177,7 @@ impl LaneMethod {
             .admit_incarnation(Incarnation::from_header(request.metadata()))
             .map_err(|error| {
             if lane == Lane::Raft {
-                tracing::warn!(peer = peer.node, ?error, "rejected a peer's incarnation");
+                tracing::warn!(peer = peer.node, %error, "rejected a peer's incarnation");
             }
             Status::permission_denied(error.code())
         })?;

@@ -169,7 +169,7 @@ mod tests {
             term: 1,
             applied,
             last: applied,
-            size_bytes: None,
+            ..ShardStatus::default()
         };
         let node = |id, applied: [u64; 2]| NodeStatus {
             cluster: "c".into(),

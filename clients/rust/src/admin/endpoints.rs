@@ -6,10 +6,10 @@ use api_types::cluster::{
     ChangedSettings, ClaimRequest, ClaimResponse, ClaimSecret, ClusterNodeList,
     ClusterNodeResponse, ClusterOverview, ClusterSettings, CreateApiKeyRequest,
     CreateJoinTokenRequest, CreatedApiKey, DeadLetterList, DryRunRequest, JoinTokenResponse,
-    NodeBackups, NodeReadiness, NodeStateChange, NodeStatus, NodeTrace, RaiseLevelRequest,
-    RaisedLevel, RebalancePlan, RenewCertificatesRequest, RequestedRenewals, ReserveRelease,
-    RotateCaRequest, RotateTokenKeyRequest, SetNodeStateRequest, ShardExplanation, ShardList,
-    ShardResponse, ShardSplit, SplitShardRequest, TokenKeyList, UpgradeStatus,
+    NodeBackups, NodeReadiness, NodeReportList, NodeStateChange, NodeStatus, NodeTrace,
+    RaiseLevelRequest, RaisedLevel, RebalancePlan, RenewCertificatesRequest, RequestedRenewals,
+    ReserveRelease, RotateCaRequest, RotateTokenKeyRequest, SetNodeStateRequest, ShardExplanation,
+    ShardList, ShardResponse, ShardSplit, SplitShardRequest, TokenKeyList, UpgradeStatus,
 };
 use serde_json::Map;
 
@@ -82,6 +82,11 @@ impl AdminClient {
     /// Lists all nodes.
     pub async fn list_nodes(&self) -> Result<ClusterNodeList, RestError> {
         self.get(&["nodes"]).await
+    }
+
+    /// Returns what each reachable node reports about itself.
+    pub async fn node_reports(&self) -> Result<NodeReportList, RestError> {
+        self.get(&["health"]).await
     }
 
     /// Returns one node.

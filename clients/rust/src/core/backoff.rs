@@ -14,7 +14,7 @@ impl Jitter {
     }
 
     /// Returns a random duration between half of `delay` and `delay`.
-    fn randomize(&mut self, delay: Duration) -> Duration {
+    pub(super) fn randomize(&mut self, delay: Duration) -> Duration {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

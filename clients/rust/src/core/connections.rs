@@ -11,9 +11,9 @@ use chat::ConversationId;
 
 use super::action::Ticket;
 use super::limits::{
-    CONNECT_TIMEOUT, DISCOVERED_NODES_MAX, FAILOVER_BACKOFF_MAX, FAILOVER_BACKOFF_MIN, PING_AFTER,
-    PROGRESS_TIMEOUT, SILENCE_TIMEOUT, SLOW_LINK_GRACE_MAX, SLOW_LINK_GRACE_MIN, SLOW_LINK_WINDOW,
-    STALL_TIMEOUT, WELCOME_TIMEOUT,
+    CONNECT_TIMEOUT, DISCOVERED_NODES_MAX, FAILOVER_BACKOFF_MAX, FAILOVER_BACKOFF_MIN,
+    GO_AWAY_SERIES, PING_AFTER, PROGRESS_TIMEOUT, SILENCE_TIMEOUT, SLOW_LINK_GRACE_MAX,
+    SLOW_LINK_GRACE_MIN, SLOW_LINK_WINDOW, STALL_TIMEOUT, WELCOME_TIMEOUT,
 };
 
 /// Identifies a connection. Never reused.
@@ -99,6 +99,10 @@ pub(super) struct ConnectionSet {
     failing_over: bool,
     next_failover_at: Duration,
     failover_backoff: Duration,
+    /// When a node last sent `GoAway`, unless a message was stored since.
+    sent_away_at: Option<Duration>,
+    /// The shortest pause after the current round over all nodes, if it fails.
+    round_delay_min: Duration,
 }
 
 impl ConnectionSet {
@@ -118,6 +122,8 @@ impl ConnectionSet {
             failing_over: false,
             next_failover_at: Duration::ZERO,
             failover_backoff: FAILOVER_BACKOFF_MIN,
+            sent_away_at: None,
+            round_delay_min: Duration::ZERO,
         }
     }
 
@@ -188,6 +194,7 @@ impl ConnectionSet {
         conn.min_rtt = now.saturating_sub(conn.phase_started_at);
         self.active = Some(id);
         self.failures = 0;
+        self.round_delay_min = Duration::ZERO;
         self.failing_over = false;
         others
     }
@@ -221,6 +228,10 @@ impl ConnectionSet {
         // Try every node once before backing off.
         let round_over = self.failures as usize >= self.nodes.len();
         self.next_dial_at = if round_over { now + delay } else { now };
+        if self.failures > 0 && (self.failures as usize).is_multiple_of(self.nodes.len()) {
+            let delay_min = std::mem::take(&mut self.round_delay_min);
+            self.next_dial_at = self.next_dial_at.max(now + delay_min);
+        }
         was_active
     }
 
@@ -253,9 +264,22 @@ impl ConnectionSet {
         }
     }
 
-    /// Starts a failover because the current node sent `GoAway`.
-    pub(super) fn on_go_away(&mut self) {
+    /// Starts a failover because the current node sent `GoAway`. If the previous node has just done
+    /// the same, the whole cluster may be down, and the next dial waits for `delay`.
+    pub(super) fn on_go_away(&mut self, now: Duration, delay: Duration) {
         self.failing_over = true;
+        if self.sent_away_at.replace(now).is_some_and(|at| now < at + GO_AWAY_SERIES) {
+            self.next_dial_at = self.next_dial_at.max(now + delay);
+        }
+    }
+
+    /// Notes that a node has refused a connection as `unavailable`. If that continues an outage that
+    /// a `GoAway` began, the next round over all nodes waits for `delay`.
+    pub(super) fn on_refused(&mut self, now: Duration, delay: Duration) {
+        if self.sent_away_at.is_some_and(|at| now < at + GO_AWAY_SERIES) {
+            self.sent_away_at = Some(now);
+            self.round_delay_min = delay;
+        }
     }
 
     /// Puts the addresses from a `GoAway` frame at the front of the dialling order.
@@ -314,6 +338,7 @@ impl ConnectionSet {
     /// Resets the failover backoff, after the current node has made progress.
     pub(super) fn reset_failover_backoff(&mut self) {
         self.failover_backoff = FAILOVER_BACKOFF_MIN;
+        self.sent_away_at = None;
     }
 
     /// Returns the next action that is due. Call it until it returns `None`.

@@ -11,7 +11,7 @@ use proto::frame::{ClientFrame, ServerFrame, VERSION, encode_client_frame};
 use proto::frames::{self, Problem};
 
 use super::connections::{ConnectionAction, ConnectionPhase, RequestKind};
-use super::limits::{DISCOVERED_NODES_MAX, OWN_UNCONFIRMED_MAX};
+use super::limits::{DISCOVERED_NODES_MAX, GO_AWAY_DELAY, OWN_UNCONFIRMED_MAX};
 use super::{Action, AddressSource, Completion, Confirmation, ConnectionId, Core};
 use crate::core::session::RejectionAction;
 use crate::store::Record;
@@ -161,7 +161,7 @@ impl Core {
             ServerFrame::GoAway(away) => {
                 self.set_resume_token(away.resume);
                 self.resolve_addresses(away.addresses, AddressSource::GoAway);
-                self.connections.on_go_away();
+                self.connections.on_go_away(now, self.jitter.randomize(GO_AWAY_DELAY));
             }
         }
         self.release_changes();
@@ -353,9 +353,7 @@ impl Core {
                 if is_auth_problem(&problem) {
                     return self.close_unauthenticated(now, id, problem.detail);
                 }
-                if problem.known_code() == Some(ProblemCode::Unavailable) {
-                    self.connections.fail_over(now);
-                }
+                self.fail_over_if_unavailable(now, Some(&problem));
                 let problem = self.handle_key_refusal(ticket, problem);
                 let completion = self.outbox.on_problem(now, ticket, problem, &mut self.jitter);
                 self.finish_send(now, completion);
@@ -366,6 +364,13 @@ impl Core {
                 id,
                 "the node sent a response without a result".to_owned(),
             ),
+        }
+    }
+
+    /// Tries another node if this one cannot serve a request.
+    fn fail_over_if_unavailable(&mut self, now: Duration, problem: Option<&Problem>) {
+        if problem.and_then(Problem::known_code) == Some(ProblemCode::Unavailable) {
+            self.connections.fail_over(now);
         }
     }
 
@@ -403,6 +408,7 @@ impl Core {
         if let Some(problem) = response.problem.as_ref().filter(|p| is_auth_problem(p)) {
             self.close_unauthenticated(now, id, problem.detail.clone());
         } else {
+            self.fail_over_if_unavailable(now, response.problem.as_ref());
             let completions =
                 self.confirmations.on_response(now, conversation, &response, &mut self.jitter);
             self.complete_all(completions);
@@ -415,6 +421,7 @@ impl Core {
         if let Some(problem) = page.problem.as_ref().filter(|problem| is_auth_problem(problem)) {
             return self.close_unauthenticated(now, id, problem.detail.clone());
         }
+        self.fail_over_if_unavailable(now, page.problem.as_ref());
         self.record_expired(&page.conversation, page.expired);
         self.boundaries.observe(&page.messages);
         match kind {
@@ -440,6 +447,9 @@ impl Core {
         if is_auth_problem(&problem) {
             self.close_unauthenticated(now, id, problem.detail);
         } else {
+            if problem.known_code() == Some(ProblemCode::Unavailable) {
+                self.connections.on_refused(now, self.jitter.randomize(GO_AWAY_DELAY));
+            }
             self.on_connection_lost(now, id, format!("{}: {}", problem.code, problem.detail));
         }
     }

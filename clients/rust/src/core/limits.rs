@@ -69,6 +69,11 @@ pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const FAILOVER_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Upper bound of the time between such failovers.
 pub(super) const FAILOVER_BACKOFF_MAX: Duration = Duration::from_secs(16);
+/// A `GoAway` within this time of the previous one suggests that no node can serve.
+pub(super) const GO_AWAY_SERIES: Duration = Duration::from_secs(10);
+/// The client then moves on only after half to all of this time. A node closes the connection five
+/// seconds after `GoAway`.
+pub(super) const GO_AWAY_DELAY: Duration = Duration::from_secs(5);
 /// A replacement connection that falls silent within this time after its grace period suggests a
 /// large frame on a slow link. Failing over again would restart that frame.
 pub(super) const SLOW_LINK_WINDOW: Duration = Duration::from_secs(5);

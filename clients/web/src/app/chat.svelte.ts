@@ -34,6 +34,8 @@ export class Chat {
   connection = $state.raw<ConnectionState>({ status: 'connecting' })
   /** Disconnected for long enough to show it. */
   showOffline = $state(false)
+  /** Nodes answer, but none can serve. */
+  readonly isUnavailable = $derived(this.connection.error?.code === 'unavailable' && (this.showOffline || this.connection.status === 'online'))
   presence = $state.raw<Record<string, Presence | undefined>>({})
   /** By conversation. */
   readonly typing = new SvelteMap<string, string>()

@@ -59,7 +59,8 @@ export function diagnose(view: ClusterView): Finding[] {
     else if (!report) add('degraded', t('finding.noReport', { node }))
     if (state === 'lost') add('degraded', t('finding.lost', { node }))
     if (report?.disk.low) add('degraded', t('finding.diskLow', { node }))
-    if (report?.disk.slow) add('degraded', t('finding.diskSlow', { node }))
+    if (report?.disk.stalled) add('degraded', t('finding.diskStalled', { node }))
+    else if (report?.disk.slow) add('degraded', t('finding.diskSlow', { node }))
     for (const reason of report?.damaged ?? []) add('degraded', t('finding.damaged', { node, reason }))
     // An operator took a draining or leaving node out of service on purpose.
     const [reason, ...more] = report?.notReady ?? []

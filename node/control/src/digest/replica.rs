@@ -297,7 +297,10 @@ impl DigestService {
         let is_local = divergence.differing.contains(&self.0.node);
         let (group, index) = (divergence.group, divergence.index);
         let description = divergence.describe();
-        tracing::error!(%group, index, digests = ?divergence.digests, %description, is_local, "replicas have diverged");
+        let digests =
+            divergence.digests.iter().map(|(node, digest)| format!("node {node}: {digest}"));
+        let digests = digests.collect::<Vec<_>>().join(", ");
+        tracing::error!(%group, index, %digests, %description, is_local, "replicas have diverged");
         self.mark_diverged(group, divergence.minority());
         let mut divergences = self.0.divergences.lock();
         if divergences.len() < DIVERGENCES_MAX || divergences.contains_key(&group) {

@@ -135,7 +135,7 @@ impl AcmeRenewer {
             expires_at_ms: expires_at_ms.ok_or(AcmeError::InvalidCertificate)?,
         }))
         .await?;
-        tracing::info!(names = ?self.settings.names, "obtained an ACME certificate");
+        tracing::info!(names = %Vec::from_iter(self.settings.names.clone()).join(", "), "obtained an ACME certificate");
         Ok(())
     }
 

@@ -164,7 +164,11 @@ impl CertificateRenewer {
             }
         };
         if let Some(RenewalResult { status, changed: true }) = &renewal {
-            tracing::info!(issuer = status.issuer, trusts = ?status.trusts, "updated this node's certificates");
+            tracing::info!(
+                issuer = status.issuer,
+                trusted_cas = status.trusts.len(),
+                "updated this node's certificates"
+            );
         }
         // Reload before reporting to the cluster, and on every check, because an external tool
         // replaces the files without notice.

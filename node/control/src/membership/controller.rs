@@ -2,7 +2,7 @@
 //!
 //! It marks nodes as lost when they have been unreachable for too long and as ready when they
 //! return, and proposes the planner's next splits and moves. It removes a decommissioned node only
-//! after its clients have left and other nodes have its assets.
+//! after its clients have left and other nodes have its assets and a backup as new as its own.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use runtime::timing::DRAIN_GRACE_PERIOD;
 use tokio::time::{Instant, timeout};
 
 use super::split::plan_split_between_backups;
+use super::stuck_moves::StuckMoves;
 use super::{MembershipController, RECONCILE_INTERVAL};
 
 /// The period over which a draining or decommissioned node redirects its connections: long enough
@@ -42,6 +43,8 @@ struct DecommissionProgress {
     last_reachable: Instant,
     /// The node's assets in all slots before this one have enough other replicas.
     next_slot: u16,
+    /// This leader's newest backup when the node was first ready to be removed.
+    newest_backup_before: Option<Option<u64>>,
 }
 
 impl MembershipController {
@@ -49,15 +52,16 @@ impl MembershipController {
     /// returns.
     pub(super) async fn run_controller(self) {
         let mut config_watch = self.meta.watch_config();
-        let (mut tracker, mut decommissions) =
-            (UnreachableNodes::default(), Decommissions::default());
+        let (mut tracker, mut decommissions, mut moves) =
+            <(UnreachableNodes, Decommissions, StuckMoves)>::default();
         loop {
             let config = config_watch.borrow_and_update().clone();
             let meta_group = self.raft.group(GroupId::META);
             let is_leader = meta_group.is_some_and(|group| group.status().is_leader);
             match config {
                 Some(config) if is_leader => {
-                    let mut commands = next_commands(&config, &mut tracker, &self).await;
+                    let mut commands =
+                        next_commands(&config, &mut tracker, &mut moves, &self).await;
                     decommissions.defer_removals_for_clients(
                         &config,
                         &mut commands,
@@ -65,12 +69,10 @@ impl MembershipController {
                         Instant::now(),
                     );
                     self.defer_removals_for_assets(&mut decommissions, &mut commands).await;
+                    self.defer_removals_for_backups(&mut decommissions, &mut commands).await;
                     self.propose_all(commands).await;
                 }
-                _ => {
-                    (tracker, decommissions) =
-                        (UnreachableNodes::default(), Decommissions::default())
-                }
+                _ => (tracker, decommissions, moves) = Default::default(),
             }
             // The watch closes only when the process is stopping.
             let _ = timeout(RECONCILE_INTERVAL, config_watch.changed()).await;
@@ -94,6 +96,26 @@ impl MembershipController {
             // After a timeout, the scan resumes in the next round.
             let is_needed = self.assets.depends_on_node(*node, &mut decommission.next_slot);
             if timeout(ASSET_SCAN_TIME, is_needed).await.unwrap_or(true) {
+                commands.retain(|command| *command != removal);
+            }
+        }
+    }
+
+    /// Drops the removal of any reachable node that has the newest backup, until this node has taken
+    /// another.
+    async fn defer_removals_for_backups(
+        &self,
+        decommissions: &mut Decommissions,
+        commands: &mut Vec<Command>,
+    ) {
+        for (node, decommission) in &mut decommissions.0 {
+            let removal = Command::RemoveNode { node: *node };
+            if !commands.contains(&removal) || !self.is_reachable(*node) {
+                continue;
+            }
+            let newest = self.backups.state().newest_at_ms;
+            let newest_before = *decommission.newest_backup_before.get_or_insert(newest);
+            if !self.secure_backup(*node, newest_before).await {
                 commands.retain(|command| *command != removal);
             }
         }
@@ -127,15 +149,18 @@ impl MembershipController {
 async fn next_commands(
     config: &ClusterConfig,
     tracker: &mut UnreachableNodes,
+    moves: &mut StuckMoves,
     controller: &MembershipController,
 ) -> Vec<Command> {
-    let state_changes =
-        tracker.state_changes(config, |node| controller.is_reachable(node), Instant::now());
+    let (is_reachable, now) = (move |node: NodeId| controller.is_reachable(node), Instant::now());
+    let mut state_changes = tracker.state_changes(config, is_reachable, now);
+    state_changes.extend(moves.check(config, is_reachable, controller.snapshot_bytes_per_s, now));
     if !state_changes.is_empty() {
         return state_changes;
     }
-    let is_reachable = move |node: NodeId| controller.is_reachable(node);
-    let is_taking_backup = move |node: NodeId| controller.is_taking_backup(node);
+    let is_taking_backup = move |node: NodeId| async move {
+        controller.backup_state(node).await.is_some_and(|state| state.is_running)
+    };
     if let Some(split) = plan_split_between_backups(config, is_reachable, is_taking_backup).await {
         return vec![split];
     }
@@ -184,8 +209,12 @@ impl Decommissions {
         };
         self.0.retain(|node, _| is_leaving(node));
         for node in config.nodes.keys().filter(|node| is_leaving(node)) {
-            let decommission =
-                DecommissionProgress { since: now, last_reachable: now, next_slot: 0 };
+            let decommission = DecommissionProgress {
+                since: now,
+                last_reachable: now,
+                next_slot: 0,
+                newest_backup_before: None,
+            };
             let decommission = self.0.entry(*node).or_insert(decommission);
             if is_reachable(*node) {
                 decommission.last_reachable = now;
@@ -288,6 +317,26 @@ mod tests {
             let split = plan_split_between_backups(&config, |_| true, is_taking_backup).await;
             assert_eq!(split.is_some(), busy.is_none(), "{busy:?}");
         }
+    }
+
+    #[test]
+    fn move_that_takes_too_long_is_given_up_and_its_node_is_tried_again_later() {
+        let (mut config, group, node) = (cluster(), GroupId(1), NodeId(4));
+        config.nodes.insert(node, config.nodes[&NodeId(1)].clone());
+        let shard = config.shards.get_mut(&group).expect("present");
+        (shard.moving, shard.size.bytes) = (Some([1, 2, 4].map(NodeId).into()), 40 << 20);
+        let (mut moves, start) = (StuckMoves::default(), Instant::now());
+        let mut check = |config: &ClusterConfig, seconds, has_quorum: bool| {
+            moves.check(config, |_| has_quorum, 64 << 20, start + Duration::from_secs(seconds))
+        };
+        for (seconds, has_quorum) in [(0, true), (500, false), (501, true), (600, true)] {
+            assert_eq!(check(&config, seconds, has_quorum), [], "after {seconds} s");
+        }
+        let mark = |group| [Command::SetFailedMove { node, group }];
+        assert_eq!(check(&config, 601, true), mark(Some(group)));
+        config.nodes.get_mut(&node).expect("present").failed_move = Some(group);
+        assert_eq!(check(&config, 602, true), []);
+        assert_eq!(check(&config, 902, true), mark(None));
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub struct GroupFacts<'a> {
     pub leader: Option<NodeId>,
     /// The voters according to its replica. During joint consensus, both the old and the new ones.
     pub voters: BTreeSet<NodeId>,
+    /// The voters that lack entries and store none. Only the leader knows this.
+    pub stalled_voters: BTreeSet<NodeId>,
     /// Whether a joint consensus change is in progress.
     pub changing: bool,
     /// The last index in its log.
@@ -52,7 +54,7 @@ pub struct GroupFacts<'a> {
 /// The most severe finding about a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// At least half of the voters are unreachable.
+    /// At least half of the voters are unreachable or stalled.
     NoQuorum,
     /// All voters are reachable, but there is no leader.
     NoLeader,
@@ -173,6 +175,7 @@ pub fn explain(facts: &GroupFacts<'_>) -> Explanation {
     let finding = facts
         .check_availability()
         .or_else(|| facts.check_disk_full())
+        .or_else(|| facts.check_stalled_voters())
         .or_else(|| facts.check_divergence())
         .or_else(|| facts.check_unreachable_voters())
         .or_else(|| facts.check_split())
@@ -305,6 +308,21 @@ impl GroupFacts<'_> {
             ));
         }
         Some((Verdict::DiskFull, details, show_node_command(first)))
+    }
+
+    /// Checks for reachable voters that store no entries for a reason other than a full disk.
+    fn check_stalled_voters(&self) -> Finding {
+        let stalled = self.stalled_voters.intersection(&self.reachable).copied();
+        let stalled: Vec<NodeId> = stalled.filter(|node| !self.full_disks.contains(node)).collect();
+        let first = *stalled.first()?;
+        let working = self.voters.intersection(&self.reachable).count() - stalled.len();
+        let (verdict, effect) = match working * 2 > self.voters.len() {
+            true => (Verdict::ReplicaLagging, "the group has less redundancy"),
+            false => (Verdict::NoQuorum, "the group cannot commit"),
+        };
+        let nodes = name_nodes(&stalled);
+        let details = vec![format!("no new entry is stored on {nodes}, so {effect}")];
+        Some((verdict, details, show_node_command(first)))
     }
 
     /// Checks for a voter with an almost full disk while a quorum still has space.

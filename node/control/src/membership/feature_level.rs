@@ -80,9 +80,10 @@ impl MembershipController {
             Some(Outcome::Accepted { .. }) => {
                 tracing::info!(%to, "raised the cluster's feature level")
             }
-            outcome => {
-                tracing::info!(?outcome, "the feature level was not raised; will check again")
+            Some(Outcome::Refused(refusal)) => {
+                tracing::info!(%refusal, "the feature level was not raised; will check again")
             }
+            _ => tracing::info!("the feature level may not be raised yet; will check again"),
         }
     }
 }

@@ -4,29 +4,14 @@
 //! Both steps are idempotent, so any later leader can repeat them. The metadata group's leader
 //! decides which shard is split.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_config::{ClusterConfig, Command, Outcome, Split, plan_split};
-use futures::future::{join_all, ready};
+use futures::future::join_all;
 use raft::{Group, GroupStatus, NodeId};
-use serde::{Deserialize, Serialize};
-use shard::routing::rpc::{PeerRequest, RpcHandlers};
 
 use super::MembershipController;
 use super::reconciler::STEP_RETRY_INTERVAL;
-
-/// How long a node may take to say whether it is taking a backup.
-const BACKUP_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Asks a node whether it is taking a backup.
-#[derive(Serialize, Deserialize)]
-struct BackupRunningRequest;
-
-impl PeerRequest for BackupRunningRequest {
-    const NAME: &'static str = "backup_running";
-    type Response = bool;
-}
 
 /// Returns the next automatic split, unless a reachable node is taking a backup.
 ///
@@ -46,21 +31,6 @@ pub(super) async fn plan_split_between_backups<F: Future<Output = bool>>(
 }
 
 impl MembershipController {
-    /// Answers the metadata group's leader when it plans a split.
-    pub fn register_handlers(&self, handlers: &RpcHandlers) {
-        let is_backup_running = Arc::clone(&self.is_backup_running);
-        handlers.register(move |_from, _: BackupRunningRequest| ready(is_backup_running()));
-    }
-
-    /// Returns whether `node` is taking a backup; `false` if it does not answer.
-    pub(super) async fn is_taking_backup(&self, node: NodeId) -> bool {
-        if node == self.node {
-            return (self.is_backup_running)();
-        }
-        let answer = self.peers.request(node, &BackupRunningRequest, BACKUP_QUERY_TIMEOUT).await;
-        answer.unwrap_or(false)
-    }
-
     /// Returns the group's requested split if the local replica still holds the slots to split off.
     pub(super) fn pending_split(&self, group: &Group, config: &ClusterConfig) -> Option<Split> {
         let split = config.shards.get(&group.id())?.splitting.as_ref()?;

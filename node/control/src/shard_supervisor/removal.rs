@@ -125,7 +125,7 @@ impl ShardSupervisor {
 
     async fn delete_replica(&self, id: GroupId, removed_at: Position) -> Result<(), raft::Error> {
         let slots = self.owners.local_slots().remove(&id).unwrap_or_default();
-        tracing::info!(group = %id, ?slots, index = removed_at.index, "the shard has moved away; deleting this node's replica");
+        tracing::info!(group = %id, first_slot = slots.start, end_slot = slots.end, index = removed_at.index, "the shard has moved away; deleting this node's replica");
         self.publish.on_removed(id, slots);
         let tables = Arc::clone(&self.tables);
         self.run_blocking(move || delete_applied_state(&*tables, id)).await?;

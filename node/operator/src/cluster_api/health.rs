@@ -76,6 +76,8 @@ fn own_report(admin: &AdminState) -> NodeReport {
     let metrics = admin.operations.recorded_metrics();
     NodeReport {
         node: status.node,
+        version: status.version,
+        uptime_seconds: status.uptime_seconds,
         now_ms: status.now_ms,
         not_ready: readiness(&*admin.operations.node).reasons,
         damaged: status.damaged,

@@ -157,6 +157,7 @@ fn describe_node(
         node: id.0,
         state: node.state.into(),
         alive: is_local || admin.peers.is_alive(id.0),
+        silent_seconds: admin.peers.silent_seconds(id.0),
         slow_disk: match is_local {
             true => admin.raft.health().slow_disk,
             false => admin.peers.health(id.0).disk_slow,

@@ -158,6 +158,7 @@ fn observe_group<'a>(
         reachable: nodes_where(&|id| id == this_node || admin.peers.is_alive(id.0)),
         leader: status.leader,
         voters: status.voters,
+        stalled_voters: status.stalled_voters,
         changing: status.in_joint_consensus,
         last_index: status.last_index.map_or(0, |index| index + 1),
         applied_index: status.applied_index.map_or(0, |index| index + 1),

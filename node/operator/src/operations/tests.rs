@@ -71,7 +71,16 @@ impl AdminBackend for FakeNode {
 
 fn shard(group: u32, leader: Option<u64>, applied: u64) -> ShardStatus {
     let (role, quorum) = (ReplicaRole::Follower, true);
-    ShardStatus { group, leader, quorum, role, term: 3, applied, last: applied, size_bytes: None }
+    ShardStatus {
+        group,
+        leader,
+        quorum,
+        role,
+        term: 3,
+        applied,
+        last: applied,
+        ..Default::default()
+    }
 }
 
 fn node(shards: Vec<ShardStatus>, faults: bool) -> Arc<FakeNode> {

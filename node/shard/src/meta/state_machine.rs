@@ -82,8 +82,8 @@ impl MetaStateMachine {
             let ClusterCommand { actor, command } =
                 proto::cluster::decode_cluster_command(&command).map_err(fatal)?;
             let applied = cluster_config::apply(&mut self.state, entry.at_ms, &actor, &command);
-            if let Some(event) = &applied.event {
-                tracing::info!(?event, "cluster config changed");
+            if let (Some(_), Some(record)) = (&applied.event, &applied.audit) {
+                tracing::info!(change = record.what, "cluster config changed");
             }
             self.check_level_supported(
                 self.state.as_ref().and_then(|state| state.raised.as_ref()),

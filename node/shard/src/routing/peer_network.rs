@@ -17,7 +17,7 @@ use runtime::timing::HEALTH_REPORT_INTERVAL;
 use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 use transport::peer::{
-    self, Lane, LivenessEvent, NodeHealth, NodeRejection, PeerError, PeerTransport,
+    self, Direction, Lane, LivenessEvent, NodeHealth, NodeRejection, PeerError, PeerTransport,
 };
 
 /// The network that connects a node to its peers.
@@ -51,6 +51,11 @@ pub trait PeerNetwork: Send + Sync + 'static {
     /// Returns the time since the last packet from `node`. See [`PeerTransport::idle_time`].
     fn idle_time(&self, node: u64) -> Option<Duration> {
         self.is_alive(node).then_some(Duration::ZERO)
+    }
+
+    /// Returns the only direction that does not work. See [`PeerTransport::blocked_direction`].
+    fn blocked_direction(&self, _node: u64) -> Option<Direction> {
+        None
     }
 
     /// Returns whether `node` is connected on a lane. See [`PeerTransport::is_connected`].
@@ -129,6 +134,10 @@ impl PeerNetwork for PeerTransport {
         Self::idle_time(self, node)
     }
 
+    fn blocked_direction(&self, node: u64) -> Option<Direction> {
+        Self::blocked_direction(self, node)
+    }
+
     fn is_connected(&self, node: u64, lane: Lane) -> bool {
         Self::is_connected(self, node, lane)
     }
@@ -172,22 +181,15 @@ impl PeerNetwork for PeerTransport {
 
 /// Returns this node's current health.
 pub fn local_health(raft: &Raft) -> NodeHealth {
-    let raft::NodeHealth {
-        shutting_down: leaving,
-        critical_disk: spent_disk,
-        low_disk,
-        slow_disk,
-        ..
-    } = raft.health();
-    let (reach, clock_ms) = (raft.journal_stats().durable_position, SystemClock.now().0);
-    let (slow, full, spent) = (slow_disk, low_disk, spent_disk);
+    let health = raft.health();
     NodeHealth {
-        disk_slow: slow,
-        disk_low: full,
-        disk_critical: spent,
-        leaving,
-        journal_position: reach,
-        clock_ms,
+        disk_slow: health.slow_disk,
+        disk_low: health.low_disk,
+        disk_critical: health.critical_disk,
+        leaving: health.shutting_down,
+        partitioned: health.partitioned,
+        journal_position: raft.journal_stats().durable_position,
+        clock_ms: SystemClock.now().0,
     }
 }
 

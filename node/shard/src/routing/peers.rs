@@ -7,22 +7,24 @@ mod bandwidth;
 mod failures;
 mod queries;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, StreamExt as _};
+use parking_lot::Mutex;
 use prost::Message as _;
 use proto::peer::{
     self, AssetHeader, ForwardRequest, ForwardResponse, Propose, forward_request, forward_response,
 };
 use raft::{GroupId, Network, NetworkError, NodeId, ProposeError};
 use tokio::sync::SetOnce;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use transport::connection::{ATTEMPT_LIFETIME_MAX, KEEPALIVE_TIMEOUT};
-use transport::peer::{Lane, NodeHealth, NodeRejection, PeerError};
+use transport::peer::{Direction, Lane, NodeHealth, NodeRejection, PeerError};
 
 use crate::meta::config_watch::ClusterConfigWatch;
 use crate::routing::peer_network::PeerNetwork;
@@ -41,6 +43,9 @@ const _: () = assert!(
 /// Timeout for requests that a peer answers from memory.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The shortest time between two log lines about failed requests to one group.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The error code returned to peers while this node is not serving yet.
 pub const NOT_READY: &str = "not_ready";
 
@@ -51,6 +56,8 @@ pub struct PeerClient {
     network: Arc<SetOnce<Arc<dyn PeerNetwork>>>,
     /// The bandwidth limit for outgoing snapshots. Set together with `network`.
     snapshot_limiter: Arc<OnceLock<BandwidthLimiter>>,
+    /// When a failed request to each group was last logged.
+    failures_logged_at: Arc<Mutex<BTreeMap<GroupId, Instant>>>,
 }
 
 impl PeerClient {
@@ -103,6 +110,34 @@ impl PeerClient {
     /// Returns how long `node` has been silent. See [`PeerNetwork::idle_time`].
     pub fn idle_time(&self, node: u64) -> Option<Duration> {
         self.network.get()?.idle_time(node)
+    }
+
+    /// Returns for how many seconds nothing has arrived from `node`, if it is unreachable.
+    pub fn silent_seconds(&self, node: u64) -> Option<u64> {
+        self.idle_time(node).filter(|_| !self.is_alive(node)).map(|time| time.as_secs())
+    }
+
+    /// Returns the direction that does not work, if `node` is unreachable although the other does.
+    pub fn blocked_direction(&self, node: u64) -> Option<Direction> {
+        self.network.get()?.blocked_direction(node)
+    }
+
+    /// Logs that a `kind` of request to `group` has failed at the node `peer`, or found no node to
+    /// ask. An outage fails thousands, so most are left out.
+    pub(crate) fn log_failure(&self, kind: &str, group: GroupId, peer: Option<NodeId>) {
+        let mut logged_at = self.failures_logged_at.lock();
+        if logged_at.get(&group).is_some_and(|at| at.elapsed() < FAILURE_LOG_INTERVAL) {
+            return;
+        }
+        logged_at.insert(group, Instant::now());
+        match peer {
+            Some(peer) => {
+                tracing::warn!(%group, %peer, "a {kind} failed: the node that should answer it did not")
+            }
+            None => {
+                tracing::warn!(%group, "a {kind} failed: no node that could answer it is reachable")
+            }
+        }
     }
 
     /// Returns the system clocks that the reachable peers last reported, in Unix milliseconds.
@@ -278,14 +313,13 @@ impl Network for PeerClient {
     }
 
     fn health(&self, node: NodeId) -> raft::NodeHealth {
-        let NodeHealth { leaving, disk_critical: spent, disk_low: full, disk_slow: slow, .. } =
-            PeerClient::health(self, node.0);
-        let (spent_disk, low_disk, slow_disk) = (spent, full, slow);
+        let health = PeerClient::health(self, node.0);
         raft::NodeHealth {
-            shutting_down: leaving,
-            critical_disk: spent_disk,
-            low_disk,
-            slow_disk,
+            shutting_down: health.leaving,
+            critical_disk: health.disk_critical,
+            partitioned: health.partitioned,
+            low_disk: health.disk_low,
+            slow_disk: health.disk_slow,
             ..raft::NodeHealth::default()
         }
     }

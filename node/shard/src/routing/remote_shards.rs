@@ -124,7 +124,7 @@ impl RemoteShards {
         deadline: Instant,
     ) -> Result<Routed, RouteError> {
         let catch_up_until = Instant::now() + CATCH_UP_TIMEOUT;
-        loop {
+        let group = loop {
             match self.local.holding(read.slot) {
                 Holding::Local(shard) => return Ok(Routed::Local(shard)),
                 Holding::Behind if Instant::now() < catch_up_until => {
@@ -137,7 +137,7 @@ impl RemoteShards {
             let candidates = self.candidates(group);
             // This node's own replica may be about to apply its first entry.
             if candidates.is_empty() && !self.owners.serving_replicas(group).contains(&self.node) {
-                break;
+                break group;
             }
             // Boxed, so that the future of a local read stays small.
             if let Some(result) = Box::pin(self.ask_any(candidates, group, read, deadline)).await? {
@@ -147,10 +147,11 @@ impl RemoteShards {
             if Instant::now() >= deadline
                 || read.read_barrier && !self.owners.is_quorum_reachable(group, is_reachable)
             {
-                break;
+                break group;
             }
             sleep(RETRY_INTERVAL).await;
-        }
+        };
+        self.peers.log_failure("read", group, self.candidates(group).first().copied());
         Err(UNAVAILABLE)
     }
 

@@ -29,7 +29,7 @@ pub struct ReplicaStatus {
     pub leader: Option<NodeId>,
     /// Its current term.
     pub term: u64,
-    /// Whether the reporting node reaches a majority of the voters.
+    /// Whether the reporting node reaches a majority of the voters, not counting stalled ones.
     pub has_quorum: bool,
     /// The members that vote.
     pub voters: BTreeSet<NodeId>,
@@ -50,7 +50,7 @@ impl ReplicaStatus {
             node,
             leader: status.leader,
             term: status.term,
-            has_quorum: has_quorum(&status.voters, |id| id == node || peers.is_alive(id.0)),
+            has_quorum: status.has_quorum(|id| id == node || peers.is_alive(id.0)),
             voters: status.voters,
             learners: status.learners,
             applied_index: status.applied_index,

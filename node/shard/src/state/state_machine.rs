@@ -168,7 +168,7 @@ impl ShardStateMachine {
                 .and_then(|initial_state| initial_state.position)
                 .map_or(0, |at| at.index);
             let remaining = self.executor.slots.clone();
-            tracing::info!(group = %self.group, %to, ?slots, ?remaining, at, "shard split applied");
+            tracing::info!(group = %self.group, %to, first_slot = slots.start, end_slot = slots.end, at, "shard split applied");
             self.listener.on_started(*to, slots.clone(), at);
             self.listener.on_slots_reduced(self.group, remaining.clone());
             self.owners.split_off(self.group, remaining, *to, slots.clone());

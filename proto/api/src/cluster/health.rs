@@ -23,6 +23,10 @@ pub struct NodeReportList {
 pub struct NodeReport {
     /// The node's id.
     pub node: u64,
+    /// The release that the node runs.
+    pub version: String,
+    /// How long its process has run.
+    pub uptime_seconds: u64,
     /// The node's wall clock time, in Unix milliseconds.
     pub now_ms: u64,
     /// Why the node should not receive new clients, one sentence each; empty if it is ready.

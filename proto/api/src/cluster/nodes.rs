@@ -77,6 +77,9 @@ pub struct ClusterNode {
     pub state: ClusterNodeState,
     /// Whether the responding node can reach it.
     pub alive: bool,
+    /// For how long nothing has arrived from it, if it is unreachable. At most the responding
+    /// node's uptime.
+    pub silent_seconds: Option<u64>,
     /// Whether it reports a slow disk.
     #[serde(default)]
     pub slow_disk: bool,

@@ -12,6 +12,12 @@ pub struct NodeStatus {
     pub cluster: String,
     /// The node's id.
     pub node: u64,
+    /// The release that the node runs.
+    #[serde(default)]
+    pub version: String,
+    /// How long its process has run.
+    #[serde(default)]
+    pub uptime_seconds: u64,
     /// The number of client connections.
     #[serde(default)]
     pub connections: u64,
@@ -40,6 +46,22 @@ pub struct NodeStatus {
     /// The condition of the node's disk.
     #[serde(default)]
     pub disk: DiskStatus,
+    /// Why the node sends its clients to other nodes although nobody has drained it; null if it
+    /// keeps them.
+    pub cannot_serve: Option<String>,
+    /// The backups in the node's directory.
+    #[serde(default)]
+    pub backups: BackupStatus,
+}
+
+/// How recent the backups of one node are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct BackupStatus {
+    /// When the newest one started, in Unix milliseconds; null if there is none.
+    pub newest_at_ms: Option<u64>,
+    /// The interval between scheduled backups; 0 if there are none.
+    pub every_seconds: u64,
 }
 
 fn add_a_node() -> String {
@@ -60,7 +82,7 @@ impl NodeStatus {
     }
 }
 
-/// Disk conditions that keep a node from leading.
+/// The condition of a node's disk. Each of the flags keeps the node from leading.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskStatus {
@@ -70,6 +92,21 @@ pub struct DiskStatus {
     /// Whether writes are slow.
     #[serde(default)]
     pub slow: bool,
+    /// Whether a write has been unfinished for three seconds.
+    #[serde(default)]
+    pub stalled: bool,
+    /// The free space, if it is known.
+    pub free_bytes: Option<u64>,
+}
+
+/// Which end opens a connection, as the reporting node sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub enum ConnectionDirection {
+    /// The other node connects to the reporting node's peer port.
+    Inbound,
+    /// The reporting node connects to the other node's peer port.
+    Outbound,
 }
 
 /// A cluster member as seen by the reporting node.
@@ -83,6 +120,16 @@ pub struct PeerStatus {
     /// The address of its client listener.
     #[serde(default)]
     pub client: String,
+    /// The address of its peer port.
+    #[serde(default)]
+    pub peer: String,
+    /// The direction that does not work, if it is unreachable although the other one does.
+    pub blocked: Option<ConnectionDirection>,
+    /// For how long nothing has arrived from it, if it is unreachable. At most the reporting node's
+    /// uptime.
+    pub silent_seconds: Option<u64>,
+    /// A group whose move to it was given up in the last five minutes.
+    pub failed_move: Option<u32>,
     /// Whether it is drained or being decommissioned. Only the node itself knows of a drain that
     /// was requested on its own machine.
     #[serde(default)]
@@ -92,15 +139,15 @@ pub struct PeerStatus {
 }
 
 /// A Raft group as seen by the reporting node.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ShardStatus {
     /// The group id; 0 is the metadata group.
     pub group: u32,
     /// The leader, if known.
     pub leader: Option<u64>,
-    /// Whether the reporting node reaches a majority of the voters. A leader without one still
-    /// considers itself the leader, but commits nothing.
+    /// Whether the reporting node reaches a majority of the voters, not counting stalled ones. A
+    /// leader without one still considers itself the leader, but commits nothing.
     #[serde(default = "assume_quorum")]
     pub quorum: bool,
     /// The reporting node's role in the group.
@@ -112,6 +159,13 @@ pub struct ShardStatus {
     /// The index of the last entry in the log.
     #[serde(default)]
     pub last: u64,
+    /// Whether this replica has had unapplied entries for three seconds, and has applied none.
+    #[serde(default)]
+    pub stalled: bool,
+    /// The voters that have lacked entries for three seconds, and have stored none. Only the
+    /// leader knows them.
+    #[serde(default)]
+    pub stalled_voters: Vec<u64>,
     /// The size that the shard's leader last reported; absent for the metadata group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size_bytes: Option<u64>,
@@ -147,12 +201,13 @@ pub struct RemoteShardStatus {
 }
 
 /// A node's role in a Raft group.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum ReplicaRole {
     /// Accepts proposals.
     Leader,
     /// Replicates the log and votes.
+    #[default]
     Follower,
     /// Replicates the log without voting.
     Learner,

@@ -21,7 +21,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum ClientRequest {
     /// Requests a token for a user's device.
     SignIn { device: usize, user: UserId, device_id: u64 },
-    /// Opens a connection. `resume` is a resume token, or empty to ask for the first.
+    /// Opens a connection. `resume` is a resume token, or empty to ask for the first. With an
+    /// empty `token`, the client authenticates in its first frame.
     Connect { device: usize, conn: u64, token: String, resume: Option<String> },
     /// A REST request.
     Rest {
@@ -66,7 +67,8 @@ impl NodeProcess {
             }
             ClientRequest::Connect { device, conn, token, resume } => {
                 let (mut node_end, network_end) = memory_connection();
-                (node_end.bearer, node_end.resume_token) = (Some(token), resume);
+                let bearer = Some(token).filter(|token| !token.is_empty());
+                (node_end.bearer, node_end.resume_token) = (bearer, resume);
                 let (frame_tx, frames) = mpsc::unbounded_channel();
                 self.connections.insert(conn, frame_tx);
                 self.runtime.spawn(front.serve(node_end));

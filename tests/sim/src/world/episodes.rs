@@ -1,4 +1,4 @@
-//! Episodes: short scripts that a run with more nodes than replicas plays after its final read.
+//! Episodes: short scripts that a run plays after its final read. Most need more nodes than replicas.
 //!
 //! Under random traffic, the next message or reconnect repairs what a connection has missed, so the
 //! history shows nothing. An episode instead uses new users in an otherwise idle cluster, injects
@@ -12,6 +12,7 @@
 //! A failed `ensure` or `wait_for` only skips the episode, because its situation did not arise. A
 //! failed `check` or `expect` is a violation.
 
+pub(super) mod availability;
 mod delivery;
 mod placement;
 mod sessions;
@@ -50,6 +51,7 @@ pub(crate) enum Episode {
     KnownConversation,
     HalvesOnOneNode,
     ShardUnreachable,
+    PartialFailure,
 }
 
 /// Why an episode has ended early.
@@ -125,18 +127,20 @@ impl World {
     }
 
     fn play(&mut self, episode: Episode) -> Verdict {
+        let play: fn(&mut Self, &Fixture) -> Verdict = match episode {
+            Episode::PartialFailure => return self.partial_failure(),
+            Episode::MessageDuringConnect => Self::message_during_connect,
+            Episode::GatewayCutOff => Self::gateway_cut_off,
+            Episode::SourceStalls => Self::source_stalls,
+            Episode::RemovalDuringRead => Self::removal_during_read,
+            Episode::SignOutInMinority => Self::sign_out_in_minority,
+            Episode::ResumeAfterFailedRead => Self::resume_after_failed_read,
+            Episode::KnownConversation => Self::known_conversation,
+            Episode::HalvesOnOneNode => Self::halves_on_one_node,
+            Episode::ShardUnreachable => Self::shard_unreachable,
+        };
         let fixture = self.set_up_fixture()?;
-        match episode {
-            Episode::MessageDuringConnect => self.message_during_connect(&fixture),
-            Episode::GatewayCutOff => self.gateway_cut_off(&fixture),
-            Episode::SourceStalls => self.source_stalls(&fixture),
-            Episode::RemovalDuringRead => self.removal_during_read(&fixture),
-            Episode::SignOutInMinority => self.sign_out_in_minority(&fixture),
-            Episode::ResumeAfterFailedRead => self.resume_after_failed_read(&fixture),
-            Episode::KnownConversation => self.known_conversation(&fixture),
-            Episode::HalvesOnOneNode => self.halves_on_one_node(&fixture),
-            Episode::ShardUnreachable => self.shard_unreachable(&fixture),
-        }
+        play(self, &fixture)
     }
 
     fn set_up_fixture(&mut self) -> Outcome<Fixture> {

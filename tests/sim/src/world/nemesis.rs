@@ -28,7 +28,7 @@ impl World {
     }
 
     #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
-    fn apply_fault(&mut self, fault: &Fault, until: Time) -> bool {
+    pub(super) fn apply_fault(&mut self, fault: &Fault, until: Time) -> bool {
         let nodes = self.servers.len();
         match fault {
             Fault::Kill { nodes: targets, after } => {
@@ -47,6 +47,10 @@ impl World {
                 *self.servers[*node].disk_slowdown.lock() = *factor;
                 true
             }
+            Fault::HungDisk(node) => {
+                !std::mem::replace(&mut self.servers[*node].is_disk_hung, true)
+            }
+            Fault::BlockedPort(node) => self.network.0.lock().blocked_ports.insert(*node),
             Fault::FullDisk(node) => {
                 self.servers[*node].disk.set_full(true);
                 true
@@ -240,6 +244,8 @@ impl World {
             }
             Fault::SlowDisk(node, _) => *self.servers[*node].disk_slowdown.lock() = 1,
             Fault::FullDisk(node) => self.servers[*node].disk.set_full(false),
+            Fault::HungDisk(node) => self.servers[*node].is_disk_hung = false,
+            Fault::BlockedPort(node) => drop(self.network.0.lock().blocked_ports.remove(node)),
             Fault::ClockSkew(node, _) => self.servers[*node].wall_clock.set_offset(0),
             Fault::BlockClients(node) => {
                 let node = *node;

@@ -1,6 +1,7 @@
 //! Regression scenarios: cases that a seed once drew, scripted so that they outlive changes to what
 //! seeds draw. Each script fails unless its case occurs; the history then goes through all checks.
 
+mod availability;
 mod load;
 mod partial_replication;
 
@@ -71,7 +72,10 @@ fn settings() -> Settings {
     }
 }
 
-fn run_scenario(settings: Settings, script: fn(&mut World) -> Outcome) -> Report {
+fn run_scenario(
+    settings: Settings,
+    script: impl FnOnce(&mut World) -> Outcome + Send + 'static,
+) -> Report {
     static HOOK: Once = Once::new();
     HOOK.call_once(crate::panics::install_hook);
     let plan = Plan { seed: settings.seed, ..Plan::default() };
@@ -87,7 +91,7 @@ fn run_scenario(settings: Settings, script: fn(&mut World) -> Outcome) -> Report
 }
 
 #[track_caller]
-fn assert_passes(settings: Settings, script: fn(&mut World) -> Outcome) {
+fn assert_passes(settings: Settings, script: impl FnOnce(&mut World) -> Outcome + Send + 'static) {
     let report = run_scenario(settings, script);
     assert!(!report.has_violations() && report.inconclusive_reasons.is_empty(), "{report}");
 }

@@ -17,6 +17,7 @@
   const { peer } = $derived(conversation)
   const typist = $derived(chat.typing.get(conversation.id))
   const subtitle = $derived.by(() => {
+    if (chat.isUnavailable) return t('header.unavailable')
     if (chat.showOffline) return t('header.offline')
     if (typist) return peer.kind === 'group' ? t('header.memberTyping', { name: chat.nameOf(typist) }) : t('header.typing')
     if (peer.kind === 'group') return t('header.members', { kind: conversation.kind, count: conversation.memberCount })

@@ -68,9 +68,9 @@
     <button class="icon" onclick={() => { sheet = 'settings' }} aria-label={t('settings.title')}><Icon name="gear" /></button>
     <button class="icon" onclick={() => { sheet = 'new' }} aria-label={t('sidebar.newConversation')}><Icon name="plus" /></button>
   </header>
-  {#if chat.showOffline && !chat.suspended}
+  {#if (chat.showOffline || chat.isUnavailable) && !chat.suspended}
     <p class="away" role="status">
-      {t('sidebar.offline', { waiting })}
+      {t(chat.isUnavailable ? 'sidebar.unavailable' : 'sidebar.offline', { waiting })}
       <button onclick={() => chat.client.reconnect()}>{t('sidebar.reconnect')}</button>
     </p>
   {/if}

@@ -5,11 +5,11 @@
   import NodeState from '../parts/NodeState.svelte'
   import Polled from '../parts/Polled.svelte'
   import Table from '../parts/Table.svelte'
-  import { formatNumber, nodeName, t } from '../text'
+  import { formatDuration, formatNumber, formatSize, nodeName, t } from '../text'
 
   const { model }: { model: Model } = $props()
   const columns = [
-    t('nodes.node'), t('column.state'), t('nodes.address'), t('nodes.zone'), t('nodes.shards'), t('nodes.leads'), t('nodes.connections'), t('nodes.disk'),
+    t('nodes.node'), t('column.state'), t('nodes.version'), t('nodes.address'), t('nodes.zone'), t('nodes.shards'), t('nodes.leads'), t('nodes.connections'), t('nodes.disk'),
   ]
 
   const setState = (node: number, body: { state: 'draining' | 'ready'; from?: 'draining' }) =>
@@ -28,6 +28,12 @@
           <td>
             <NodeState {view} {node} />
             {#if node.state === 'ready' && report?.notReady.length}<p class="soft small">{report.notReady[0]}</p>{/if}
+            {#if node.silentSeconds}
+              <p class="soft small">{t('nodes.silent', { time: formatDuration(node.silentSeconds) })} <code>synod node replace {node.node}</code></p>
+            {/if}
+          </td>
+          <td class="nowrap">
+            {#if report}{report.version}<p class="soft small">{t('nodes.uptime', { time: formatDuration(report.uptimeSeconds) })}</p>{:else}–{/if}
           </td>
           <td class="address"><code>{node.client}</code></td>
           <td class="foreign">{node.zone ?? '–'}</td>
@@ -35,7 +41,8 @@
           <td>{formatNumber(countLed(view, node.node))}</td>
           <td>{report ? formatNumber(report.connections) : '–'}</td>
           <td class:problem={report?.disk.low || report?.disk.slow}>
-            {#if report}{t(report.disk.low ? 'nodes.diskLow' : report.disk.slow ? 'nodes.diskSlow' : 'nodes.diskGood')}{:else}–{/if}
+            {#if report}{t(report.disk.low ? 'nodes.diskLow' : report.disk.stalled ? 'nodes.diskStalled' : report.disk.slow ? 'nodes.diskSlow' : 'nodes.diskGood')}{:else}–{/if}
+            {#if report?.disk.freeBytes != null}<p class="soft small nowrap">{t('nodes.free', { size: formatSize(report.disk.freeBytes) })}</p>{/if}
           </td>
           <td>
             <div class="actions">

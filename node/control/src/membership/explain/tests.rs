@@ -37,6 +37,7 @@ fn healthy(config: &ClusterConfig) -> GroupFacts<'_> {
         local_node: NodeId(1),
         reachable: config.nodes.keys().copied().collect(),
         leader: config.replicas(GROUP).first().copied(),
+        stalled_voters: BTreeSet::new(),
         changing: false,
         last_index: 100,
         applied_index: 100,

@@ -116,7 +116,7 @@ fn fake_samples() -> Vec<sampled::Sample> {
         }
         fn peers(&self) -> Vec<PeerStatus> {
             let (client, round_trip_us) = (String::new(), Some(1500));
-            vec![PeerStatus { id: 2, alive: false, client, draining: false, round_trip_us }]
+            vec![PeerStatus { id: 2, client, round_trip_us, ..PeerStatus::default() }]
         }
         fn serving_state(&self) -> super::ServingState {
             self.0.serving_state

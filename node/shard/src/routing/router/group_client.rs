@@ -82,10 +82,14 @@ impl Submission {
             if let Err(error) = &result {
                 self.client.report_failure(target, error);
             }
+            let failed = |error| {
+                self.client.peers.log_failure("write", target.0, target.1);
+                error
+            };
             let hint = match result {
                 Ok(outcome) => return Ok(outcome),
                 Err(ProposeError::NotLeader { leader }) => leader,
-                Err(ProposeError::Unavailable) => return Err(UNAVAILABLE),
+                Err(ProposeError::Unavailable) => return Err(failed(UNAVAILABLE)),
                 Err(ProposeError::Overloaded { retry_after }) => {
                     return Err(RouteError::Overloaded { retry_after });
                 }
@@ -97,7 +101,7 @@ impl Submission {
                 {
                     return Err(UNAVAILABLE);
                 }
-                Err(ProposeError::Unknown) => return Err(RouteError::Unknown),
+                Err(ProposeError::Unknown) => return Err(failed(RouteError::Unknown)),
                 // Another node's replica has stopped, so its group is about to get a new leader.
                 Err(ProposeError::Stopped) if target.1 != Some(self.client.node) => None,
                 Err(ProposeError::Stopped) => return Err(RouteError::Stopped),
@@ -105,7 +109,7 @@ impl Submission {
             self.ticket.requeue();
             let client = &self.client;
             if !client.is_quorum_reachable() || !client.wait_for_leader(hint, deadline).await {
-                return Err(UNAVAILABLE);
+                return Err(failed(UNAVAILABLE));
             }
         }
     }
@@ -208,7 +212,10 @@ impl GroupClient {
                 Ok(Err(ReadError::Unavailable))
                     if self.is_quorum_reachable() && self.wait_for_leader(None, deadline).await => {
                 }
-                Ok(Err(ReadError::Unavailable)) | Err(_) => return Err(UNAVAILABLE),
+                Ok(Err(ReadError::Unavailable)) | Err(_) => {
+                    self.peers.log_failure("read", replica.id(), replica.leader().0);
+                    return Err(UNAVAILABLE);
+                }
             }
         }
     }

@@ -1,0 +1,157 @@
+//! Finds the faults of nodes that run and answer, but only half work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api_types::cluster::{ConnectionDirection, NodeStatus, PeerStatus};
+use common::output::{format_seconds, join_ids};
+
+use super::{ClusterStatus, Health, HealthProblem};
+
+/// A backup is too old after this many scheduled intervals.
+const BACKUP_INTERVALS_MAX: u64 = 2;
+/// The interval that is assumed if none is scheduled: the default of `backup.every_seconds`.
+const BACKUP_INTERVAL_SECONDS: u64 = 24 * 60 * 60;
+
+fn degraded(description: String, next_step: String) -> HealthProblem {
+    HealthProblem { health: Health::Degraded, description, next_step }
+}
+
+/// Formats `node 1` or `nodes 1, 2`.
+fn name_all<T: ToString>(noun: &str, ids: &BTreeSet<T>) -> String {
+    let ids: Vec<String> = ids.iter().map(T::to_string).collect();
+    format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, join_ids(&ids))
+}
+
+impl ClusterStatus {
+    /// Returns the problems, causes before their effects.
+    pub(super) fn partial_failures(&self) -> Vec<HealthProblem> {
+        let mut problems = self.blocked_ports();
+        problems.extend(self.partitions());
+        for node in self.responding() {
+            let (id, show) = (node.node, format!("synod node show {}", node.node));
+            if node.disk.stalled {
+                let description = format!("node {id}: its disk has stopped completing writes");
+                let next_step = "check the disk and the file system of its data directory";
+                problems.push(degraded(description, next_step.to_owned()));
+            }
+            if let Some(reason) = &node.cannot_serve {
+                problems
+                    .push(degraded(format!("node {id} sends its clients away: {reason}"), show));
+            }
+        }
+        problems.extend(self.replication_stalls());
+        let failed_moves: BTreeSet<(u64, u32)> = self
+            .peer_reports()
+            .filter_map(|(_, peer)| Some((peer.id, peer.failed_move?)))
+            .collect();
+        problems.extend(failed_moves.into_iter().map(|(node, group)| {
+            let description = format!(
+                "the move of group {group} to node {node} took too long and was given up; the node \
+                 is tried again in five minutes"
+            );
+            degraded(description, format!("synod node show {node}"))
+        }));
+        problems
+    }
+
+    /// Returns what each responding node says about each member.
+    fn peer_reports(&self) -> impl Iterator<Item = (&NodeStatus, &PeerStatus)> {
+        self.responding().flat_map(|node| node.nodes.iter().map(move |peer| (node, peer)))
+    }
+
+    fn peer_address(&self, node: u64) -> &str {
+        let report = self.peer_reports().find(|(_, peer)| peer.id == node);
+        report.map_or("", |(_, peer)| &peer.peer)
+    }
+
+    /// Finds the nodes that connect to others, but to which those cannot connect.
+    fn blocked_ports(&self) -> Vec<HealthProblem> {
+        let mut sources: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
+        for (node, peer) in self.peer_reports() {
+            let (from, to) = match peer.blocked {
+                Some(ConnectionDirection::Outbound) => (node.node, peer.id),
+                Some(ConnectionDirection::Inbound) => (peer.id, node.node),
+                None => continue,
+            };
+            sources.entry(to).or_default().insert(from);
+        }
+        let describe = |(to, from): (u64, BTreeSet<u64>)| {
+            let (from, address) = (name_all("node", &from), self.peer_address(to));
+            let description = format!(
+                "connections from {from} to the peer port of node {to} ({address}) fail, although \
+                 those in the other direction work"
+            );
+            let next_step = format!(
+                "let the firewalls pass TCP to {address}, or correct `advertise.peer` of node {to}"
+            );
+            degraded(description, next_step)
+        };
+        sources.into_iter().map(describe).collect()
+    }
+
+    /// Finds the nodes that respond to the CLI but that other responding nodes do not hear at all.
+    /// The reports of a fully isolated node do not count against nodes that still reach a peer.
+    fn partitions(&self) -> impl Iterator<Item = HealthProblem> {
+        let reaches_any =
+            |node: &NodeStatus| node.nodes.iter().any(|other| other.id != node.node && other.alive);
+        self.responding().filter_map(move |target| {
+            let reports = self.peer_reports().filter(|(node, peer)| {
+                let is_silent = peer.id == target.node && !peer.alive && peer.blocked.is_none();
+                is_silent && (reaches_any(node) || !reaches_any(target))
+            });
+            let reporters: Vec<u64> = reports.map(|(node, _)| node.node).collect();
+            let (id, address) = (target.node, self.peer_address(target.node));
+            let description =
+                format!("node {id} is running, but unreachable from node {}", join_ids(&reporters));
+            let next_step = format!("check the network between these nodes, for TCP to {address}");
+            (!reporters.is_empty()).then(|| degraded(description, next_step))
+        })
+    }
+
+    /// Finds the groups that do not commit, and the reachable voters that do not keep up.
+    fn replication_stalls(&self) -> Vec<HealthProblem> {
+        let (leaders, mut stuck) = (self.shards(), BTreeSet::new());
+        let mut stalled: BTreeMap<u64, BTreeSet<u32>> = BTreeMap::new();
+        for node in self.responding() {
+            let leads = |group| leaders[&group].1 == Some(node.node);
+            for shard in node.shards.iter().filter(|shard| leads(shard.group)) {
+                stuck.extend((shard.stalled || !shard.quorum).then_some(shard.group));
+                for voter in shard.stalled_voters.iter().filter(|voter| node.can_reach(**voter)) {
+                    stalled.entry(*voter).or_default().insert(shard.group);
+                }
+            }
+        }
+        let describe = |(node, groups): (u64, BTreeSet<u32>)| {
+            let groups = name_all("group", &groups);
+            let description =
+                format!("node {node} stores no new entries of {groups}, so it is no spare voter");
+            degraded(description, format!("synod node show {node}"))
+        };
+        let mut problems: Vec<HealthProblem> = stalled.into_iter().map(describe).collect();
+        problems.extend(stuck.first().map(|first| HealthProblem {
+            health: Health::Unhealthy,
+            description: format!("{} cannot commit", name_all("group", &stuck)),
+            next_step: format!("synod shard explain {first}"),
+        }));
+        problems
+    }
+
+    /// Returns a description and a next step if there is no recent backup. That does not affect
+    /// the service, and so not the exit code.
+    pub(super) fn backup_warning(&self) -> Option<(String, String)> {
+        let node = self.responding().max_by_key(|node| node.backups.newest_at_ms)?;
+        let description = match node.backups.newest_at_ms {
+            None => "no running node has a backup".to_owned(),
+            Some(at_ms) => {
+                let interval = Some(node.backups.every_seconds).filter(|seconds| *seconds > 0);
+                let interval = interval.unwrap_or(BACKUP_INTERVAL_SECONDS);
+                let age = node.now_ms.saturating_sub(at_ms) / 1000;
+                if age <= interval.saturating_mul(BACKUP_INTERVALS_MAX) {
+                    return None;
+                }
+                format!("the newest backup, on node {}, is {} old", node.node, format_seconds(age))
+            }
+        };
+        Some((description, "synod backup now".to_owned()))
+    }
+}

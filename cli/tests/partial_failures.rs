@@ -1,0 +1,79 @@
+//! Nodes that half work, on the shipped defaults: who serves, who sends its clients away, and what
+//! the operator is told.
+
+use serde_json::{Value, json};
+
+use crate::api::{as_user, create_api_key, start_cluster_with, start_default_cluster};
+use crate::node_clients::{TestCluster, post_signed};
+use crate::synod::{TestHome, eventually, http_request, stdout};
+
+fn cut(cluster: &TestCluster<'_>, node: usize, from: &[u64]) {
+    let body = json!({ "cut": from }).to_string();
+    let response = post_signed(&cluster.nodes[node - 1], "/fault", &body);
+    assert!(response.contains(" 200 "), "{response}");
+}
+
+fn wait_for_health(cluster: &TestCluster<'_>, health: &str, problem: &str) {
+    eventually(&format!("the cluster is {health}: {problem}"), || {
+        let report = cluster.run_unchecked(&["health"]);
+        report["health"] == health && report["reasons"].to_string().contains(problem)
+    });
+}
+
+#[tokio::test]
+async fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() {
+    let home = TestHome::new();
+    let (cluster, clients) = start_cluster_with::<3>(&home, "[faults]\nenabled = true\n");
+    cluster.wait_for_voters(3);
+    wait_for_health(&cluster, "healthy", "");
+    let key = create_api_key(&cluster, "backend", &[]);
+    let users: Vec<String> = (0..8).map(|number| format!("user{number}")).collect();
+    for user in &users {
+        let (status, body) =
+            clients[0].call("POST /v1/admin/users", &key, json!({"userId": user})).await;
+        assert_eq!(status, 201, "{body}");
+    }
+
+    cut(&cluster, 1, &[2]);
+    eventually("node 3 leads every group", || cluster.shards().iter().all(|it| it["leader"] == 3));
+    wait_for_health(&cluster, "degraded", "node 2 is running, but unreachable from node 1");
+    for (node, client) in clients.iter().enumerate() {
+        for user in &users[1..] {
+            let message =
+                json!({"receiverId": user, "messageId": format!("m{node}"), "messageText": "hi"});
+            let (status, body) =
+                client.call("POST /v1/messages", &as_user(&key, &users[0]), message).await;
+            assert!(status < 300, "{body}");
+        }
+    }
+
+    cut(&cluster, 1, &[2, 3]);
+    wait_for_health(&cluster, "degraded", "node 1 sends its clients away");
+    assert!(http_request(cluster.nodes[0].operations, "GET", "/readyz").contains(" 503 "));
+    cut(&cluster, 1, &[]);
+    wait_for_health(&cluster, "healthy", "");
+}
+
+#[test]
+fn node_leaves_only_after_another_has_a_backup_and_a_dead_one_is_explained() {
+    let home = TestHome::new();
+    let (mut cluster, _) = start_default_cluster::<4>(&home);
+    let warnings = || cluster.run_unchecked(&["health"])["warnings"].clone();
+    assert!(warnings().to_string().contains("no running node has a backup"));
+    let holder = cluster.run_ok(&["backup", "now"])["node"].as_u64().expect("a node");
+    assert_eq!(warnings(), Value::Array(Vec::new()));
+    cluster.run_ok(&["node", "decommission", &holder.to_string()]);
+    let nodes = || cluster.try_run(&["node", "ls"]).and_then(|it| it["nodes"].as_array().cloned());
+    eventually("the node has left", || nodes().is_some_and(|nodes| nodes.len() == 3));
+    eventually("another node has a backup", || warnings() == Value::Array(Vec::new()));
+
+    let listed = &nodes().expect("a list")[0];
+    assert_eq!(listed["version"], env!("CARGO_PKG_VERSION"));
+    assert!(listed["uptimeSeconds"].is_u64() && listed["diskFreeBytes"].as_u64() > Some(0));
+    let dead = if holder == 4 { 3 } else { 4 };
+    cluster.kill(dead);
+    eventually("the list says what to do", || {
+        let list = stdout(&home.run(&["node", "ls", "--ctx", "synod"]));
+        list.contains("has not been heard for") && list.contains(&format!("node replace {dead}"))
+    });
+}

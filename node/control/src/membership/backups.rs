@@ -1,0 +1,73 @@
+//! What the metadata group's leader needs to know about backups: a split must wait for one, and a
+//! node must not leave with the newest.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raft::NodeId;
+use serde::{Deserialize, Serialize};
+use shard::routing::rpc::{PeerRequest, RpcHandlers};
+
+use super::MembershipController;
+
+/// How long a node may take to answer from memory.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The backups of one node.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct BackupState {
+    /// Whether the node is taking a backup.
+    pub is_running: bool,
+    /// The start of the newest backup in its directory, in Unix milliseconds.
+    pub newest_at_ms: Option<u64>,
+}
+
+/// This node's backup service.
+pub trait LocalBackups: Send + Sync {
+    /// Returns the current state, without reading the disk.
+    fn state(&self) -> BackupState;
+    /// Starts a backup, unless one is running or has just failed.
+    fn start(&self);
+}
+
+#[derive(Serialize, Deserialize)]
+struct BackupStateRequest;
+
+impl PeerRequest for BackupStateRequest {
+    const NAME: &'static str = "backup_state";
+    type Response = BackupState;
+}
+
+impl MembershipController {
+    /// Answers the questions of the metadata group's leader from now on.
+    pub fn register_handlers(&self, handlers: &RpcHandlers) {
+        let backups = Arc::clone(&self.backups);
+        handlers.register(move |_from, _: BackupStateRequest| ready(backups.state()));
+    }
+
+    /// Returns the backups of `node`, or `None` if it does not answer.
+    pub(super) async fn backup_state(&self, node: NodeId) -> Option<BackupState> {
+        if node == self.node {
+            return Some(self.backups.state());
+        }
+        self.peers.request(node, &BackupStateRequest, QUERY_TIMEOUT).await.ok()
+    }
+
+    /// Returns whether the reachable node `leaving` can go without taking the newest backup along.
+    /// If it cannot, starts a backup here.
+    ///
+    /// `newest_before` is this node's newest backup when it learned that the node is leaving. One
+    /// that was taken since then suffices, whatever the two clocks say.
+    pub(super) async fn secure_backup(&self, leaving: NodeId, newest_before: Option<u64>) -> bool {
+        let Some(theirs) = self.backup_state(leaving).await else { return false };
+        let own = self.backups.state();
+        if own.newest_at_ms >= theirs.newest_at_ms || own.newest_at_ms != newest_before {
+            return !theirs.is_running;
+        }
+        if !own.is_running {
+            self.backups.start();
+        }
+        false
+    }
+}

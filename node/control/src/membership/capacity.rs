@@ -1,0 +1,61 @@
+//! Keeps this node's [`Capacity`] in the cluster config current, so that the planner avoids and
+//! relieves a full disk.
+
+use std::time::Duration;
+
+use cluster_config::{Capacity, Command, PlanLimits};
+use tokio::time::{Instant, sleep};
+
+use super::{MembershipController, RECONCILE_INTERVAL};
+
+/// How long less room must last before it is reported. Compaction makes free space fluctuate.
+const WORSE_AFTER: Duration = Duration::from_secs(5);
+/// How long more room must last.
+const BETTER_AFTER: Duration = Duration::from_secs(30);
+/// What a node needs besides its reserve and the arriving shards: new journal segments.
+const HEADROOM_BYTES: u64 = 64 << 20;
+
+impl MembershipController {
+    /// Never returns.
+    pub(super) async fn report_capacity(self) {
+        let mut agreed_at = Instant::now();
+        loop {
+            sleep(RECONCILE_INTERVAL).await;
+            let (config, journal) = (self.meta.config(), self.raft.journal_stats());
+            let (Some(node), Some(free)) = (config.nodes.get(&self.node), journal.free_bytes)
+            else {
+                continue;
+            };
+            let largest = config.shards.values().map(|shard| shard.size.bytes).max();
+            let capacity = classify(free, journal.reserve_bytes, largest.unwrap_or(0));
+            let delay = if capacity > node.capacity { WORSE_AFTER } else { BETTER_AFTER };
+            if capacity == node.capacity {
+                agreed_at = Instant::now();
+            } else if agreed_at.elapsed() > delay {
+                self.propose(&Command::ReportCapacity { node: self.node, capacity }).await;
+                agreed_at = Instant::now();
+            }
+        }
+    }
+}
+
+fn classify(free_bytes: u64, reserve_bytes: u64, largest_shard_bytes: u64) -> Capacity {
+    let arriving = largest_shard_bytes.saturating_mul(PlanLimits::default().moves_per_node as u64);
+    match free_bytes.checked_sub(reserve_bytes) {
+        None => Capacity::Full,
+        Some(spare) if spare < arriving.saturating_add(HEADROOM_BYTES) => Capacity::Limited,
+        Some(_) => Capacity::Available,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_is_available_only_if_two_more_shards_leave_its_reserve_free() {
+        let with_free = |mebibytes: u64| classify(mebibytes << 20, 512 << 20, 100 << 20);
+        use Capacity::{Available, Full, Limited};
+        assert_eq!([511, 512, 775, 776].map(with_free), [Full, Limited, Limited, Available]);
+    }
+}

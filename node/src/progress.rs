@@ -1,0 +1,214 @@
+//! Decides whether this node should lead groups and keep its clients, from what it can and cannot do.
+//!
+//! A node that half works looks fine to itself, so it compares its [`Progress`] with that of its
+//! peers. It asks them only while something is wrong here.
+//!
+//! * If a peer reaches more nodes, this node gives up its leaderships. After one link is cut, the
+//!   groups are thus led by nodes that both ends reach.
+//! * If a peer serves more groups, this node fails its readiness check and sends its clients there.
+//!   It does the same if it is cut off from the majority and so cannot know.
+//! * If no peer does better, it keeps its clients: moving them would only add load.
+//!
+//! See `docs/decisions/0080-health-is-progress.md`.
+
+use std::fmt;
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use control::membership::{self, DRAIN_PERIOD};
+use futures::future::join_all;
+use operator::operations::{AdminBackend as _, ServingState};
+use raft::{GroupId, NodeId};
+use serde::{Deserialize, Serialize};
+use shard::meta::config_watch::ClusterConfigWatch;
+use shard::routing::peer_network::local_health;
+use shard::routing::rpc::PeerRequest;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::node_handle::NodeHandle;
+
+/// The pause between two checks, and how long a peer may take to answer one.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a peer must reach more nodes before leaderships move. Nodes notice a death at slightly
+/// different times.
+const PARTITIONED_AFTER: Duration = Duration::from_millis(400);
+/// How long an obstacle must last before clients are sent away. Longer than an election, and than
+/// the transfer of leaderships after a link is cut.
+const SEND_AWAY_AFTER: Duration = Duration::from_secs(2);
+/// The period over which those clients are asked to move. They are not served meanwhile.
+const SEND_AWAY_PERIOD: Duration = Duration::from_secs(1);
+
+/// What one node can do at the moment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Progress {
+    /// The members of the cluster that it cannot reach.
+    unreachable_nodes: usize,
+    /// The groups on which it cannot serve a send or a read.
+    unserved_groups: usize,
+    /// Whether it is drained, or has not finished starting.
+    refuses_clients: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct ProgressRequest;
+
+impl PeerRequest for ProgressRequest {
+    const NAME: &'static str = "progress";
+    type Response = Progress;
+}
+
+/// Why a node sends its clients away although nobody has drained it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Isolated,
+    DiskStalled,
+    DiskFull,
+    /// It cannot serve this many groups.
+    Groups(usize),
+}
+
+impl fmt::Display for Obstacle {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Isolated => out.write_str("it cannot reach a majority of the nodes"),
+            Self::DiskStalled => out.write_str("its disk does not complete writes"),
+            Self::DiskFull => out.write_str("its disk is full"),
+            Self::Groups(1) => out.write_str("it cannot serve a group that another node serves"),
+            Self::Groups(count) => {
+                write!(out, "it cannot serve {count} groups, and another node serves more")
+            }
+        }
+    }
+}
+
+/// Tells whether a condition has held in every check for some time.
+#[derive(Default)]
+struct Lasting(Option<Instant>);
+
+impl Lasting {
+    fn check(&mut self, holds: bool, period: Duration) -> bool {
+        self.0 = holds.then(|| self.0.unwrap_or_else(Instant::now));
+        self.0.is_some_and(|since| since.elapsed() >= period)
+    }
+}
+
+/// Answers the other nodes' questions from now on.
+pub(crate) fn register_requests(node: &NodeHandle) {
+    let this = node.clone();
+    node.handlers.register(move |_from, _: ProgressRequest| ready(measure(&this)));
+}
+
+/// Runs the checks, and sets `drain_period` while client connections should move to other nodes.
+/// Returns when the node stops.
+pub(crate) async fn monitor(
+    node: NodeHandle,
+    mut config_rx: ClusterConfigWatch,
+    drain_period: Arc<watch::Sender<Option<Duration>>>,
+) {
+    let (mut partitioned, mut obstructed) = (Lasting::default(), Lasting::default());
+    loop {
+        let own = measure(&node);
+        let is_fine = own.unreachable_nodes == 0 && own.unserved_groups == 0;
+        let peers = if is_fine { Vec::new() } else { ask_peers(&node).await };
+        let reaches_fewer = peers.iter().any(|peer| peer.unreachable_nodes < own.unreachable_nodes)
+            && !planted::bug(planted::Bug::LeaderStaysBehindCut);
+        set_partitioned(&node, partitioned.check(reaches_fewer, PARTITIONED_AFTER));
+        let obstacle = find_obstacle(&node, own, &peers);
+        let is_lasting = obstructed.check(obstacle.is_some(), SEND_AWAY_AFTER);
+        let obstacle = obstacle.filter(|_| is_lasting);
+        set_obstacle(&node, obstacle);
+        // A shutdown sets a period of its own.
+        if node.serving_state() != ServingState::Stopping {
+            let period = obstacle.map(|_| SEND_AWAY_PERIOD);
+            let period = period.or_else(|| is_drained(&node).then_some(DRAIN_PERIOD));
+            drain_period.send_if_modified(|current| std::mem::replace(current, period) != period);
+        }
+        if let Ok(Err(_)) = timeout(CHECK_INTERVAL, config_rx.changed()).await {
+            return;
+        }
+    }
+}
+
+fn measure(node: &NodeHandle) -> Progress {
+    let is_reachable = |other: NodeId| other == node.id || node.peers.is_alive(other.0);
+    let is_served = |group: &&u32| {
+        let status = node.raft.group(GroupId(**group)).map(|group| group.status());
+        status.is_some_and(|status| {
+            let is_stalled = status.is_stalled || status.stalled_voters.contains(&node.id);
+            status.leader.is_some() && !is_stalled && status.has_quorum(is_reachable)
+        })
+    };
+    let (local, remote) = (node.expected_groups().unwrap_or_default(), node.remote_shards());
+    let served = match disk_obstacle(node) {
+        Some(_) => 0,
+        None => {
+            let remote = remote.iter().filter(|shard| shard.leader.is_some());
+            local.iter().filter(is_served).count() + remote.count()
+        }
+    };
+    Progress {
+        unreachable_nodes: node.peer_ids().iter().filter(|id| !node.peers.is_alive(**id)).count(),
+        unserved_groups: local.len() + remote.len() - served,
+        refuses_clients: node.serving_state() != ServingState::Serving || node.is_draining(),
+    }
+}
+
+fn disk_obstacle(node: &NodeHandle) -> Option<Obstacle> {
+    let full = node.raft.health().critical_disk.then_some(Obstacle::DiskFull);
+    full.or_else(|| node.raft.journal_stats().disk_stalled.then_some(Obstacle::DiskStalled))
+}
+
+async fn ask_peers(node: &NodeHandle) -> Vec<Progress> {
+    let mut requests = Vec::new();
+    for peer in node.peer_ids().into_iter().filter(|peer| node.peers.is_alive(*peer)) {
+        requests.push(node.peers.request(NodeId(peer), &ProgressRequest, CHECK_INTERVAL));
+    }
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+fn find_obstacle(node: &NodeHandle, own: Progress, peers: &[Progress]) -> Option<Obstacle> {
+    if own.unserved_groups == 0 || planted::bug(planted::Bug::StalledNodeKeepsClients) {
+        return None;
+    }
+    let voters = node.raft.group(GroupId::META)?.status().voters;
+    let reachable = voters.iter().filter(|id| **id == node.id || node.peers.is_alive(id.0));
+    if reachable.count() * 2 <= voters.len() {
+        return Some(Obstacle::Isolated);
+    }
+    let serves_more =
+        |peer: &Progress| !peer.refuses_clients && peer.unserved_groups < own.unserved_groups;
+    let obstacle = disk_obstacle(node).unwrap_or(Obstacle::Groups(own.unserved_groups));
+    peers.iter().any(serves_more).then_some(obstacle)
+}
+
+fn set_partitioned(node: &NodeHandle, is_partitioned: bool) {
+    if !node.raft.set_partitioned(is_partitioned) {
+        return;
+    }
+    // Report it at once, so that a peer in the same position does not transfer its groups here.
+    node.peers.set_health(local_health(&node.raft));
+    match is_partitioned {
+        true => tracing::warn!(
+            "this node cannot reach a node that others reach; transferring its leaderships"
+        ),
+        false => tracing::info!("no other node reaches more nodes than this one any more"),
+    }
+}
+
+fn set_obstacle(node: &NodeHandle, obstacle: Option<Obstacle>) {
+    match (node.obstacle.send_replace(obstacle), obstacle) {
+        (None, Some(obstacle)) => tracing::warn!("this node sends its clients away: {obstacle}"),
+        (Some(_), None) => tracing::info!("this node keeps its clients again"),
+        _ => {}
+    }
+}
+
+/// Returns whether an operator has taken this node out of service, and its clients can go elsewhere.
+fn is_drained(node: &NodeHandle) -> bool {
+    let is_reachable = |other: NodeId| node.peers.is_alive(other.0);
+    node.cluster_config()
+        .is_some_and(|config| membership::should_redirect_clients(&config, node.id, is_reachable))
+        || node.serving_state() == ServingState::Drained && node.has_reachable_peer()
+}

@@ -1,0 +1,91 @@
+//! Notices replicas that have work to do and do none of it, whatever the cause.
+//!
+//! The failure detector cannot see a hung disk or a stuck task, because the node still answers. Log
+//! indexes show both. Time is counted in ticks, so that a process that was paused blames nobody.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::NodeId;
+
+/// An index is stalled after it has been behind and unchanged for this many ticks: three seconds.
+/// A follower that missed the notice of a commit learns of it from a heartbeat in half that time.
+const STALLED_TICKS: u32 = 30;
+
+/// A log index that should follow the end of the log.
+#[derive(Default)]
+struct FollowingIndex {
+    index: Option<u64>,
+    idle_ticks: u32,
+}
+
+impl FollowingIndex {
+    fn tick(&mut self, index: Option<u64>, last_index: Option<u64>) {
+        let is_idle = index < last_index && index == self.index;
+        self.idle_ticks = if is_idle { self.idle_ticks.saturating_add(1) } else { 0 };
+        self.index = index;
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.idle_ticks >= STALLED_TICKS
+    }
+}
+
+/// The progress of one group, as one replica sees it.
+#[derive(Default)]
+pub(crate) struct ProgressTracker {
+    applied: FollowingIndex,
+    /// How far each voter has stored the log. Only the leader knows this.
+    matched: BTreeMap<NodeId, FollowingIndex>,
+}
+
+impl ProgressTracker {
+    /// Takes one sample. Call it ten times a second.
+    pub(crate) fn tick(
+        &mut self,
+        last_index: Option<u64>,
+        applied: Option<u64>,
+        matched: &BTreeMap<NodeId, Option<u64>>,
+    ) {
+        self.applied.tick(applied, last_index);
+        self.matched.retain(|node, _| matched.contains_key(node));
+        for (node, index) in matched {
+            self.matched.entry(*node).or_default().tick(*index, last_index);
+        }
+    }
+
+    /// Returns whether this replica has entries and applies none: they are not committed, or it
+    /// cannot write.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.applied.is_stalled()
+    }
+
+    /// Returns whether the voter `node` lacks entries and stores none.
+    pub(crate) fn is_voter_stalled(&self, node: NodeId) -> bool {
+        self.matched.get(&node).is_some_and(FollowingIndex::is_stalled)
+    }
+
+    pub(crate) fn stalled_voters(&self) -> BTreeSet<NodeId> {
+        self.matched.keys().copied().filter(|node| self.is_voter_stalled(*node)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_index_that_is_behind_and_does_not_move_is_stalled() {
+        let mut tracker = ProgressTracker::default();
+        let [idle, slow, stuck, silent] = [1, 2, 3, 4].map(NodeId);
+        for tick in 0..=u64::from(STALLED_TICKS) {
+            assert!(!tracker.is_stalled() && !tracker.is_voter_stalled(stuck), "tick {tick}");
+            let matched =
+                [(idle, Some(99)), (slow, Some(tick / 10)), (stuck, Some(7)), (silent, None)];
+            tracker.tick(Some(99), Some(7), &matched.into());
+        }
+        assert!(tracker.is_stalled());
+        assert_eq!(tracker.stalled_voters(), [stuck, silent].into());
+        tracker.tick(Some(99), Some(8), &BTreeMap::new());
+        assert!(!tracker.is_stalled() && tracker.stalled_voters().is_empty());
+    }
+}
