@@ -22,7 +22,7 @@ const TOKEN = new RegExp(`[${UNSPACED}]\\p{M}*|[^${UNSPACED}]+`, 'gu')
 /** The zero-width space and non-joiner, for which a reader may type either a space or nothing. */
 const OPTIONAL_SPACE = /[\u200b\u200c]/g
 
-const QUOTE = /["“”„«»]/
+const QUOTE = /["“”„«»＂]/
 const SEPARATOR = /[^\p{Alphabetic}\p{N}\p{M}]/gu
 
 /** Removes the differences that a search ignores. */

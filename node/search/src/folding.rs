@@ -67,7 +67,9 @@ fn fold_with(text: &str, push_separator: impl Fn(char, &mut String)) -> String {
 
 fn normalize(grapheme: &str) -> String {
     let decomposed = DecomposingNormalizer::new_nfkd().normalize_iter(grapheme.chars());
-    let unaccented: String = decomposed.filter(|ch| !is_ignored(*ch)).collect();
+    // On a symbol, as in `≠`, this stroke is a negation and no decoration.
+    let is_negation = |ch: char| ch == '\u{338}' && !grapheme.starts_with(char::is_alphanumeric);
+    let unaccented: String = decomposed.filter(|ch| is_negation(*ch) || !is_ignored(*ch)).collect();
     let caseless = CaseMapper::new().fold_string(&unaccented);
     ComposingNormalizer::new_nfc().normalize(&caseless).into_owned()
 }

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::folding::{TOKEN_BOUNDARY, fold, fold_keeping_punctuation, is_mark};
 
 /// The marks that enclose a phrase. Keyboards replace the first by the others as it is typed.
-const QUOTES: [char; 6] = ['"', '“', '”', '„', '«', '»'];
+const QUOTES: [char; 7] = ['"', '“', '”', '„', '«', '»', '＂'];
 /// Longer tokens are truncated to this many bytes.
 const TOKEN_BYTES_MAX: usize = 256;
 /// Minimum length of a prefix, in characters. A shorter one would match a large part of the index.
@@ -264,6 +264,7 @@ mod tests {
             ),
             ("“c++” «a@b.org»", "C++, says a@b.org", &["c# a@b.org", "c++ a.b@org"]),
             (r#""it's  here""#, "it’s here", &["its here", "it s here"]),
+            ("＂a≠b＂", "a ≠ c, a≠b", &["a=b", "b≠a"]),
             (r#""a a""#, "aa a a", &["aa a"]),
             (r#""上海，北京""#, "去上海,北京了", &["北京，上海", "上海北京"]),
             (r#"5" dis"#, "disk of 5 inches", &["disk"]),
