@@ -20,17 +20,21 @@ fn wait_for_health(cluster: &TestCluster<'_>, health: &str, problem: &str) {
     });
 }
 
-#[tokio::test]
-async fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() {
+#[test]
+fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() {
     let home = TestHome::new();
     let (cluster, clients) = start_cluster_with::<3>(&home, "[faults]\nenabled = true\n");
     cluster.wait_for_voters(3);
     wait_for_health(&cluster, "healthy", "");
     let key = create_api_key(&cluster, "backend", &[]);
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let users: Vec<String> = (0..8).map(|number| format!("user{number}")).collect();
     for user in &users {
-        let (status, body) =
-            clients[0].call("POST /v1/admin/users", &key, json!({"userId": user})).await;
+        let (status, body) = runtime.block_on(clients[0].call(
+            &format!("PUT /v1/admin/users/{user}"),
+            &key,
+            json!({}),
+        ));
         assert_eq!(status, 201, "{body}");
     }
 
@@ -41,8 +45,11 @@ async fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() 
         for user in &users[1..] {
             let message =
                 json!({"receiverId": user, "messageId": format!("m{node}"), "messageText": "hi"});
-            let (status, body) =
-                client.call("POST /v1/messages", &as_user(&key, &users[0]), message).await;
+            let (status, body) = runtime.block_on(client.call(
+                "POST /v1/messages",
+                &as_user(&key, &users[0]),
+                message,
+            ));
             assert!(status < 300, "{body}");
         }
     }
@@ -60,7 +67,7 @@ fn node_leaves_only_after_another_has_a_backup_and_a_dead_one_is_explained() {
     let (mut cluster, _) = start_default_cluster::<4>(&home);
     let warnings = || cluster.run_unchecked(&["health"])["warnings"].clone();
     assert!(warnings().to_string().contains("no running node has a backup"));
-    let holder = cluster.run_ok(&["backup", "now"])["node"].as_u64().expect("a node");
+    let holder = cluster.run_ok(&["backup", "now"])["backup"]["node"].as_u64().expect("a node");
     assert_eq!(warnings(), Value::Array(Vec::new()));
     cluster.run_ok(&["node", "decommission", &holder.to_string()]);
     let nodes = || cluster.try_run(&["node", "ls"]).and_then(|it| it["nodes"].as_array().cloned());

@@ -103,8 +103,10 @@ async fn duplicate_at_a_candidate_address_does_not_hide_the_original() {
     verifier.transport.add_peer(2, DEAD_ADDRESS.to_owned());
     duplicate.transport.add_peer(1, DEAD_ADDRESS.to_owned());
     first.transport.add_peer(1, verifier.transport.local_addr().to_string());
-    eventually("the original incarnation is admitted", async || verifier.transport.is_alive(2))
-        .await;
+    eventually("the original incarnation is admitted", async || {
+        verifier.transport.blocked_direction(2).is_some()
+    })
+    .await;
     for node in [&duplicate, &first] {
         verifier.transport.add_peer(2, node.transport.local_addr().to_string());
     }

@@ -204,7 +204,7 @@ describe('receiving', () => {
     expect(framesSent(core.handle({ kind: 'read', conversation: A, seq: 5 }, 1))).toMatchObject([{ type: 'confirm', seq: 5, read: true }])
     expect(core.handle({ kind: 'read', conversation: A, seq: 3 }, 2)).toEqual([])
     core.handle({ kind: 'closed', code: 1001 }, 3)
-    expect(framesSent(open(core, now, { node: 2 }))).toEqual([])
+    expect(framesSent(open(core, 4, { node: 2 }))).toEqual([])
     expect(framesSent(caughtUp(core, 5))).toMatchObject([{ type: 'confirm', conversation: A, seq: 5, read: true }])
   })
 

@@ -144,6 +144,11 @@ impl FailureDetector {
         (is_heard && self.expires_at_us(peer) <= self.now_us()).then_some(silent)
     }
 
+    /// Whether a process of `peer` is running, even if only one direction works.
+    pub(super) fn is_heard(&self, peer: &Peer) -> bool {
+        peer.liveness.is_alive() || self.blocked_direction(peer).is_some()
+    }
+
     /// Returns when `peer` is dead if nothing more arrives.
     fn expires_at_us(&self, peer: &Peer) -> u64 {
         let [inbound, outbound] = peer.liveness.last_received_us();

@@ -220,7 +220,7 @@ impl LaneConnection {
         })?;
         let incarnation_id = self
             .peer
-            .admit_incarnation(peer_incarnation)
+            .admit_incarnation(peer_incarnation, self.dialer.detector.is_heard(&self.peer))
             .map_err(PeerConnectionError::InvalidIncarnation)?;
         // If the peer was declared dead meanwhile, this stream may belong to its previous process.
         queue

@@ -101,12 +101,14 @@ impl IncarnationTracker {
 
 impl Peer {
     /// Accepts `incarnation` as the peer's current one and returns its id, or 0 for `None`.
+    /// `is_heard` tells whether packets of the peer still arrive.
     ///
     /// # Errors
     /// If another incarnation is still running, or this one's journal is behind.
     pub(super) fn admit_incarnation(
         &self,
         incarnation: Option<Incarnation>,
+        is_heard: bool,
     ) -> Result<u64, IncarnationError> {
         let Some(Incarnation { id, journal_position, is_suspect }) = incarnation else {
             return Ok(0);
@@ -115,8 +117,7 @@ impl Peer {
         let _guard = tracker.update_lock.lock();
         let current = tracker.current.load(Ordering::Acquire);
         if current != id {
-            let is_running =
-                tracker.streams.load(Ordering::Acquire) > 0 && self.liveness.is_alive();
+            let is_running = is_heard && tracker.streams.load(Ordering::Acquire) > 0;
             if current != 0 && is_running {
                 return Err(IncarnationError::Duplicate);
             }
@@ -176,18 +177,21 @@ mod tests {
         let peer = peer();
         let incarnation = |id| Some(Incarnation { id, journal_position: 10, is_suspect: false });
         let health = |journal_position| NodeHealth { journal_position, ..NodeHealth::default() };
-        assert_eq!(peer.admit_incarnation(incarnation(7)), Ok(7));
+        assert_eq!(peer.admit_incarnation(incarnation(7), false), Ok(7));
         // A delayed stream from the previous incarnation, which wrote nothing and has exited.
-        assert_eq!(peer.admit_incarnation(incarnation(6)), Ok(6));
+        assert_eq!(peer.admit_incarnation(incarnation(6), false), Ok(6));
         peer.record_health(7, health(50));
-        assert_eq!(peer.admit_incarnation(incarnation(7)), Ok(7));
+        assert_eq!(peer.admit_incarnation(incarnation(7), false), Ok(7));
         peer.record_health(7, health(60));
         assert_eq!(
-            peer.admit_incarnation(incarnation(7)),
+            peer.admit_incarnation(incarnation(7), false),
             Ok(7),
             "the same incarnation opens another stream"
         );
-        assert_eq!(peer.admit_incarnation(incarnation(6)), Err(IncarnationError::JournalBehind));
+        assert_eq!(
+            peer.admit_incarnation(incarnation(6), false),
+            Err(IncarnationError::JournalBehind)
+        );
     }
 
     #[test]
@@ -196,7 +200,7 @@ mod tests {
         let admit = |id, journal_position, is_suspect| {
             let mut headers = MetadataMap::new();
             Incarnation { id, journal_position, is_suspect }.write_header(&mut headers);
-            peer.admit_incarnation(Incarnation::from_header(&headers))
+            peer.admit_incarnation(Incarnation::from_header(&headers), false)
         };
         peer.record_health(0, NodeHealth { journal_position: 50, ..NodeHealth::default() });
         assert_eq!(admit(1, 40, false), Err(IncarnationError::JournalBehind));

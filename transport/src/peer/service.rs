@@ -173,14 +173,15 @@ impl LaneMethod {
         request: Request<Streaming<Batch>>,
     ) -> Result<Response<LaneStream>, Status> {
         let (peer, lane) = (caller(&request).peer, self.lane);
+        let is_heard = self.inbound.detector.is_heard(&peer);
         let incarnation_id = peer
-            .admit_incarnation(Incarnation::from_header(request.metadata()))
+            .admit_incarnation(Incarnation::from_header(request.metadata()), is_heard)
             .map_err(|error| {
-            if lane == Lane::Raft {
-                tracing::warn!(peer = peer.node, %error, "rejected a peer's incarnation");
-            }
-            Status::permission_denied(error.code())
-        })?;
+                if lane == Lane::Raft {
+                    tracing::warn!(peer = peer.node, %error, "rejected a peer's incarnation");
+                }
+                Status::permission_denied(error.code())
+            })?;
         let requests = request.into_inner();
         let stream = LaneStream::new(self.inbound.clone(), peer, lane, incarnation_id, requests);
         let mut response = Response::new(stream);

@@ -227,7 +227,10 @@ impl ConnectionSet {
         }
         // Try every node once before backing off.
         let round_over = self.failures as usize >= self.nodes.len();
-        self.next_dial_at = if round_over { now + delay } else { now };
+        let next_dial_at = if round_over { now + delay } else { now };
+        // The failure of a second candidate does not cut short the pause after the first.
+        self.next_dial_at =
+            if was_active { next_dial_at } else { next_dial_at.max(self.next_dial_at) };
         if self.failures > 0 && (self.failures as usize).is_multiple_of(self.nodes.len()) {
             let delay_min = std::mem::take(&mut self.round_delay_min);
             self.next_dial_at = self.next_dial_at.max(now + delay_min);
@@ -364,9 +367,13 @@ impl ConnectionSet {
         let wants_another = match self.connections.as_slice() {
             [] => now >= self.next_dial_at,
             [only] => {
-                let may_leave =
-                    only.phase == ConnectionPhase::Established && now >= self.next_dial_at;
-                only.is_silent(now) || (failing_over && may_leave)
+                let may_dial_again = now >= self.next_dial_at;
+                match only.phase {
+                    ConnectionPhase::Established => {
+                        only.is_silent(now) || failing_over && may_dial_again
+                    }
+                    _ => only.is_silent(now) && may_dial_again,
+                }
             }
             _ => self.second_candidate_at().is_some_and(|at| now >= at),
         };
@@ -416,7 +423,7 @@ impl ConnectionSet {
             ],
             ConnectionPhase::Dialling | ConnectionPhase::Authenticating => [
                 Some(conn.phase_started_at + CONNECT_TIMEOUT),
-                may_add_candidate.then_some(conn.silence_deadline()),
+                may_add_candidate.then_some(conn.silence_deadline().max(self.next_dial_at)),
                 None,
             ],
         });

@@ -4,7 +4,7 @@ import { describeChanges, diagnose, roleOf, type ClusterView, type Shard } from 
 import { appendPoint, HISTORY_MS } from './traffic'
 
 const report = (node: number, values: Partial<Schemas['NodeReport']> = {}): Schemas['NodeReport'] =>
-  ({ node, nowMs: 0, notReady: [], damaged: [], disk: {}, connections: 0, messagesSent: 0, messagesDelivered: 0, ackLatency: [], ...values })
+  ({ node, version: '0.1.0', uptimeSeconds: 1, nowMs: 0, notReady: [], damaged: [], disk: {}, connections: 0, messagesSent: 0, messagesDelivered: 0, ackLatency: [], ...values })
 
 /** Five nodes, and one shard on the first three. */
 function cluster(dead: number[], shard: Partial<Shard> = {}): ClusterView {

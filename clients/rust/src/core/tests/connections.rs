@@ -199,7 +199,11 @@ fn redirect_addresses_are_dialled_before_configured_ones() {
     assert_eq!(harness.rest_nodes, [7405, 7406, 7400, 7401].map(node));
     harness.receive(second, go_away([7407]));
     assert!(harness.dialled.is_empty(), "the client waits after a second GoAway");
-    harness.advance(ms(5000));
+    for _ in 0..50 {
+        if harness.dialled.is_empty() {
+            harness.advance(ms(100));
+        }
+    }
     assert_eq!(harness.dialled[0].1, 7);
     let third = harness.welcome();
     harness.disconnect(third);

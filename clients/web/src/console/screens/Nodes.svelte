@@ -29,7 +29,7 @@
             <NodeState {view} {node} />
             {#if node.state === 'ready' && report?.notReady.length}<p class="soft small">{report.notReady[0]}</p>{/if}
             {#if node.silentSeconds}
-              <p class="soft small">{t('nodes.silent', { time: formatDuration(node.silentSeconds) })} <code>synod node replace {node.node}</code></p>
+              <p class="soft small">{t('nodes.silent', { time: formatDuration(node.silentSeconds) })} <code>{`synod node replace ${node.node}`}</code></p>
             {/if}
           </td>
           <td class="nowrap">
