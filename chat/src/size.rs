@@ -102,6 +102,7 @@ impl UserCommand {
             | Self::AddToList { .. }
             | Self::RemoveFromList { .. }
             | Self::SetMuted { .. }
+            | Self::Rewind { .. }
             | Self::ListBlock { .. }
             | Self::Configure { .. }
             | Self::HidePresence { .. }

@@ -293,6 +293,14 @@ pub enum UserCommand {
         /// The conversation's last seq. After unmuting, only later messages cause notifications.
         last_seq: Seq,
     },
+    /// Moves the positions of devices and push registrations back to the end of a conversation that
+    /// has lost messages in a repair.
+    Rewind {
+        /// The conversation.
+        conversation: ConversationId,
+        /// Its last seq.
+        last_seq: Seq,
+    },
     /// Updates the block list. Sent from the outbox of the direct conversation's shard.
     ListBlock {
         /// The user who was blocked or unblocked.
@@ -616,6 +624,9 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         }
         UserCommand::SetMuted { conversation, muted, last_seq } => {
             lists::set_muted(user, at, *conversation, (*muted, *last_seq))
+        }
+        UserCommand::Rewind { conversation, last_seq } => {
+            lists::rewind(user, at, *conversation, *last_seq)
         }
         UserCommand::ListBlock { other, entry } => lists::list_block(user, at, other, *entry),
         UserCommand::Configure { hide_read } if *hide_read != user.hide_read => {

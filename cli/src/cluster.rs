@@ -14,6 +14,7 @@ pub(crate) mod debug_bundle;
 pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod rebalance;
+pub(crate) mod repair;
 pub(crate) mod settings;
 pub(crate) mod shard;
 pub(crate) mod status;

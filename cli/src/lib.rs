@@ -111,6 +111,7 @@ fn dispatch_cluster(command: ClusterGroup) -> CommandResult {
         ClusterGroup::Shard(ShardCommand::Split(args)) => {
             block_on(cluster::shard::split_shard(args))
         }
+        ClusterGroup::Shard(ShardCommand::Repair(args)) => block_on(cluster::repair::run(args)),
         ClusterGroup::Rebalance(args) => block_on(cluster::rebalance::run(args)),
         ClusterGroup::Settings(args) => block_on(cluster::settings::run(args)),
         ClusterGroup::Operator(args) => block_on(cluster::operator::run(args)),

@@ -40,6 +40,7 @@ mod groups_and_presence;
 mod hidden_messages;
 mod incidents;
 mod limits;
+mod lost_shards;
 mod membership;
 mod moderation;
 mod nested_json;

@@ -359,7 +359,7 @@ fn is_ready(node: &TestNode) -> bool {
 }
 
 /// Waits until no move is left, and returns the shards without the metadata group.
-fn wait_until_balanced(cluster: &TestCluster<'_>) -> Vec<ShardInfo> {
+pub(crate) fn wait_until_balanced(cluster: &TestCluster<'_>) -> Vec<ShardInfo> {
     let mut shards: Vec<ShardInfo> = Vec::new();
     eventually("every shard has three replicas", || {
         shards =
@@ -385,6 +385,12 @@ fn wait_until_balanced(cluster: &TestCluster<'_>) -> Vec<ShardInfo> {
 
 fn shard_of(shards: &[ShardInfo], slot: u16) -> &ShardInfo {
     shards.iter().find(|shard| owns(shard, slot)).expect("a shard owns the slot")
+}
+
+/// Returns a name with this prefix for a user or group in `shard`.
+pub(crate) fn name_in(shard: &ShardInfo, prefix: &str) -> String {
+    let mut names = (0..10_000).map(|number| format!("{prefix}{number}"));
+    names.find(|name| owns(shard, chat::slot_of(name.as_bytes()))).expect("the shard has slots")
 }
 
 fn owns(shard: &ShardInfo, slot: u16) -> bool {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use crate::config::{META_VOTERS_MAX, NODES_MAX, REPLICATION_MAX, SHARDS_MAX, TOKEN_KEYS_MAX};
 use crate::{
     AcmeState, AuditRecord, ClusterConfig, Command, ConfigApplyResult, Event, GroupId, Node,
-    NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, api_key, place_shards, size,
+    NodeId, NodeState, Outcome, Refusal, Settings, TokenKey, api_key, place_shards, repair, size,
 };
 
 /// Maximum length of a `host:port` address: a DNS name of 253 bytes plus a port.
@@ -221,6 +221,10 @@ fn apply_to_config(
         Command::ReportSizes(reports) => Ok(size::record_reports(config, reports)),
         Command::RemoveNode { node } => membership::remove_node(config, *node),
         Command::Recover { survivor } => recovery::recover(config, *survivor),
+        Command::StartRepair { lost, shards, if_epoch } => {
+            repair::start(config, lost, shards, *if_epoch)
+        }
+        Command::FinishRepair { history_epoch } => Ok(repair::finish(config, *history_epoch)),
         Command::ReportCertificate { node, status } => {
             certificates::record_status(config, *node, status)
         }
@@ -233,6 +237,13 @@ fn apply_to_config(
             upgrade::raise_level(config, (*from, *to), release, max_levels)
         }
     }
+}
+
+/// Deletes a node from the config. Its id is never reused.
+pub(crate) fn forget_node(config: &mut ClusterConfig, id: NodeId) {
+    config.last_node = config.last_node.max(id);
+    config.nodes.remove(&id);
+    certificates::remove_node(config, id);
 }
 
 fn set_node_state(
@@ -346,21 +357,21 @@ fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
             format!("{}: preferred leader is node {node}", group_label(*group))
         }
         Event::MoveStarted { group, to } => {
-            let (from, to) = (node_list(config.replicas(*group)), node_list(to));
+            let (from, to) = (id_list(config.replicas(*group)), id_list(to));
             format!("{}: moving from nodes {from} to {to}", group_label(*group))
         }
         Event::MoveFinished { group } => {
             format!(
                 "{}: move finished, voters are nodes {}",
                 group_label(*group),
-                node_list(config.replicas(*group))
+                id_list(config.replicas(*group))
             )
         }
         Event::MoveCancelled { group } => {
             format!(
                 "{}: move cancelled, voters are nodes {}",
                 group_label(*group),
-                node_list(config.replicas(*group))
+                id_list(config.replicas(*group))
             )
         }
         Event::ShardFrozen { group, frozen: true } => format!("{}: frozen", group_label(*group)),
@@ -382,9 +393,16 @@ fn describe(event: &Event, config: &ClusterConfig) -> Option<String> {
         Event::NodeRemoved { node } => format!("node {node} removed"),
         Event::Recovered { survivor, lost } => format!(
             "recovered from node {survivor} alone; removed nodes {}; history epoch {}",
-            node_list(lost),
+            id_list(lost),
             config.history_epoch
         ),
+        Event::RepairStarted { lost, shards } => format!(
+            "repairing shards {}; removed nodes {}; history epoch {}",
+            id_list(shards),
+            id_list(lost),
+            config.history_epoch
+        ),
+        Event::RepairFinished => "repair finished".to_owned(),
         Event::CertificateReported { node, .. } => format!("node {node} has a new certificate"),
         Event::RenewalRequested { node } => format!("node {node}: certificate renewal requested"),
         Event::RotationStarted => "CA rotation started: distributing the new CA".to_owned(),
@@ -403,8 +421,8 @@ fn group_label(group: GroupId) -> String {
     if group.is_meta() { "group 0".to_owned() } else { format!("shard {group}") }
 }
 
-fn node_list(nodes: &[NodeId]) -> String {
-    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
+fn id_list(ids: &[impl ToString]) -> String {
+    ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 pub(crate) fn check_node_spec(spec: &crate::NodeSpec) -> Result<(), Refusal> {

@@ -203,6 +203,21 @@ pub enum Command {
         /// The surviving node.
         survivor: NodeId,
     },
+    /// Removes nodes for good, and restarts the shards that have no quorum without them.
+    StartRepair {
+        /// The nodes to remove.
+        lost: BTreeSet<NodeId>,
+        /// For each lost shard, its new only voter and what that node restarts it from.
+        shards: BTreeMap<GroupId, (NodeId, crate::RepairSource)>,
+        /// The config epoch that the repair was planned at. The command is refused at any other
+        /// epoch.
+        if_epoch: u64,
+    },
+    /// Reports that all repaired shards serve, and agree with the other shards.
+    FinishRepair {
+        /// The history epoch in which that was checked.
+        history_epoch: u64,
+    },
     /// Reports which certificate a node presents and which CAs it trusts.
     ReportCertificate {
         /// The reporting node.
@@ -406,6 +421,15 @@ pub enum Event {
         /// The removed nodes, whose logs are abandoned.
         lost: Vec<NodeId>,
     },
+    /// A repair of lost shards was started.
+    RepairStarted {
+        /// The removed nodes.
+        lost: Vec<NodeId>,
+        /// The shards that are restarted.
+        shards: Vec<GroupId>,
+    },
+    /// The repaired shards may get further replicas.
+    RepairFinished,
     /// A node reported a new certificate status.
     CertificateReported {
         /// The reporting node.

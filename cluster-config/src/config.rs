@@ -56,6 +56,9 @@ pub struct Shard {
     /// The split in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub splitting: Option<Split>,
+    /// The repair in progress, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repair: Option<crate::Repair>,
     /// The shard that this one was split from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<GroupId>,
@@ -98,6 +101,7 @@ impl Shard {
             moves: 0,
             frozen: false,
             splitting: None,
+            repair: None,
             parent: None,
             size: ShardSize::default(),
             load: None,
@@ -107,7 +111,7 @@ impl Shard {
 
     /// Returns whether the planner must not change the shard's voters.
     pub(crate) fn is_pinned(&self) -> bool {
-        self.frozen || self.splitting.is_some()
+        self.frozen || self.splitting.is_some() || self.repair.is_some()
     }
 }
 
@@ -133,7 +137,7 @@ pub struct ClusterConfig {
     /// Incremented by each accepted command. Two nodes with the same epoch have the same config,
     /// apart from [`Shard::size`] and [`Shard::load`].
     pub epoch: u64,
-    /// How often the cluster was restored from a backup or recovered from one survivor. Either can
+    /// How often the cluster was restored from a backup, recovered or repaired. Each can
     /// lose recent messages, so clients must not trust positions from an earlier history epoch.
     #[serde(default, skip_serializing_if = "is_none")]
     pub history_epoch: u64,

@@ -14,6 +14,8 @@ mod shutdown;
 
 pub use error::Error;
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -41,7 +43,6 @@ use runtime::tasks::TaskSet;
 use runtime::{disk, upgrade};
 use search::Search;
 use shard::meta::MetaClient;
-use shard::meta::config_watch::ClusterConfigWatch;
 use shard::routing::peers::PeerClient;
 use shard::state::ShardListener;
 use shard::state::ShardReader;
@@ -317,7 +318,7 @@ impl RunningNode {
         let monitor = monitor.run(self.config.clone());
         self.tasks.spawn_until_stopped("monitor", monitor);
         let (access, meta) = self.join().await?;
-        self.start_backups_and_scrubbing(&access, meta.watch_config());
+        self.start_backups_and_scrubbing(&access, &meta);
         self.start_compaction();
         self.tasks.spawn_finite(
             "drain",
@@ -346,7 +347,7 @@ impl RunningNode {
     }
 
     /// Starts the backup service, log archiving, and scrubbing of the tables and the journal.
-    fn start_backups_and_scrubbing(&mut self, access: &ShardAccess, config_rx: ClusterConfigWatch) {
+    fn start_backups_and_scrubbing(&mut self, access: &ShardAccess, meta: &MetaClient) {
         let deps = backup::ReplicaDeps {
             node: self.node.id,
             raft: self.node.raft.clone(),
@@ -361,7 +362,7 @@ impl RunningNode {
             replicas: replicas.clone(),
             config: self.config.clone(),
             raft: self.node.raft.clone(),
-            configured: config_rx,
+            configured: meta.watch_config(),
             assets: Arc::clone(&self.uploads),
             tables: Arc::clone(&self.tables),
             clock: Arc::clone(&self.clock),
@@ -369,6 +370,8 @@ impl RunningNode {
             stop: self.stop.clone(),
         });
         assert!(self.node.backups.set(backups.clone()).is_ok(), "a node joins only once");
+        let repairs = backup::finish_repairs(meta.clone(), access.shards.clone(), backups.clone());
+        self.tasks.spawn_until_stopped("repairs", repairs);
         let (cluster, tables) = (access.cluster.clone(), Arc::clone(&self.tables));
         let clock = Arc::clone(&self.clock);
         let NodeHandle { raft, damages, .. } = self.node.clone();
@@ -410,6 +413,8 @@ impl RunningNode {
         // From here on, readiness expects the groups that the cluster config assigns here.
         assert!(self.node.cluster.set(meta.watch_config()).is_ok(), "a node joins only once");
         let access = self.build_shard_access(&cluster, meta.watch_config());
+        let lease = access.remote.lease().clone().renew(id, meta.clone());
+        self.tasks.spawn_until_stopped("membership lease", lease);
         let delivery = self.start_delivery(&access, meta.watch_config());
         let owners = access.owners.clone();
         let membership = self.build_membership(&access, &meta);
@@ -448,7 +453,7 @@ impl RunningNode {
             meta: meta.clone(),
             owners: access.owners.clone(),
             assets: Arc::new(ServedAssets(Arc::clone(&self.uploads))),
-            backups: Arc::new(ServedBackups(backups)),
+            backups: Arc::new(ServedBackups(backups, self.assets.clone())),
             snapshot_bytes_per_s: self.config.storage.snapshot_bytes_per_s,
         };
         membership.register_handlers(&self.node.handlers);
@@ -548,7 +553,7 @@ impl AssetInventory for ServedAssets {
 }
 
 /// Connects the membership controller to the backup service, which is set once the node has joined.
-struct ServedBackups(Arc<OnceLock<BackupService>>);
+struct ServedBackups(Arc<OnceLock<BackupService>>, LocalBlobs);
 
 impl LocalBackups for ServedBackups {
     fn state(&self) -> BackupState {
@@ -562,6 +567,17 @@ impl LocalBackups for ServedBackups {
         if let Some(backups) = self.0.get() {
             backups.start_unless_failing();
         }
+    }
+
+    fn restore_shards(
+        &self,
+        shards: BTreeMap<raft::GroupId, Range<u16>>,
+    ) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let backups = self.0.get().ok_or("this node is still starting")?;
+            let blobs = self.1.run(store::BlobStore::clone).await;
+            backups.restore_shards(shards, blobs).await.map_err(|error| error.to_string())
+        })
     }
 }
 

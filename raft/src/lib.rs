@@ -68,7 +68,9 @@ pub use error::{
     Retry,
 };
 pub use group::{Group, GroupStatus, PendingProposal};
-pub use membership::bootstrap::{bootstrap_log, bootstrap_state, split_state};
+pub use membership::bootstrap::{
+    bootstrap_log, bootstrap_state, repair_position, repaired_state, split_state,
+};
 pub use membership::reconfiguration::{MembershipProgress, StartMode, TargetMembership};
 pub use membership::removal::LogSummary;
 pub use multi_raft::Raft;

@@ -70,6 +70,33 @@ pub(super) fn set_muted(
     accepted(at, None, writes)
 }
 
+pub(super) fn rewind(
+    user: &mut User,
+    at: Timestamp,
+    conversation: ConversationId,
+    last_seq: Seq,
+) -> UserApplyResult {
+    let lower = |seq: &mut Seq| {
+        let is_ahead = *seq > last_seq && !super::Device::is_deferred_start(*seq);
+        if is_ahead {
+            *seq = last_seq;
+        }
+        is_ahead
+    };
+    let mut writes = UserWriteSet::default();
+    for (id, device) in &mut user.devices {
+        if device.start_seqs.get_mut(&conversation).is_some_and(lower) {
+            writes.devices.insert(*id);
+        }
+    }
+    for (id, push) in &mut user.pushes {
+        if push.notified_seqs.get_mut(&conversation).is_some_and(lower) {
+            writes.push.notified_seqs.insert((*id, conversation));
+        }
+    }
+    accepted(at, None, writes)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

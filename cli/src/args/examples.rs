@@ -83,6 +83,8 @@ pub(super) const EXAMPLES: &[Example] = &[
     ("Let it be rebalanced again", "synod shard freeze 4 --off"),
     ("Preview the split of shard 4", "synod shard split 4 --dry-run"),
     ("Split it into two halves", "synod shard split 4"),
+    ("Show what a repair of the lost shards would give up", "synod shard repair"),
+    ("Remove nodes 4, 5 and 6 for good, and repair", "synod shard repair --remove 4,5,6"),
     ("Preview the moves", "synod rebalance plan"),
     (
         "Start the moves, unless the cluster has changed since the plan of epoch 42",

@@ -66,6 +66,20 @@ pub(crate) enum ShardCommand {
     Freeze(FreezeShardArgs),
     /// Split a shard in two without downtime
     Split(SplitShardArgs),
+    /// Restart the shards that have lost their quorum for good; shows the plan unless --remove is given
+    Repair(RepairShardsArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RepairShardsArgs {
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+    /// Remove these nodes for good, and carry out the plan. Name every unreachable node
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    pub(crate) remove: Vec<u64>,
+    /// Start these shards without their users and conversations if no node has a copy
+    #[arg(long, value_name = "SHARDS", value_delimiter = ',', requires = "remove")]
+    pub(crate) accept_loss: Vec<u32>,
 }
 
 /// The `--wait` option of changes that the cluster carries out in the background.

@@ -37,6 +37,7 @@ fn print_shard(ShardResponse { shard, dry_run }: &ShardResponse) {
         row!["frozen", if shard.frozen { "yes" } else { "no" }],
     ];
     rows.extend(shard.moving.as_ref().map(|voters| row!["moving to voters", join_ids(voters)]));
+    rows.extend(shard.repairing.then(|| row!["repair", "in progress"]));
     rows.extend(shard.parent.map(|parent| row!["split from shard", parent]));
     if let Some(split) = &shard.splitting {
         rows.push(row![

@@ -5,7 +5,7 @@ use api_types::cluster::ShardInfo;
 use chat::{ConversationId, GroupId};
 use serde_json::{Value, json};
 
-use super::{NODES, User, elements, has_message, owns, shard_of};
+use super::{NODES, User, elements, has_message, name_in, shard_of};
 use crate::api::RestClient;
 use crate::node_clients::{TestCluster, TestNode};
 use crate::ports::free;
@@ -109,12 +109,6 @@ fn recover(home: &TestHome, args: &[&str], option: &str, files: &[&str]) -> Valu
     let output = home.run(&args);
     assert!(output.status.success(), "{args:?}: {}", stderr(&output));
     serde_json::from_str(&stdout(&output)).expect("JSON")
-}
-
-/// Returns a name with this prefix for a user or group in `shard`.
-fn name_in(shard: &ShardInfo, prefix: &str) -> String {
-    let mut names = (0..10_000).map(|number| format!("{prefix}{number}"));
-    names.find(|name| owns(shard, chat::slot_of(name.as_bytes()))).expect("the shard has slots")
 }
 
 async fn send(user: &User, group: &str, text: &str) {

@@ -78,7 +78,13 @@ impl RestClient {
         timeout(TEST_TIMEOUT, retrying).await.expect("the node responds")
     }
 
-    async fn try_call(self, request: &str, token: &str, body: &str) -> Option<(u16, Value)> {
+    /// Like [`Self::call_raw`], with one attempt. Returns `None` if the node does not answer.
+    pub(crate) async fn try_call(
+        self,
+        request: &str,
+        token: &str,
+        body: &str,
+    ) -> Option<(u16, Value)> {
         let socket = TcpSocket::new_v4().expect("a socket");
         socket.bind(([127, 0, 0, self.host], 0).into()).expect("a loopback address");
         let mut stream = socket.connect(self.node).await.ok()?;

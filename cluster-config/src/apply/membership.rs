@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{check_bound, out_of_bounds};
+use super::{check_bound, forget_node};
 use crate::config::{META_VOTERS_MAX, REPLICATION_MAX};
 use crate::{Capacity, ClusterConfig, Event, GroupId, NodeId, NodeState, Refusal};
 
@@ -35,6 +35,9 @@ pub(super) fn move_shard(
     if moving.is_none() && to_set(config.replicas(group)) == to_set(to) {
         *config.replicas_mut(group) = to.to_vec();
         return Ok(Some(Event::LeaderPreferred { group, node: leader }));
+    }
+    if config.shards.get(&group).is_some_and(|shard| shard.repair.is_some()) {
+        return Err(Refusal::Frozen(group));
     }
     // The new group of a split inherits the voters, so they must not change meanwhile.
     if config.shards.get(&group).is_some_and(|shard| shard.splitting.is_some()) {
@@ -136,8 +139,6 @@ pub(super) fn remove_node(config: &mut ClusterConfig, id: NodeId) -> CommandResu
         return Err(Refusal::StillVoter { node: id, group: *group });
     }
     check_bound(config.nodes.len() > 1, "nodes")?;
-    config.last_node = config.last_node.max(id);
-    let removed = config.nodes.remove(&id);
-    super::certificates::remove_node(config, id);
-    removed.map(|_| Some(Event::NodeRemoved { node: id })).ok_or_else(|| out_of_bounds("nodes"))
+    forget_node(config, id);
+    Ok(Some(Event::NodeRemoved { node: id }))
 }

@@ -17,16 +17,13 @@ pub(super) fn recover(
     let newest = config.nodes.keys().next_back().copied().unwrap_or_default();
     config.last_node = config.last_node.max(newest);
     let lost: Vec<NodeId> = config.nodes.keys().copied().filter(|id| *id != survivor).collect();
-    for id in &lost {
-        config.nodes.remove(id);
-        super::certificates::remove_node(config, *id);
-    }
+    lost.iter().for_each(|id| super::forget_node(config, *id));
     config.nodes.get_mut(&survivor).expect("checked above").state = NodeState::Ready;
     config.voters = vec![survivor];
     config.voters_moving = None;
     for shard in config.shards.values_mut() {
         shard.replicas = vec![survivor];
-        shard.moving = None;
+        (shard.moving, shard.repair) = (None, None);
         shard.moves += 1;
     }
     config.history_epoch += 1;

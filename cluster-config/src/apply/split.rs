@@ -34,7 +34,7 @@ pub(super) fn start_split(
     if shard.moving.is_some() {
         return Err(Refusal::MoveInProgress(group));
     }
-    if shard.frozen {
+    if shard.frozen || shard.repair.is_some() {
         return Err(Refusal::Frozen(group));
     }
     check_bound(is_prefix_or_suffix(slots, &shard.slots), "slots")?;

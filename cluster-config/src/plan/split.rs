@@ -76,7 +76,7 @@ pub fn plan_split(
         return None;
     }
     let can_split = |(group, shard): &(&GroupId, &Shard)| {
-        !shard.frozen
+        !shard.is_pinned()
             && shard.moving.is_none()
             && !has_departing_voter(config, **group)
             && shard.replicas.iter().all(|node| is_reachable(*node))

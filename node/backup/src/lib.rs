@@ -23,6 +23,9 @@
 //! old node can take part, its own set of bootstrap nodes and a new history epoch. `merge` does the
 //! same with the data directories of surviving nodes as further sources.
 //!
+//! A running cluster can take single lost shards from a backup (`service/repair.rs`), and then mends
+//! their `references`.
+//!
 //! `check` verifies the restored rows, and reconciles user rows that are newer than their
 //! conversations. `scrub` verifies a running node's rows in the same way once a day.
 //!
@@ -42,6 +45,7 @@ mod merge;
 mod mirror;
 mod previous;
 mod rebuild;
+mod references;
 mod replay;
 mod replicas;
 mod repository;
@@ -70,9 +74,10 @@ pub use restore::{
 };
 pub use time::{parse as parse_time, rfc3339};
 
+pub use references::finish_repairs;
 pub use replicas::{ReplicaDeps, ShardReplicas};
 pub use scrub::{scrub_journal, scrub_rows};
-pub use service::{BackupDeps, BackupService};
+pub use service::{BackupDeps, BackupExtent, BackupService};
 
 /// Returns the default path of the backup key for a backup directory: `backup.key` in its parent
 /// directory.

@@ -422,7 +422,14 @@ fn new_cluster_id(cluster: &str, old_cluster: &str) -> Result<ClusterId, Error> 
 /// Selects the backup and the archive segments that `source` asks for.
 pub(crate) fn plan_restore(source: &RestoreSource) -> Result<RestorePlan, Error> {
     let key = NodeKey::load(&source.key)?;
-    let repo = BackupRepository::new(source.dir.clone(), &key);
+    plan_with_repository(source, BackupRepository::new(source.dir.clone(), &key))
+}
+
+/// Like [`plan_restore`], for a repository that is already open with its key.
+pub(crate) fn plan_with_repository(
+    source: &RestoreSource,
+    repo: BackupRepository,
+) -> Result<RestorePlan, Error> {
     let id = match &source.backup {
         Some(id) => id.clone(),
         None => newest_backup_id(source)?,

@@ -2,6 +2,7 @@
 //! schedule, and reports their status. The `archiver` submodule archives the log between backups.
 
 mod archiver;
+mod repair;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,6 +30,7 @@ use store::NodeKey;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use self::repair::BackupExtent;
 use super::capture::{BackupCapture, BackupStart};
 use super::mirror::{self, TransferStats};
 use super::replicas::ShardReplicas;

@@ -12,6 +12,7 @@
 
 mod inventory;
 mod removal;
+mod repair;
 mod row_collector;
 #[cfg(test)]
 mod tests;
@@ -21,7 +22,7 @@ use std::time::Duration;
 
 use cluster_config::{ClusterConfig, GroupId, NodeId};
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, join, join_all, ready};
+use futures::future::{BoxFuture, join_all, join3, ready};
 use raft::{FatalError, Raft, ThreadingMode};
 use runtime::blocking::blocking;
 use runtime::tasks::TaskSet;
@@ -83,7 +84,12 @@ impl ShardSupervisor {
         self.run_round(&mut replicas, &mut collector).await?;
         tasks.spawn_critical("groups", async move {
             let supervise = self.supervise(&mut replicas, &mut collector);
-            self.stop.run_until_cancelled(join(self.follow_config(), supervise)).await;
+            let repair = async {
+                if let Err(error) = self.run_repairs().await {
+                    self.raft.report_fatal(to_fatal(error));
+                }
+            };
+            self.stop.run_until_cancelled(join3(self.follow_config(), supervise, repair)).await;
             replicas.abort_all().await;
         });
         Ok(())
@@ -132,7 +138,10 @@ impl ShardSupervisor {
         collector: &mut RowCollector,
     ) -> Result<(), FatalError> {
         let (config, node) = (self.membership.meta.config(), self.membership.node);
-        let inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
+        // Before the inventory, which must not see half of a repair that finishes meanwhile.
+        let repairs = repair::pending_repairs(&config, node, &*self.tables)?;
+        let mut inventory = Inventory::read(&config, &self.owners, &*self.tables, &self.raft)?;
+        inventory.active.extend(repairs.into_iter().map(|(group, repair)| (group, repair.slots)));
         self.start_replicas(&config, inventory.stored_starts(&config, node), replicas).await?;
         collector.set_ranges(inventory.unowned_ranges(&config));
         if !collector.is_done() {

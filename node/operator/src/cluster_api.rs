@@ -24,6 +24,7 @@ mod openapi;
 mod outcomes;
 mod overview;
 mod placement;
+mod repair;
 mod shard_status;
 mod split;
 mod token_keys;
@@ -109,6 +110,7 @@ fn routes() -> Vec<(&'static str, &'static str, MethodRouter<Arc<AdminState>>)> 
         ("PATCH", "/v1/cluster/shards/{group}", patch(placement::change_shard)),
         ("GET", "/v1/cluster/shards/{group}/explanation", get(placement::explain_shard)),
         ("POST", "/v1/cluster/shards/{group}/split", post(split::split_shard)),
+        ("POST", "/v1/cluster/repair", post(repair::repair_shards)),
         ("GET", "/v1/cluster/plan", get(placement::show_plan)),
         ("POST", "/v1/cluster/plan", post(placement::apply_plan)),
         ("GET", "/v1/cluster/upgrade", get(upgrade::show)),
@@ -162,6 +164,7 @@ pub fn router(admin: Arc<AdminState>) -> Router {
 pub fn serve_peers(handlers: &RpcHandlers, admin: &Arc<AdminState>) {
     shard_status::serve_diagnoses(handlers, Arc::clone(admin));
     health::serve_reports(handlers, Arc::clone(admin));
+    repair::serve_surveys(handlers, Arc::clone(admin));
     backups::serve_lists(handlers, Arc::clone(admin));
 }
 

@@ -72,6 +72,8 @@ pub(crate) struct NodeSignals {
     pub(crate) redirects: RedirectAddresses,
     pub(crate) drain: DrainWindow,
     pub(crate) stop: CancellationToken,
+    /// Cancelled with `stop`, and when the connection's positions may have become invalid.
+    pub(crate) close: CancellationToken,
 }
 
 /// The result of one of the driver's background futures.
@@ -91,7 +93,7 @@ enum Completion {
     History(Ticket, Result<HistoryPage, Problem>, MemoryReservation),
     /// The user is within `limits.log_bytes` again.
     LogAvailable,
-    /// The node is stopping.
+    /// The node is stopping, or closes all its connections.
     Stop,
     /// A drain of this node was started or cancelled.
     DrainChanged(DrainWindow),
@@ -279,7 +281,7 @@ impl Driver {
     ) -> Self {
         let clock = Arc::clone(&context.clock);
         let background = FuturesUnordered::new();
-        background.push(signals::stop(signals.stop.clone()));
+        background.push(signals::stop(signals.close.clone()));
         let mut drain = signals.drain.clone();
         // A connection that opens during a drain is asked to move too.
         drain.mark_changed();
@@ -371,7 +373,7 @@ impl Driver {
                 DriverEvent::Frame(Ok(Some(frame))) => self.handle_frames(frame, reader).await,
                 DriverEvent::Frame(Err(error)) => self.handle_read_error(error),
                 DriverEvent::Completed(Completion::Stop) => {
-                    let resume = self.resume_token();
+                    let resume = self.resume_token().filter(|_| signals.stop.is_cancelled());
                     self.session.handle_stop(signals.redirects.rotated(), resume);
                     None
                 }

@@ -109,6 +109,8 @@ pub struct Sessions {
     redirects: RedirectAddresses,
     drain: DrainWindow,
     stop: CancellationToken,
+    /// A child of `stop` that closes the connections that are open now.
+    close: Arc<parking_lot::Mutex<CancellationToken>>,
 }
 
 impl Sessions {
@@ -126,7 +128,13 @@ impl Sessions {
     ) -> Self {
         let redirects =
             RedirectAddresses { nodes: node_addresses, entropy: Arc::clone(&context.entropy) };
-        Self { context, wake_batcher, redirects, drain, stop }
+        let close = Arc::new(stop.child_token().into());
+        Self { context, wake_batcher, redirects, drain, stop, close }
+    }
+
+    /// Closes the open connections without a resume token, and keeps accepting new ones.
+    pub fn close_all(&self) {
+        std::mem::replace(&mut *self.close.lock(), self.stop.child_token()).cancel();
     }
 
     /// Returns the handler that the client listener calls for each connection. Its future completes
@@ -144,6 +152,7 @@ impl Sessions {
             redirects: self.redirects.clone(),
             drain: self.drain.clone(),
             stop: self.stop.clone(),
+            close: self.close.lock().clone(),
         };
         cost::metered(None, driver::run(conn, context, signals)).map(move |()| drop(open))
     }

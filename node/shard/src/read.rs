@@ -4,3 +4,4 @@ pub mod conversation_lists;
 pub mod history;
 pub mod profiles;
 pub mod query;
+pub mod references;

@@ -1,5 +1,6 @@
 //! Finds the node that can serve a command or a read, and carries it there.
 
+pub mod lease;
 pub mod local_shards;
 pub mod peer_network;
 pub mod peers;

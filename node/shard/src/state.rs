@@ -45,6 +45,7 @@ pub use applied::{decode_applied, decode_owned_slots, encode_applied, rebase_app
 pub use event::{Audience, EventBatch, ShardEvent, ShardListener};
 pub use feed::ShardFeed;
 pub use install::is_installing;
+pub(crate) use load::corrupt_row;
 pub use outbox::Outbox;
 pub use reader::{BackupEntryPage, ShardReader};
 pub use size_scan::SizeScan;

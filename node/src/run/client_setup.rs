@@ -241,10 +241,12 @@ impl RunningNode {
         let drain_period = Arc::clone(&self.drain_period);
         let monitor = progress::monitor(self.node.clone(), config_rx.clone(), drain_period);
         self.tasks.spawn_finite("progress", self.tasks.until_stopped(monitor));
-        let other_addresses = self.watch_redirect_addresses(config_rx);
+        let other_addresses = self.watch_redirect_addresses(config_rx.clone());
         let drain_period = self.drain_period.subscribe();
         let (wake_batcher, stop) = (self.node.wake_batcher.clone(), self.stop.clone());
         let sessions = Sessions::new(context, wake_batcher, other_addresses, drain_period, stop);
+        let resets = close_on_new_history(sessions.clone(), config_rx);
+        self.tasks.spawn_finite("history epoch", self.tasks.until_stopped(resets));
         Ok((api_state, sessions))
     }
 
@@ -509,6 +511,19 @@ impl RunningNode {
             }
         });
         receiver
+    }
+}
+
+/// Closes all connections whenever a repair starts, because their positions may be beyond the end of
+/// a conversation. Returns when the node stops.
+async fn close_on_new_history(sessions: Sessions, mut config_rx: ClusterConfigWatch) {
+    let epoch = |rx: &ClusterConfigWatch| rx.borrow().as_ref().map(|config| config.history_epoch);
+    let mut known = epoch(&config_rx);
+    while config_rx.changed().await.is_ok() {
+        let latest = epoch(&config_rx);
+        if std::mem::replace(&mut known, latest) != latest {
+            sessions.close_all();
+        }
     }
 }
 

@@ -61,6 +61,7 @@ fn register_queries(server: &QueryServer) {
     shard::read::history::register_queries(server);
     shard::read::conversation_lists::register_queries(server);
     shard::read::profiles::register_queries(server);
+    server.register::<shard::read::references::ListReferences>();
     session::send::register_queries(server);
     workers::feed::register_queries(server);
     workers::push::register_queries(server);

@@ -93,6 +93,10 @@ fn to_wire(command: &UserCommand) -> Wire {
             muted: *muted,
             last_seq: last_seq.0,
         }),
+        UserCommand::Rewind { conversation, last_seq } => Wire::Rewind(log::DeviceStart {
+            conversation: convert::conversation_bytes(*conversation),
+            seq: last_seq.0,
+        }),
         UserCommand::ListBlock { other, entry } => {
             Wire::ListBlock(row::list_block_to_wire(other, *entry))
         }
@@ -185,6 +189,10 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             conversation: convert::conversation("set_muted.conversation", &set.conversation)?,
             muted: set.muted,
             last_seq: Seq(set.last_seq),
+        },
+        Wire::Rewind(start) => UserCommand::Rewind {
+            conversation: convert::conversation("rewind.conversation", &start.conversation)?,
+            last_seq: Seq(start.seq),
         },
         Wire::ListBlock(update) => {
             let (other, entry) = row::list_block_from_wire(&update)?;

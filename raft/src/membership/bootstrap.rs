@@ -72,3 +72,19 @@ pub fn bootstrap_log(
     let result = durable.recv().unwrap_or(Err(store::StoreError::Closed));
     Ok(result?)
 }
+
+/// Returns the position at which `node` restarts a group in a repair that starts `history_epoch`.
+///
+/// Its term and index are beyond any that the group can have reached before, even on nodes that are
+/// lost. Every older replica therefore yields to it, and no log index is used twice.
+pub fn repair_position(history_epoch: u64, node: NodeId) -> Position {
+    const STRIDE: u64 = 1_000_000_000_000;
+    Position { term: history_epoch * STRIDE, node: node.0, index: history_epoch * STRIDE }
+}
+
+/// Returns the applied state at a [`repair_position`], whose node is the only voter.
+pub fn repaired_state(at: Position) -> AppliedState {
+    let nodes = BTreeMap::from([(at.node, EmptyNode {})]);
+    let membership = Membership::new(vec![[at.node].into()], nodes).expect("the voter is a node");
+    to_applied_state(at, &StoredMembership::new(Some(log_id(at)), membership))
+}

@@ -73,7 +73,7 @@ impl Raft {
 
     /// Durably discards all entries of a stopped group and keeps its vote. `removed_at` must come
     /// from [`crate::Group::removal_position`] on another replica, and the state machine must be
-    /// durably empty. Repeating it is harmless.
+    /// durably empty; or it is a [`crate::repair_position`]. Repeating it is harmless.
     ///
     /// # Errors
     /// If the group is running, its log goes beyond `removed_at`, or the disk fails.

@@ -7,9 +7,10 @@ use api_types::cluster::{
     ClusterNodeResponse, ClusterOverview, ClusterSettings, CreateApiKeyRequest,
     CreateJoinTokenRequest, CreatedApiKey, DeadLetterList, DryRunRequest, JoinTokenResponse,
     NodeBackups, NodeReadiness, NodeReportList, NodeStateChange, NodeStatus, NodeTrace,
-    RaiseLevelRequest, RaisedLevel, RebalancePlan, RenewCertificatesRequest, RequestedRenewals,
-    ReserveRelease, RotateCaRequest, RotateTokenKeyRequest, SetNodeStateRequest, ShardExplanation,
-    ShardList, ShardResponse, ShardSplit, SplitShardRequest, TokenKeyList, UpgradeStatus,
+    RaiseLevelRequest, RaisedLevel, RebalancePlan, RenewCertificatesRequest, RepairPlan,
+    RepairRequest, RequestedRenewals, ReserveRelease, RotateCaRequest, RotateTokenKeyRequest,
+    SetNodeStateRequest, ShardExplanation, ShardList, ShardResponse, ShardSplit, SplitShardRequest,
+    TokenKeyList, UpgradeStatus,
 };
 use serde_json::Map;
 
@@ -143,6 +144,11 @@ impl AdminClient {
         request: &SplitShardRequest,
     ) -> Result<ShardSplit, RestError> {
         self.post(&["shards", &group.to_string(), "split"], request).await
+    }
+
+    /// Plans or starts the repair of the shards that have lost their quorum.
+    pub async fn repair_shards(&self, request: &RepairRequest) -> Result<RepairPlan, RestError> {
+        self.post(&["repair"], request).await
     }
 
     /// Returns the moves in progress and all that would follow.

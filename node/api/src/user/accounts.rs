@@ -54,6 +54,11 @@ pub(crate) async fn register(
         let detail = "registration is closed; ask an operator to run `synod user create NAME`, or `synod settings set open_registration=true`";
         return Err(Problem::new(ProblemCode::NotAllowed, detail).into());
     }
+    if state.meta.config().is_repairing() {
+        // The id may be that of a lost account, which the repair is about to restore.
+        let detail = "registration is paused while lost shards are repaired";
+        return Err(Problem::new(ProblemCode::Unavailable, detail).into());
+    }
     // Names are never released, so a name that is taken on any replica is taken for good.
     // Reject it before paying for a password hash.
     if state.shards.user(&user).await?.is_some() {

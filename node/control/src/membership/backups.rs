@@ -1,11 +1,14 @@
 //! What the metadata group's leader needs to know about backups: a split must wait for one, and a
 //! node must not leave with the newest.
 
+use std::collections::BTreeMap;
 use std::future::ready;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft::NodeId;
+use futures::future::BoxFuture;
+use raft::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 use shard::routing::rpc::{PeerRequest, RpcHandlers};
 
@@ -29,6 +32,11 @@ pub trait LocalBackups: Send + Sync {
     fn state(&self) -> BackupState;
     /// Starts a backup, unless one is running or has just failed.
     fn start(&self);
+    /// Writes the rows and assets of lost `shards`, given with their slots, from the newest backup.
+    fn restore_shards(
+        &self,
+        shards: BTreeMap<GroupId, Range<u16>>,
+    ) -> BoxFuture<'_, Result<(), String>>;
 }
 
 #[derive(Serialize, Deserialize)]

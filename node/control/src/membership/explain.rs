@@ -237,7 +237,8 @@ impl GroupFacts<'_> {
                     self.voters.len() - unreachable.len(),
                     self.voters.len()
                 ),
-                "restart those nodes; only if they are permanently lost, run `synod recover plan`"
+                "restart those nodes; only if they are permanently lost, run `synod shard repair`, \
+                 or `synod recover plan` if group 0 is unavailable too"
                     .to_owned(),
             ];
             return Some((

@@ -28,7 +28,7 @@ use crate::membership::start_mode;
 /// The replicas and logs on this node.
 #[derive(Default)]
 pub(super) struct Inventory {
-    /// The slots of each replica that is starting, running or being removed.
+    /// The slots of each replica that is starting, running, or being removed or repaired.
     pub(super) active: BTreeMap<GroupId, Range<u16>>,
     pub(super) stored: BTreeMap<GroupId, StoredReplica>,
     pub(super) logs: BTreeMap<GroupId, LogSummary>,

@@ -80,13 +80,20 @@ pub(super) fn delete_applied_state(tables: &dyn Tables, group: GroupId) -> Resul
 
 impl ShardSupervisor {
     /// Completes the start of a replica, and removes it once its shard has moved away. If the shard
-    /// returns before anything is deleted, the replica is only stopped and starts again.
+    /// returns before anything is deleted, the replica is only stopped and starts again. So is a
+    /// replica that a repair continues from.
     pub(super) async fn run_until_removed(
         &self,
         id: GroupId,
         mut start: GroupStart,
     ) -> Result<(), raft::Error> {
-        let mut proof = pin!(self.wait_for_proof(id));
+        let mut proof = pin!(async {
+            tokio::select! {
+                biased;
+                _ = self.wait_for_repairs(|pending| pending.contains_key(&id)) => None,
+                removed_at = self.wait_for_proof(id) => Some(removed_at),
+            }
+        });
         let (tasks, removed_at) = tokio::select! {
             biased;
             started = &mut start => {
@@ -99,8 +106,12 @@ impl ShardSupervisor {
             tasks.abort_all().await;
         }
         self.raft.stop_group(id).await;
-        if self.has_moved_away(id) && self.raft.log_summary(id).is_covered_by(removed_at) {
-            self.delete_replica(id, removed_at).await?;
+        match removed_at {
+            Some(at) if self.has_moved_away(id) && self.raft.log_summary(id).is_covered_by(at) => {
+                self.delete_replica(id, at).await?;
+            }
+            Some(_) => {}
+            None => self.publish.on_removed(id, self.held_slots(id)),
         }
         self.owners.release(id);
         Ok(())
@@ -123,8 +134,12 @@ impl ShardSupervisor {
         }
     }
 
+    fn held_slots(&self, id: GroupId) -> std::ops::Range<u16> {
+        self.owners.local_slots().remove(&id).unwrap_or_default()
+    }
+
     async fn delete_replica(&self, id: GroupId, removed_at: Position) -> Result<(), raft::Error> {
-        let slots = self.owners.local_slots().remove(&id).unwrap_or_default();
+        let slots = self.held_slots(id);
         tracing::info!(group = %id, first_slot = slots.start, end_slot = slots.end, index = removed_at.index, "the shard has moved away; deleting this node's replica");
         self.publish.on_removed(id, slots);
         let tables = Arc::clone(&self.tables);

@@ -7,7 +7,7 @@ use utoipa::openapi::{ContentBuilder, OpenApi, Ref, ResponseBuilder};
 
 use super::{
     admission, api_keys, audit, backups, certificates, dead_letters, disks, health, message_trace,
-    overview, placement, split, token_keys, upgrade,
+    overview, placement, repair, split, token_keys, upgrade,
 };
 
 #[derive(utoipa::OpenApi)]
@@ -51,6 +51,7 @@ use super::{
         placement::shard,
         placement::explain_shard,
         placement::change_shard,
+        repair::repair_shards,
         split::split_shard,
         token_keys::rotate,
         upgrade::show,

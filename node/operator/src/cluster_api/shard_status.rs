@@ -55,6 +55,7 @@ pub(super) fn shard_info(
         voters: raw_ids(config.replicas(group)),
         moving: config.move_target(group).map(raw_ids),
         frozen: shard.is_some_and(|shard| shard.frozen),
+        repairing: shard.is_some_and(|shard| shard.repair.is_some()),
         splitting: shard.and_then(|shard| shard.splitting.as_ref()).map(|split| PendingSplit {
             to: split.to.0,
             slots: [split.slots.start, split.slots.end],

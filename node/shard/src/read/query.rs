@@ -31,7 +31,7 @@ use crate::problems;
 use crate::routing::local_shards::Holding;
 pub use crate::routing::local_shards::LocalShard;
 use crate::routing::remote_shards::{RemoteShards, Routed, ShardRead};
-use crate::routing::router::{ROUTE_TIMEOUT, Router};
+use crate::routing::router::{ROUTE_TIMEOUT, RouteError, Router};
 use crate::routing::rpc;
 
 /// A read of the rows of one shard. [`QueryServer::register`] makes it available to other nodes.
@@ -240,6 +240,7 @@ impl Shards {
     {
         debug_assert!(self.is_registered(R::NAME), "no node answers `{}`", R::NAME);
         let (slot, read_barrier) = (request.target_slot(), recency == Recency::Linearizable);
+        self.require_lease(recency).await.map_err(|error| problems::from_route(&error))?;
         loop {
             cost::pace().await;
             let shard = match self.local_shard(slot).or_else(|| self.planted_replica(slot)) {
@@ -263,6 +264,17 @@ impl Shards {
                 Err(_) if shard.is_released() => {}
                 result => return result.map_err(Problem::from),
             }
+        }
+    }
+
+    async fn require_lease(&self, recency: Recency) -> Result<(), RouteError> {
+        match &self.0.replicas {
+            Replicas::Cluster(remote) => match recency {
+                Recency::Monotonic => remote.lease().require_any().await,
+                Recency::Linearizable => remote.lease().require_valid().await,
+            },
+            #[cfg(any(test, feature = "testing"))]
+            Replicas::Fixed(_) | Replicas::Placed(_) => Ok(()),
         }
     }
 

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 use transport::peer::{PeerError, code};
 
+use super::lease::MembershipLease;
 use super::local_shards::{Holding, LocalShard, LocalShards};
 use super::peers::PeerClient;
 use super::router::{RouteError, SlotOwners, UNAVAILABLE};
@@ -84,13 +85,19 @@ pub struct RemoteShards {
     peers: PeerClient,
     owners: SlotOwners,
     local: LocalShards,
+    lease: MembershipLease,
     sources: Arc<Mutex<BTreeMap<GroupId, NodeId>>>,
 }
 
 impl RemoteShards {
     /// Creates the client of `node`.
     pub fn new(node: NodeId, peers: PeerClient, owners: SlotOwners, local: LocalShards) -> Self {
-        Self { node, peers, owners, local, sources: Arc::default() }
+        Self { node, peers, owners, local, lease: Default::default(), sources: Arc::default() }
+    }
+
+    /// Returns this node's lease, without which it reads and writes no shard.
+    pub fn lease(&self) -> &MembershipLease {
+        &self.lease
     }
 
     /// Returns the shards that this node serves itself.

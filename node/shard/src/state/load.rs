@@ -184,7 +184,7 @@ pub(super) fn scan_all(
 }
 
 /// Reports a row that cannot be decoded as storage corruption.
-pub(super) fn corrupt_row(error: DecodeError) -> StoreError {
+pub(crate) fn corrupt_row(error: DecodeError) -> StoreError {
     StoreError::Corrupt { file: "tables".to_owned(), offset: 0, detail: error.to_string() }
 }
 

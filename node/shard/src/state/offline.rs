@@ -1,5 +1,5 @@
-//! Reads, copies and deletes whole replicas in the tables of stopped nodes, for restore and
-//! disaster recovery.
+//! Reads, copies and deletes whole replicas that are not running, for restore, repair and disaster
+//! recovery.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::keys;
 use raft::{
-    CommittedEntry, CommittedPayload, FatalError, GroupId, Position, RowReader as _,
+    AppliedState, CommittedEntry, CommittedPayload, FatalError, GroupId, Position, RowReader as _,
     StateMachine as _,
 };
 use store::Journal;
@@ -80,15 +80,38 @@ pub fn copy_replica(
     delete_rows(&**target, group, slots.clone())?;
     let position = stored_state(&**tables, group)?.position;
     if position.is_some() {
-        let source = ShardStateMachine::open_offline(group, slots.clone(), Arc::clone(tables))?;
-        let mut view = source.view()?;
-        while let Some(rows) = view.next_chunk(BATCH_BYTES_MAX)? {
-            let mut batch = Batch::new();
-            rows.into_iter().for_each(|(key, value)| batch.put(key, value));
-            target.write(batch)?;
-        }
+        ShardStateMachine::open_offline(group, slots.clone(), Arc::clone(tables))?;
+        let slots = stored_state(&**tables, group)?.slots.unwrap_or_else(|| slots.clone());
+        copy_rows(&**tables, &**target, group, slots)?;
     }
-    let mut machine = ShardStateMachine::open_offline(group, slots, Arc::clone(target))?;
+    apply_log(journal, target, group, slots)
+}
+
+/// Copies the rows of `slots` and those that belong to `group` itself.
+pub fn copy_rows(
+    source: &dyn Tables,
+    target: &dyn Tables,
+    group: GroupId,
+    slots: Range<u16>,
+) -> Result<(), FatalError> {
+    let mut view = SnapshotView::open(group, slots, source)?;
+    while let Some(rows) = view.next_chunk(BATCH_BYTES_MAX)? {
+        let mut batch = Batch::new();
+        rows.into_iter().for_each(|(key, value)| batch.put(key, value));
+        target.write(batch)?;
+    }
+    Ok(())
+}
+
+/// Applies all entries of the group's log that `tables` lack, committed or not.
+pub fn apply_log(
+    journal: &Journal,
+    tables: &Arc<dyn Tables>,
+    group: GroupId,
+    slots: Range<u16>,
+) -> Result<(), FatalError> {
+    let mut machine = ShardStateMachine::open_offline(group, slots, Arc::clone(tables))?;
+    let position = machine.applied_state()?.position;
     let entry = |index, payload| CommittedEntry {
         position: Position { term: 0, node: 0, index },
         payload,
@@ -103,6 +126,33 @@ pub fn copy_replica(
         next = index + 1;
     }
     Ok(())
+}
+
+/// Durably makes the rows of `slots` the state of `group` at `state`.
+///
+/// Unless it `keeps_feed`, the feed starts again beyond any earlier event number. That of a backup may
+/// end before a split, and the feed of the shard that was split off would wait for it forever.
+pub fn restart_at(
+    tables: &dyn Tables,
+    (group, slots): (GroupId, Range<u16>),
+    state: &AppliedState,
+    keeps_feed: bool,
+) -> Result<(), FatalError> {
+    let row = tables.get(&keys::applied(group))?.map(|row| applied::decode(&row));
+    let AppliedRow { counters, mut feed, .. } = row.transpose()?.unwrap_or_default();
+    if !keeps_feed {
+        let range = keys::feed_range(group);
+        let mut events = tables.view(KeyRange::new(range.start, range.end))?;
+        while let Some((key, _)) = events.next()? {
+            let mut batch = Batch::new();
+            batch.delete(key);
+            tables.write(batch)?;
+        }
+        let last = state.position.map_or(0, |at| at.index);
+        feed = FeedBounds { last, trimmed: last, parent: None };
+    }
+    put_row(tables, keys::applied(group), applied::encode(state, counters, feed, Some(&slots)))?;
+    Ok(tables.flush()?)
 }
 
 /// Makes `shards` the only groups in `tables`, whose replicas may be from before or after a split.
@@ -145,7 +195,6 @@ pub fn put_row(tables: &dyn Tables, key: Bytes, value: Bytes) -> Result<(), Fata
 
 #[cfg(test)]
 mod tests {
-    use raft::AppliedState;
     use store::MemoryTables;
 
     use super::super::applied::OutboxCounters;

@@ -32,7 +32,7 @@ use crate::read::history::{self, MessageRange};
 /// or a corrupt row.
 #[derive(Clone)]
 pub struct ShardReader {
-    pub(super) tables: Arc<dyn Tables>,
+    pub(crate) tables: Arc<dyn Tables>,
 }
 
 impl ShardReader {

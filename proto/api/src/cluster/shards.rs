@@ -1,5 +1,7 @@
 //! Shards, their placement and the rebalancing plan.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -29,6 +31,9 @@ pub struct ShardInfo {
     pub moving: Option<Vec<u64>>,
     /// Whether the planner skips the shard.
     pub frozen: bool,
+    /// Whether a repair of the shard is unfinished.
+    #[serde(default)]
+    pub repairing: bool,
     /// The split in progress.
     pub splitting: Option<PendingSplit>,
     /// The shard from which this one was split off.
@@ -236,4 +241,52 @@ pub struct AppliedPlan {
     pub epoch: u64,
     /// The moves.
     pub moves: Vec<PlanStep>,
+}
+
+/// A request to repair the shards that have lost their quorum.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RepairRequest {
+    /// All unreachable nodes, which are removed for good. If empty, nothing is changed.
+    pub remove: BTreeSet<u64>,
+    /// The shards that may start empty if there is no copy of them.
+    pub accept_loss: BTreeSet<u32>,
+}
+
+/// What a repair removes and restarts.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "schema", rename = "synod/repair/v1", rename_all = "camelCase")]
+pub struct RepairPlan {
+    /// The unreachable nodes.
+    pub lost_nodes: BTreeSet<u64>,
+    /// The shards that have no quorum without them.
+    pub shards: Vec<RepairedShard>,
+    /// Whether the repair was started.
+    pub started: bool,
+}
+
+/// Where one lost shard restarts.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct RepairedShard {
+    /// The shard's Raft group.
+    pub group: u32,
+    /// The node that restarts it.
+    pub node: u64,
+    /// What that node restarts it from.
+    pub source: RepairedShardSource,
+    /// For a backup, the time after which writes are lost (RFC 3339).
+    pub backup_at: Option<String>,
+}
+
+/// What a lost shard restarts from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RepairedShardSource {
+    /// A surviving replica. The last writes before the failure may be lost.
+    Replica,
+    /// A backup and its log archive.
+    Backup,
+    /// Nothing: the shard's users and conversations are lost.
+    Empty,
 }

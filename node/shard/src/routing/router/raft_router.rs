@@ -75,6 +75,7 @@ impl RaftRouter {
         excluded: Option<GroupId>,
         deadline: Instant,
     ) -> Result<GroupId, RouteError> {
+        self.remote.lease().require_valid().await?;
         let mut owner_changes = self.owners.subscribe();
         loop {
             if let Some(group) = excluded {
@@ -155,6 +156,7 @@ impl RaftRouter {
 
     /// Runs a read barrier on the replica that queries of `slot` read.
     async fn run_read_barrier(self, slot: u16, deadline: Instant) -> Result<(), RouteError> {
+        self.remote.lease().require_valid().await?;
         let read = ShardRead { slot, name: READ_BARRIER, encode: &Bytes::new, read_barrier: true };
         let mut owner_changes = self.owners.subscribe();
         loop {
@@ -231,7 +233,7 @@ impl RouterBackend for RaftRouter {
     fn submit_ordered(&self, order: &CommandOrder, slot: u16, command: Bytes) -> OutcomeFuture {
         let (deadline, ticket) = (Instant::now() + ROUTE_TIMEOUT, order.issue_ticket(slot));
         // Enqueue the command now, before the future is polled, to preserve call order.
-        let owner = self.owners.owner(slot);
+        let owner = self.owners.owner(slot).filter(|_| self.remote.lease().is_valid());
         let submitted = owner.map(|group| self.submit_to(group, &ticket, &command, deadline));
         Box::pin(self.clone().wait_for_outcome(slot, ticket, command, submitted, deadline))
     }

@@ -1,0 +1,85 @@
+//! `synod shard repair`: shows what a repair of the lost shards would give up, and carries it out.
+
+use std::time::Duration;
+
+use api_types::cluster::{RepairPlan, RepairRequest, RepairedShard, RepairedShardSource};
+use common::exit::{CommandResult, Exit};
+use common::output::{join_ids, print_table};
+use common::{outln, row};
+
+use crate::admin::{admin_client, print_response};
+use crate::cluster::args::RepairShardsArgs;
+use crate::cluster::wait::poll_until_done;
+
+/// How long the command follows a repair, which continues without it.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// Runs `synod shard repair`.
+pub(crate) async fn run(args: RepairShardsArgs) -> CommandResult {
+    let RepairShardsArgs { admin, remove, accept_loss } = args;
+    let cluster = admin_client(&admin)?;
+    let request = RepairRequest {
+        remove: remove.into_iter().collect(),
+        accept_loss: accept_loss.into_iter().collect(),
+    };
+    let plan = cluster.repair_shards(&request).await?;
+    print_response(&admin, &plan, print_plan)?;
+    if !plan.started {
+        return Ok(Exit::Ok);
+    }
+    let poll = async || {
+        let shards = cluster.list_shards().await?.shards.into_iter();
+        let pending: Vec<u32> = shards.filter(|it| it.repairing).map(|it| it.group).collect();
+        let progress = format!("repairing shards {}; this takes 25 s or more", join_ids(&pending));
+        Ok(((), (!pending.is_empty()).then_some(progress)))
+    };
+    poll_until_done(WAIT_TIMEOUT, poll).await?;
+    eprintln!("done: every shard serves again; `synod health` shows when all have their replicas");
+    Ok(Exit::Ok)
+}
+
+fn print_plan(plan: &RepairPlan) {
+    if plan.shards.is_empty() {
+        return outln!("No shard has lost its quorum to an unreachable node.");
+    }
+    print_table(
+        &["shard", "restarts on", "from", "what may be lost"],
+        plan.shards.iter().map(describe),
+    );
+    outln!("");
+    outln!(
+        "Deletions, suspensions, bans, sign-outs and password changes among the lost writes are \
+         undone: repeat them."
+    );
+    outln!("Clients synchronize again, and the event feed's cursors expire.");
+    let nodes = comma_separated(plan.lost_nodes.iter());
+    if plan.started {
+        return outln!("Nodes {nodes} are removed for good.");
+    }
+    outln!("");
+    outln!("Nothing was changed. If one of nodes {nodes} can return, start it: that loses less.");
+    outln!("Otherwise, remove them for good and repair the shards:");
+    let empty = plan.shards.iter().filter(|shard| shard.source == RepairedShardSource::Empty);
+    match comma_separated(empty.map(|shard| shard.group)).as_str() {
+        "" => outln!("  synod shard repair --remove {nodes}"),
+        empty => outln!("  synod shard repair --remove {nodes} --accept-loss {empty}"),
+    }
+}
+
+fn describe(shard: &RepairedShard) -> Vec<String> {
+    let (source, loss) = match shard.source {
+        RepairedShardSource::Replica => {
+            ("its replica", "the last writes before the failure".to_owned())
+        }
+        RepairedShardSource::Backup => (
+            "its backup",
+            format!("all writes after {}", shard.backup_at.as_deref().unwrap_or("it")),
+        ),
+        RepairedShardSource::Empty => ("nothing", "all its users and conversations".to_owned()),
+    };
+    row![shard.group, format!("node {}", shard.node), source, loss]
+}
+
+fn comma_separated(ids: impl Iterator<Item = impl ToString>) -> String {
+    ids.map(|id| id.to_string()).collect::<Vec<_>>().join(",")
+}

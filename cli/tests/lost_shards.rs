@@ -1,0 +1,146 @@
+//! Three of six nodes are lost for good, on the shipped defaults. `synod shard repair` restarts their
+//! shards in the running cluster, and the lost nodes cannot start a second history.
+
+use api_types::cluster::ShardInfo;
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use crate::api::{RestClient, as_user, create_api_key, start_default_cluster};
+use crate::node_clients::TestCluster;
+use crate::remote_shards::{name_in, wait_until_balanced};
+use crate::synod::{TestHome, eventually};
+
+struct Backend {
+    runtime: Runtime,
+    api: RestClient,
+    key: String,
+}
+
+impl Backend {
+    fn call(&self, user: Option<&str>, request: &str, body: Value) -> (u16, Value) {
+        let token = user.map_or(self.key.clone(), |user| as_user(&self.key, user));
+        self.runtime.block_on(self.api.call(request, &token, body))
+    }
+
+    fn ok(&self, user: Option<&str>, request: &str, body: Value) -> Value {
+        let (status, response) = self.call(user, request, body);
+        assert!(status < 300, "{request}: {response}");
+        response
+    }
+
+    fn send(&self, user: &str, group: &str, text: &str) -> Value {
+        self.ok(Some(user), "POST /v1/messages", message(group, text))
+    }
+
+    fn texts(&self, user: &str, group: &str) -> Vec<String> {
+        let page = self.ok(Some(user), &format!("GET /messages/{group}"), json!({}));
+        let messages = page["messages"].as_array().expect("a page").iter();
+        let items = messages.flat_map(|it| it["payload"].as_array().expect("a payload"));
+        items.map(|item| item["messageText"].as_str().expect("a text").to_owned()).collect()
+    }
+}
+
+fn message(group: &str, text: &str) -> Value {
+    json!({ "groupId": group, "messageId": text, "messageText": text })
+}
+
+#[test]
+fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
+    let home = TestHome::new();
+    let (mut cluster, apis) = start_default_cluster::<6>(&home);
+    let shards = wait_until_balanced(&cluster);
+    // With the node that does not vote in group 0 among the lost, that group keeps its quorum.
+    let meta: Vec<u64> =
+        serde_json::from_value(cluster.shards()[0]["voters"].clone()).expect("ids");
+    let gone = shards.iter().find(|it| it.voters.iter().any(|node| !meta.contains(node)));
+    let gone = gone.expect("every node holds a shard");
+    let lost_voters =
+        |it: &ShardInfo| it.voters.iter().filter(|id| gone.voters.contains(id)).count();
+    let kept = shards.iter().find(|shard| lost_voters(shard) <= 1).expect("such a shard exists");
+    let survivor = (1..=6).find(|node| !gone.voters.contains(node)).expect("three survive");
+    let key = create_api_key(&cluster, "backend", &[]);
+    let runtime = Runtime::new().expect("a runtime");
+    let backend = Backend { runtime, api: apis[survivor as usize - 1], key };
+
+    let (ann, late, dan) = (name_in(kept, "ann"), name_in(gone, "late"), name_in(gone, "dan"));
+    let groups: Vec<String> = shards.iter().map(|shard| name_in(shard, "group")).collect();
+    for user in [&ann, &dan] {
+        backend.ok(None, &format!("PUT /v1/admin/users/{user}"), json!({}));
+    }
+    for group in &groups {
+        backend.ok(Some(&ann), "POST /v1/groups", json!({ "groupId": group, "members": [dan] }));
+        backend.send(&ann, group, "before");
+    }
+    let survivor = survivor.to_string();
+    let take_backup = |cluster: &TestCluster<'_>| {
+        let args = ["backup", "now", "--addr", &survivor];
+        eventually("a backup completes", || cluster.try_run(&args).is_some());
+    };
+    take_backup(&cluster);
+    let shared = name_in(kept, "shared");
+    backend.ok(None, &format!("PUT /v1/admin/users/{late}"), json!({}));
+    backend.ok(Some(&ann), "POST /v1/groups", json!({ "groupId": shared, "members": [late, dan] }));
+    groups.iter().for_each(|group| drop(backend.send(&ann, group, "after")));
+    let cursor = backend.ok(None, "GET /v1/admin/events", json!({}))["cursor"].take();
+
+    gone.voters.iter().for_each(|node| cluster.kill(*node as usize));
+    repair(&cluster, &shards, gone);
+
+    for (shard, group) in shards.iter().zip(&groups) {
+        let sequence = backend.send(&ann, group, "repaired")["sequence"].as_u64();
+        let texts = backend.texts(&dan, group);
+        let has_all = texts == ["before", "after", "repaired"];
+        assert!(has_all || lost_voters(shard) >= 2 && texts == ["before", "repaired"], "{texts:?}");
+        assert_eq!(sequence, Some(texts.len() as u64));
+    }
+    let list = backend.ok(Some(&dan), "GET /v1/conversations", json!({}));
+    assert!(list.to_string().contains(&shared), "an entry that the backup lacks is added: {list}");
+    backend.ok(None, &format!("GET /v1/admin/users/{late}"), json!({}));
+    let events = format!("GET /v1/admin/events?cursor={}", cursor.as_str().expect("a cursor"));
+    assert_eq!(backend.call(None, &events, json!({})).0, 410);
+    eventually("the cluster is healthy", || cluster.try_run(&["health"]).is_some());
+    take_backup(&cluster);
+
+    // Alone, the removed nodes are a quorum of the old shard, and nobody tells them of the repair.
+    let survivors: Vec<usize> = (1..=6).filter(|id| !gone.voters.contains(&(*id as u64))).collect();
+    survivors.iter().for_each(|node| cluster.kill(*node));
+    gone.voters.iter().for_each(|node| cluster.nodes[*node as usize - 1].start(&home, None));
+    let (old, token) = (apis[gone.voters[0] as usize - 1], as_user(&backend.key, &dan));
+    let group = name_in(gone, "group");
+    let read = format!("GET /messages/{group}?consistency=local");
+    for request in ["POST /v1/messages", &read, "POST /v1/messages"] {
+        let (body, mut response) = (message(&group, "zombie").to_string(), None);
+        eventually("the removed node answers", || {
+            response = backend.runtime.block_on(old.try_call(request, &token, &body));
+            response.is_some()
+        });
+        assert_eq!(response.as_ref().map(|(status, _)| *status), Some(503), "{response:?}");
+    }
+    survivors.iter().for_each(|node| cluster.nodes[*node - 1].start(&home, None));
+    for node in &gone.voters {
+        eventually("the removed node stops", || cluster.nodes[*node as usize - 1].has_exited());
+    }
+    assert_eq!(backend.texts(&dan, &group).last().map(String::as_str), Some("repaired"));
+}
+
+/// Checks the plan, and carries it out.
+fn repair(cluster: &TestCluster<'_>, shards: &[ShardInfo], gone: &ShardInfo) {
+    let mut lost = gone.voters.clone();
+    lost.sort_unstable();
+    let mut plan = Value::Null;
+    eventually("the plan names the lost nodes", || {
+        plan = cluster.try_run(&["shard", "repair"]).unwrap_or_default();
+        plan["lostNodes"] == json!(lost)
+    });
+    for shard in shards {
+        let mut planned = plan["shards"].as_array().expect("a list").iter();
+        let source = planned.find(|it| it["group"] == shard.group).map(|it| &it["source"]);
+        match shard.voters.iter().filter(|node| lost.contains(node)).count() {
+            3 => assert_eq!(source, Some(&json!("backup")), "{plan}"),
+            count => assert_eq!(source.is_some(), count == 2, "{plan}"),
+        }
+    }
+    let ids: Vec<String> = lost.iter().map(u64::to_string).collect();
+    assert!(cluster.try_run(&["shard", "repair", "--remove", &ids[0]]).is_none(), "not all named");
+    cluster.run_ok(&["shard", "repair", "--remove", &ids.join(",")]);
+}

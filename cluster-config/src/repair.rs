@@ -1,0 +1,102 @@
+//! The repair of shards that have lost their quorum for good, while the metadata group still works.
+//!
+//! One command removes the lost nodes and makes one node the only voter of each lost shard. The shard
+//! stays pinned there until that node has restarted it and the references between shards are
+//! mended. See `docs/decisions/0081-repair-in-place.md`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::apply::{check_bound, forget_node};
+use crate::{ClusterConfig, Event, GroupId, NodeId, Refusal};
+
+/// Where the rows of a repaired shard come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RepairSource {
+    /// The node's own replica, with all entries of its log.
+    Replica,
+    /// The node's newest backup, with its log archive.
+    Backup,
+    /// Nowhere: the shard starts empty.
+    Empty,
+}
+
+/// A repair in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Repair {
+    /// The history epoch that it started.
+    pub history_epoch: u64,
+    /// What the shard's only voter restarts it from.
+    pub source: RepairSource,
+}
+
+pub(crate) fn start(
+    config: &mut ClusterConfig,
+    lost: &BTreeSet<NodeId>,
+    shards: &BTreeMap<GroupId, (NodeId, RepairSource)>,
+    if_epoch: u64,
+) -> Result<Option<Event>, Refusal> {
+    if config.epoch != if_epoch {
+        return Err(Refusal::StalePlan { planned_at: if_epoch, epoch: config.epoch });
+    }
+    check(config, lost, shards)?;
+    config.history_epoch += 1;
+    for (group, (node, source)) in shards {
+        let shard = config.shards.get_mut(group).expect("checked above");
+        shard.repair = Some(Repair { history_epoch: config.history_epoch, source: *source });
+        (shard.replicas, shard.moving) = (vec![*node], None);
+        shard.moves += 1;
+    }
+    // Each remaining group still has a quorum, with which its leader drops the lost voters.
+    for group in lost.iter().flat_map(|node| config.voting_groups(*node)).collect::<BTreeSet<_>>() {
+        config.replicas_mut(group).retain(|node| !lost.contains(node));
+        *config.move_target_mut(group) = None;
+        config.shards.entry(group).and_modify(|shard| shard.moves += 1);
+    }
+    lost.iter().for_each(|node| forget_node(config, *node));
+    let (lost, shards) = (lost.iter().copied().collect(), shards.keys().copied().collect());
+    Ok(Some(Event::RepairStarted { lost, shards }))
+}
+
+fn check(
+    config: &ClusterConfig,
+    lost: &BTreeSet<NodeId>,
+    shards: &BTreeMap<GroupId, (NodeId, RepairSource)>,
+) -> Result<(), Refusal> {
+    check_bound(!shards.is_empty(), "shards")?;
+    let mut named = lost.iter().chain(shards.values().map(|(node, _)| node));
+    if let Some(node) = named.find(|node| !config.nodes.contains_key(node)) {
+        return Err(Refusal::NoSuchNode(*node));
+    }
+    for (group, (node, _)) in shards {
+        let shard = config.shards.get(group).ok_or(Refusal::NoSuchGroup(*group))?;
+        check_bound(!lost.contains(node), "shards")?;
+        if shard.splitting.is_some() {
+            return Err(Refusal::SplitInProgress(*group));
+        }
+    }
+    for group in config.groups().filter(|group| !shards.contains_key(group)) {
+        if let voters @ [node, ..] = config.replicas(group)
+            && voters.iter().all(|node| lost.contains(node))
+        {
+            return Err(Refusal::StillVoter { node: *node, group });
+        }
+    }
+    Ok(())
+}
+
+/// Unpins the repaired shards, unless another repair has started since `history_epoch`.
+pub(crate) fn finish(config: &mut ClusterConfig, history_epoch: u64) -> Option<Event> {
+    let is_current = config.history_epoch == history_epoch;
+    let shards = config.shards.values_mut().filter(|_| is_current);
+    (shards.filter_map(|shard| shard.repair.take()).count() > 0).then_some(Event::RepairFinished)
+}
+
+impl ClusterConfig {
+    /// Returns whether the repair of any shard is unfinished.
+    pub fn is_repairing(&self) -> bool {
+        self.shards.values().any(|shard| shard.repair.is_some())
+    }
+}

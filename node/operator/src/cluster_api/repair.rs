@@ -1,0 +1,253 @@
+//! The endpoint that repairs shards whose quorum is lost for good. It asks every node what it has,
+//! chooses the newest copy of each lost shard, and records that in the metadata group.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::extract::ApiJson;
+use api::problems::ApiError;
+use api_types::cluster::{RepairPlan, RepairRequest, RepairedShard, RepairedShardSource};
+use axum::Json;
+use axum::extract::State;
+use backup::BackupExtent;
+use cluster_config::{ClusterConfig, Command, GroupId, NodeId, RepairSource};
+use futures::future::join_all;
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use shard::routing::rpc::{PeerRequest, RpcHandlers};
+use shard::state::offline;
+
+use super::placement::latest_config;
+use super::{AdminState, Operator, outcomes};
+
+/// How long a node may take to read its backup's manifests.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Serialize, Deserialize)]
+struct SurveyRequest;
+
+impl PeerRequest for SurveyRequest {
+    const NAME: &'static str = "repair_survey";
+    type Response = Result<Survey, String>;
+}
+
+/// What one node can contribute to a repair.
+#[derive(Serialize, Deserialize)]
+struct Survey {
+    /// The nodes that it hears.
+    reachable: BTreeSet<NodeId>,
+    /// The term and index of the last entry of each replica that has all its shard's rows.
+    replicas: BTreeMap<GroupId, (u64, u64)>,
+    backup: Option<BackupExtent>,
+}
+
+/// Answers other nodes' surveys from now on.
+pub(super) fn serve_surveys(handlers: &RpcHandlers, admin: Arc<AdminState>) {
+    handlers.register(move |_from, _: SurveyRequest| {
+        let admin = Arc::clone(&admin);
+        async move { own_survey(&admin).await }
+    });
+}
+
+async fn own_survey(admin: &AdminState) -> Result<Survey, String> {
+    let (config, logs) = (admin.meta.config(), admin.raft.log_summaries());
+    let mut replicas = BTreeMap::new();
+    for (group, shard) in &config.shards {
+        let stored = offline::stored_state(&*admin.tables, *group).map_err(|it| it.to_string())?;
+        let log = logs.get(group).copied().unwrap_or_default();
+        // A replica from before a split would bring the rows of another shard along.
+        let is_whole = stored.slots.as_ref() == Some(&shard.slots)
+            && stored.position.is_some_and(|at| at.index > 0)
+            && !log.needs_snapshot(stored.position);
+        if let Some(last) = log.last.max(stored.position).filter(|_| is_whole) {
+            replicas.insert(*group, (last.term, last.index));
+        }
+    }
+    let reachable = config.nodes.keys().copied().filter(|id| admin.peers.is_alive(id.0)).collect();
+    let backup = admin.backups.extent().await.unwrap_or_else(|error| {
+        tracing::warn!(%error, "this node's backup cannot serve for a repair");
+        None
+    });
+    Ok(Survey { reachable, replicas, backup })
+}
+
+/// Repair lost shards
+///
+/// Removes the unreachable nodes for good, and restarts each shard that has no quorum without them
+/// from its newest surviving replica or backup. Without `remove`, only reports the plan.
+#[utoipa::path(
+    post, path = "/v1/cluster/repair",
+    operation_id = "repairShards",
+    request_body = RepairRequest,
+    responses((status = 200, description = "OK", body = RepairPlan)),
+)]
+pub(super) async fn repair_shards(
+    State(admin): State<Arc<AdminState>>,
+    Operator(operator_name): Operator,
+    ApiJson(request): ApiJson<RepairRequest>,
+) -> Result<Json<RepairPlan>, ApiError> {
+    let config = latest_config(&admin).await?;
+    let surveys = survey_nodes(&admin, &config).await?;
+    let lost: BTreeSet<NodeId> =
+        config.nodes.keys().copied().filter(|node| !surveys.contains_key(node)).collect();
+    let (mut shards, mut sources) = (Vec::new(), BTreeMap::new());
+    for group in lost_shards(&admin, &config, &lost).await {
+        let (node, source) =
+            choose_source(group, &surveys).unwrap_or((NodeId(admin.api.node), RepairSource::Empty));
+        shards.push(describe(group, node, source, &surveys[&node]));
+        sources.insert(group, (node, source));
+    }
+    let lost_nodes = lost.iter().map(|node| node.0).collect();
+    let plan = RepairPlan { lost_nodes, shards, started: !request.remove.is_empty() };
+    let command = Command::StartRepair { lost, shards: sources, if_epoch: config.epoch };
+    if plan.started {
+        check_consent(&request, &plan)?;
+        admin.execute(&operator_name, &command).await?;
+    } else if !plan.shards.is_empty() {
+        outcomes::simulate(&config, &command)?;
+    }
+    Ok(Json(plan))
+}
+
+fn refused(detail: String) -> Problem {
+    Problem::new(ProblemCode::ClusterRefused, detail)
+}
+
+/// Returns the survey of each node that responds. Fails if any of them hears one that does not.
+async fn survey_nodes(
+    admin: &AdminState,
+    config: &ClusterConfig,
+) -> Result<BTreeMap<NodeId, Survey>, Problem> {
+    let ask = async |node: NodeId| match node.0 == admin.api.node {
+        true => Some((node, own_survey(admin).await)),
+        false => {
+            Some((node, admin.peers.request(node, &SurveyRequest, SURVEY_TIMEOUT).await.ok()?))
+        }
+    };
+    let mut requests = Vec::new();
+    for node in config.nodes.keys() {
+        requests.push(ask(*node));
+    }
+    let mut surveys = BTreeMap::new();
+    for (node, survey) in join_all(requests).await.into_iter().flatten() {
+        surveys.insert(node, survey.map_err(|error| refused(format!("node {node}: {error}")))?);
+    }
+    for (node, survey) in &surveys {
+        if let Some(other) = survey.reachable.iter().find(|other| !surveys.contains_key(other)) {
+            return Err(refused(format!(
+                "node {other} does not answer, but node {node} still hears it; stop it, or let it \
+                 finish starting, and try again"
+            )));
+        }
+    }
+    Ok(surveys)
+}
+
+/// Returns the shards that cannot commit because of the `lost` nodes.
+async fn lost_shards(
+    admin: &AdminState,
+    config: &ClusterConfig,
+    lost: &BTreeSet<NodeId>,
+) -> Vec<GroupId> {
+    let has_quorum = |voters: &[NodeId]| {
+        voters.iter().filter(|node| lost.contains(node)).count() * 2 < voters.len()
+    };
+    let mut checks = Vec::new();
+    for (&group, shard) in &config.shards {
+        if !has_quorum(&shard.replicas) || !has_quorum(config.target_voters(group)) {
+            // During a move, only the shard itself knows which of the two sets it needs.
+            let barrier = admin.api.router.read_barrier(shard.slots.start);
+            checks.push(async move { barrier.await.is_err().then_some(group) });
+        }
+    }
+    join_all(checks).await.into_iter().flatten().collect()
+}
+
+/// Returns the newest copy of a shard by Raft's rule. A replica is preferred to an equally recent
+/// backup, and a backup from before the shard was split off is older than any replica.
+fn choose_source(
+    group: GroupId,
+    surveys: &BTreeMap<NodeId, Survey>,
+) -> Option<(NodeId, RepairSource)> {
+    let mut copies = Vec::new();
+    for (node, Survey { replicas, backup, .. }) in surveys {
+        let replica = replicas.get(&group).map(|at| (Some(*at), u64::MAX));
+        copies.extend(replica.map(|recency| (recency, (*node, RepairSource::Replica))));
+        let backup = backup.as_ref().map(|it| (it.positions.get(&group).copied(), it.at_ms));
+        copies.extend(backup.map(|recency| (recency, (*node, RepairSource::Backup))));
+    }
+    copies.into_iter().max_by_key(|(recency, _)| *recency).map(|(_, copy)| copy)
+}
+
+fn describe(group: GroupId, node: NodeId, source: RepairSource, survey: &Survey) -> RepairedShard {
+    let backup = survey.backup.as_ref().filter(|_| source == RepairSource::Backup);
+    let source = match source {
+        RepairSource::Replica => RepairedShardSource::Replica,
+        RepairSource::Backup => RepairedShardSource::Backup,
+        RepairSource::Empty => RepairedShardSource::Empty,
+    };
+    let backup_at = backup.map(|backup| backup::rfc3339(backup.at_ms));
+    RepairedShard { group: group.0, node: node.0, source, backup_at }
+}
+
+/// Checks that the operator has named exactly the nodes and shards that the plan gives up.
+fn check_consent(request: &RepairRequest, plan: &RepairPlan) -> Result<(), Problem> {
+    if plan.shards.is_empty() {
+        let detail = "no shard has lost its quorum; remove a dead node with `synod node replace` \
+                      or `synod node decommission`";
+        return Err(refused(detail.to_owned()));
+    }
+    if request.remove != plan.lost_nodes {
+        let nodes: Vec<String> = plan.lost_nodes.iter().map(u64::to_string).collect();
+        let nodes = nodes.join(",");
+        return Err(refused(format!(
+            "the unreachable nodes are {nodes}; start those that can return, and name all others"
+        )));
+    }
+    let is_lost = |shard: &&RepairedShard| {
+        shard.source == RepairedShardSource::Empty && !request.accept_loss.contains(&shard.group)
+    };
+    match plan.shards.iter().find(is_lost) {
+        Some(RepairedShard { group, .. }) => Err(refused(format!(
+            "no running node has a replica of shard {group} or a backup; copy a backup into a \
+             node's backup directory, or accept the loss of the shard's users and conversations"
+        ))),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn newest_copy_is_chosen_and_a_replica_wins_a_tie() {
+        let group = GroupId(1);
+        let survey = |replica: Option<(u64, u64)>, backup: Option<Option<(u64, u64)>>| Survey {
+            reachable: BTreeSet::new(),
+            replicas: replica.map(|at| (group, at)).into_iter().collect(),
+            backup: backup.map(|at| BackupExtent {
+                at_ms: 5,
+                positions: at.map(|at| (group, at)).into_iter().collect(),
+            }),
+        };
+        let choose = |surveys: [Survey; 2]| {
+            choose_source(group, &(1..).map(NodeId).zip(surveys).collect())
+                .map(|(node, source)| (node.0, source))
+        };
+        let (replica, backup) = (Some((1, RepairSource::Replica)), Some((2, RepairSource::Backup)));
+        assert_eq!(choose([survey(Some((3, 80)), None), survey(Some((2, 90)), None)]), replica);
+        assert_eq!(
+            choose([survey(Some((3, 80)), None), survey(None, Some(Some((3, 80))))]),
+            replica
+        );
+        assert_eq!(
+            choose([survey(Some((3, 80)), None), survey(None, Some(Some((3, 81))))]),
+            backup
+        );
+        assert_eq!(choose([survey(Some((0, 9)), None), survey(None, Some(None))]), replica);
+        assert_eq!(choose([survey(None, None), survey(None, Some(None))]), backup);
+        assert_eq!(choose([survey(None, None), survey(None, None)]), None);
+    }
+}

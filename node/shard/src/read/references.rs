@@ -1,0 +1,118 @@
+//! Lists the rows of a shard that refer to other shards, so that they can be mended after a repair
+//! has set some shards back.
+
+use bytes::Bytes;
+use chat::{AssetId, ConversationId, ConversationKind, Device, ListTarget, Seq, UserId};
+use proto::keys::{self, Key};
+use proto::row;
+use serde::{Deserialize, Serialize};
+use store::StoreError;
+use store::tables::{Direction, KeyRange};
+
+use super::query::{LocalShard, Query, QueryError};
+use crate::state::corrupt_row;
+
+/// The most rows that one query reads.
+const PAGE_ROWS: usize = 1024;
+
+/// What one row expects of another shard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reference {
+    /// The user has an account, whose list has the conversation.
+    Member(UserId, ConversationId, ListTarget),
+    /// The conversation has reached this seq, at which a device or push registration of the user is.
+    Position(UserId, ConversationId, Seq),
+    /// The asset is granted to the conversation.
+    Attachment(AssetId, ConversationId),
+}
+
+impl Reference {
+    /// Returns the slots of both ends.
+    pub fn slots(&self) -> [u16; 2] {
+        match self {
+            Self::Member(user, id, _) | Self::Position(user, id, _) => [user.slot(), id.slot()],
+            Self::Attachment(asset, id) => [asset.slot(), id.slot()],
+        }
+    }
+}
+
+/// Reads references from the key `from` on. The query for the first slot begins a scan of all shards.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct ListReferences {
+    slot: u16,
+    from: Vec<u8>,
+}
+
+impl ListReferences {
+    /// Returns the query that starts at `slot`, if there is such a slot.
+    pub fn from_slot(slot: u16) -> Option<Self> {
+        (slot < chat::SLOTS).then(|| Self { slot, from: slot.to_be_bytes().into() })
+    }
+}
+
+impl Query for ListReferences {
+    const NAME: &'static str = "list_references";
+    const IS_BACKGROUND: bool = true;
+    /// The references, and the query for the next page.
+    type Output = (Vec<Reference>, Option<Self>);
+
+    fn slot(&self) -> u16 {
+        self.slot
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let (mut found, mut from) = (Vec::new(), Bytes::from(self.from.clone()));
+        let end = shard.slots().end;
+        for _ in 0..PAGE_ROWS {
+            let rest = KeyRange::new(from, keys::slot_range(end, end).end);
+            let Some((key, value)) = shard.tables.scan(rest, Direction::Ascending, 1)?.pop() else {
+                return Ok((found, Self::from_slot(end)));
+            };
+            let parsed = keys::parse(&key).map_err(corrupt_row)?;
+            from = match parsed {
+                // Most rows are of these kinds. Skip all of them in the slot.
+                Key::Message(..) | Key::MessageRef(..) | Key::Change(..) => {
+                    keys::prefix_end(&key[..3])
+                }
+                _ => [&key[..], &[0]].concat().into(),
+            };
+            collect(shard, parsed, &value, &mut found)?;
+            if found.len() >= PAGE_ROWS {
+                break;
+            }
+        }
+        let slot = u16::from_be_bytes([from[0], from[1]]);
+        Ok((found, Some(Self { slot, from: from.into() })))
+    }
+}
+
+fn collect(
+    shard: &LocalShard,
+    key: Key,
+    value: &[u8],
+    found: &mut Vec<Reference>,
+) -> Result<(), StoreError> {
+    match key {
+        Key::Member(id, user) | Key::ChannelMember(id, user) => {
+            let to = shard.head(id)?.filter(|head| !head.deleted).map(|head| match head.kind {
+                ConversationKind::Group { group, .. } => ListTarget::Group(group),
+                ConversationKind::Direct { low, high } => {
+                    ListTarget::Peer(if user == low { high } else { low })
+                }
+            });
+            found.extend(to.map(|to| Reference::Member(user, id, to)));
+        }
+        Key::Device(user, _) => {
+            let starts = row::decode_device(value).map_err(corrupt_row)?.start_seqs.into_iter();
+            let starts = starts.filter(|(_, seq)| !Device::is_deferred_start(*seq));
+            found.extend(starts.map(|(id, seq)| Reference::Position(user.clone(), id, seq)));
+        }
+        Key::PushMark(user, _, id) => {
+            let seq = row::decode_push_mark(value).map_err(corrupt_row)?;
+            found.push(Reference::Position(user, id, seq));
+        }
+        Key::Attachment(id, asset, _) => found.push(Reference::Attachment(asset, id)),
+        _ => {}
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! A node's proof that it is still a member of its cluster.
+//!
+//! A repair removes unreachable nodes and continues their shards elsewhere. Those nodes may return,
+//! or may never have stopped, and together they are a quorum of the old shard. So a node serves
+//! nothing until the metadata group has confirmed it as a member, and it acknowledges writes only
+//! while that confirmation is recent. A repair waits until all confirmations have run out.
+
+use std::time::Duration;
+
+use raft::NodeId;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::router::{ROUTE_TIMEOUT, RouteError, UNAVAILABLE};
+use crate::meta::MetaClient;
+
+/// How long a confirmation lasts. Far longer than an election in the metadata group.
+const DURATION: Duration = Duration::from_secs(20);
+const RENEW_INTERVAL: Duration = Duration::from_secs(4);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a request waits for a confirmation, as when the node has just started.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// When the latest confirmation was requested. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct MembershipLease(watch::Sender<Option<Instant>>);
+
+impl MembershipLease {
+    /// This long after its removal is committed, a node acknowledges nothing more.
+    pub const EXPIRED_AFTER: Duration =
+        DURATION.saturating_add(ROUTE_TIMEOUT).saturating_add(Duration::from_secs(1));
+
+    /// Keeps the lease of `node` valid for as long as it is a member. Never returns.
+    pub async fn renew(self, node: NodeId, meta: MetaClient) {
+        loop {
+            let requested_at = Instant::now();
+            if meta.read_barrier().await.is_ok() && !meta.config().is_removed(node) {
+                self.0.send_replace(Some(requested_at));
+                sleep(RENEW_INTERVAL).await;
+            } else {
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    pub(crate) fn is_valid(&self) -> bool {
+        self.0.borrow().is_some_and(|at| at.elapsed() < DURATION)
+    }
+
+    /// Waits briefly for a valid lease, which writes and linearizable reads need.
+    pub(crate) async fn require_valid(&self) -> Result<(), RouteError> {
+        if self.is_valid() { Ok(()) } else { Box::pin(self.next_renewal()).await }
+    }
+
+    /// Waits briefly for the first confirmation, which reads that may be stale need.
+    pub(crate) async fn require_any(&self) -> Result<(), RouteError> {
+        let was_confirmed = self.0.borrow().is_some();
+        if was_confirmed { Ok(()) } else { Box::pin(self.next_renewal()).await }
+    }
+
+    async fn next_renewal(&self) -> Result<(), RouteError> {
+        let mut renewals = self.0.subscribe();
+        let valid = renewals.wait_for(|at| at.is_some_and(|at| at.elapsed() < DURATION));
+        timeout(WAIT_TIMEOUT, valid).await.map(drop).map_err(|_| UNAVAILABLE)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn node_serves_nothing_before_a_confirmation_and_only_stale_reads_after_it_runs_out() {
+        let lease = MembershipLease::default();
+        assert!(lease.require_any().await.is_err() && lease.require_valid().await.is_err());
+        lease.0.send_replace(Some(Instant::now()));
+        assert!(lease.require_any().await.is_ok() && lease.require_valid().await.is_ok());
+        sleep(DURATION).await;
+        assert!(lease.require_any().await.is_ok() && lease.require_valid().await.is_err());
+    }
+}
