@@ -96,7 +96,8 @@ impl UserCommand {
             }
             Self::SetAvatar { image } => check_bytes(image.len(), AVATAR_BYTES_MAX),
             Self::Push { command, .. } => check_push(command),
-            Self::Suspend { .. }
+            Self::CreateSuspended
+            | Self::Suspend { .. }
             | Self::RefreshSession { .. }
             | Self::EndSession { .. }
             | Self::AddToList { .. }

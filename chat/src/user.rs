@@ -213,6 +213,8 @@ pub enum UserCommand {
         /// The fields to set.
         update: AccountUpdate,
     },
+    /// Creates an empty, suspended account of the application, in place of one that a repair has lost.
+    CreateSuspended,
     /// Opens a session without a password, at the request of the application or an operator.
     MintSession {
         /// The new device's id, which must be unused.
@@ -493,6 +495,13 @@ pub enum UserEvent {
     },
 }
 
+impl UserCommand {
+    /// Returns whether the command creates the account if there is none.
+    pub fn creates_account(&self) -> bool {
+        matches!(self, Self::Create { .. } | Self::Provision { .. } | Self::CreateSuspended)
+    }
+}
+
 /// Applies one command to a user. Like [`apply`](crate::apply), it never fails.
 ///
 /// `state` is `None` while the account does not exist. `name_taken` says whether a group has the
@@ -514,6 +523,11 @@ pub fn apply_user(
         }
         (None, UserCommand::Provision { update, .. }) => {
             profile::create(state, at, update, name_taken)
+        }
+        (None, UserCommand::CreateSuspended) => {
+            let created = create(state, at, "", &AccountOrigin::Backend, name_taken);
+            state.iter_mut().for_each(|user| user.state = AccountState::Suspended);
+            created
         }
         (None, _) => refused(Refusal::NoSuchUser),
         (Some(user), command) if user.state == AccountState::Deleted => {
@@ -583,7 +597,7 @@ fn hide_presence(user: &mut User, at: Timestamp, hidden: bool) -> UserApplyResul
 #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> UserApplyResult {
     match command {
-        UserCommand::Create { .. } => refused(Refusal::NameTaken),
+        UserCommand::Create { .. } | UserCommand::CreateSuspended => refused(Refusal::NameTaken),
         UserCommand::Provision { application_issuer, update } => {
             profile::provision(user, at, application_issuer.as_deref(), update)
         }

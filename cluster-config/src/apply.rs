@@ -222,7 +222,7 @@ fn apply_to_config(
         Command::RemoveNode { node } => membership::remove_node(config, *node),
         Command::Recover { survivor } => recovery::recover(config, *survivor),
         Command::StartRepair { lost, shards, if_epoch } => {
-            repair::start(config, lost, shards, *if_epoch)
+            repair::start(config, lost, shards, (*if_epoch, at_ms))
         }
         Command::FinishRepair { history_epoch } => Ok(repair::finish(config, *history_epoch)),
         Command::ReportCertificate { node, status } => {

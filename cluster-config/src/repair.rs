@@ -28,58 +28,64 @@ pub enum RepairSource {
 pub struct Repair {
     /// The history epoch that it started.
     pub history_epoch: u64,
+    /// When it started, in Unix milliseconds.
+    pub started_at_ms: u64,
     /// What the shard's only voter restarts it from.
     pub source: RepairSource,
 }
 
 pub(crate) fn start(
     config: &mut ClusterConfig,
-    lost: &BTreeSet<NodeId>,
+    removed: &BTreeSet<NodeId>,
     shards: &BTreeMap<GroupId, (NodeId, RepairSource)>,
-    if_epoch: u64,
+    (if_epoch, started_at_ms): (u64, u64),
 ) -> Result<Option<Event>, Refusal> {
     if config.epoch != if_epoch {
         return Err(Refusal::StalePlan { planned_at: if_epoch, epoch: config.epoch });
     }
-    check(config, lost, shards)?;
+    check(config, removed, shards)?;
     config.history_epoch += 1;
     for (group, (node, source)) in shards {
         let shard = config.shards.get_mut(group).expect("checked above");
-        shard.repair = Some(Repair { history_epoch: config.history_epoch, source: *source });
+        let history_epoch = config.history_epoch;
+        shard.repair = Some(Repair { history_epoch, started_at_ms, source: *source });
         (shard.replicas, shard.moving) = (vec![*node], None);
         shard.moves += 1;
     }
-    // Each remaining group still has a quorum, with which its leader drops the lost voters.
-    for group in lost.iter().flat_map(|node| config.voting_groups(*node)).collect::<BTreeSet<_>>() {
-        config.replicas_mut(group).retain(|node| !lost.contains(node));
+    // The proposer has checked that the other groups can still commit. Their moves are cancelled, and
+    // their leaders drop the removed voters.
+    for group in
+        removed.iter().flat_map(|node| config.voting_groups(*node)).collect::<BTreeSet<_>>()
+    {
+        config.replicas_mut(group).retain(|node| !removed.contains(node));
         *config.move_target_mut(group) = None;
         config.shards.entry(group).and_modify(|shard| shard.moves += 1);
     }
-    lost.iter().for_each(|node| forget_node(config, *node));
-    let (lost, shards) = (lost.iter().copied().collect(), shards.keys().copied().collect());
+    removed.iter().for_each(|node| forget_node(config, *node));
+    let (lost, shards) = (removed.iter().copied().collect(), shards.keys().copied().collect());
     Ok(Some(Event::RepairStarted { lost, shards }))
 }
 
 fn check(
     config: &ClusterConfig,
-    lost: &BTreeSet<NodeId>,
+    removed: &BTreeSet<NodeId>,
     shards: &BTreeMap<GroupId, (NodeId, RepairSource)>,
 ) -> Result<(), Refusal> {
     check_bound(!shards.is_empty(), "shards")?;
-    let mut named = lost.iter().chain(shards.values().map(|(node, _)| node));
+    let mut named = removed.iter().chain(shards.values().map(|(node, _)| node));
     if let Some(node) = named.find(|node| !config.nodes.contains_key(node)) {
         return Err(Refusal::NoSuchNode(*node));
     }
     for (group, (node, _)) in shards {
         let shard = config.shards.get(group).ok_or(Refusal::NoSuchGroup(*group))?;
-        check_bound(!lost.contains(node), "shards")?;
+        check_bound(!removed.contains(node), "shards")?;
         if shard.splitting.is_some() {
             return Err(Refusal::SplitInProgress(*group));
         }
     }
     for group in config.groups().filter(|group| !shards.contains_key(group)) {
         if let voters @ [node, ..] = config.replicas(group)
-            && voters.iter().all(|node| lost.contains(node))
+            && voters.iter().all(|node| removed.contains(node))
         {
             return Err(Refusal::StillVoter { node: *node, group });
         }
@@ -87,11 +93,16 @@ fn check(
     Ok(())
 }
 
-/// Unpins the repaired shards, unless another repair has started since `history_epoch`.
+/// Unpins the repaired shards, unless another repair has started since `history_epoch`. The end
+/// of that one unpins these shards too.
 pub(crate) fn finish(config: &mut ClusterConfig, history_epoch: u64) -> Option<Event> {
-    let is_current = config.history_epoch == history_epoch;
-    let shards = config.shards.values_mut().filter(|_| is_current);
-    (shards.filter_map(|shard| shard.repair.take()).count() > 0).then_some(Event::RepairFinished)
+    if config.history_epoch != history_epoch || !config.is_repairing() {
+        return None;
+    }
+    for shard in config.shards.values_mut() {
+        shard.repair = None;
+    }
+    Some(Event::RepairFinished)
 }
 
 impl ClusterConfig {

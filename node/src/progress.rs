@@ -1,6 +1,6 @@
 //! Decides whether this node should lead groups and keep its clients, from what it can and cannot do.
 //!
-//! A node that half works looks fine to itself, so it compares its [`Progress`] with that of its
+//! A node that half works looks fine to itself, so it compares its [`Impairments`] with that of its
 //! peers. It asks them only while something is wrong here.
 //!
 //! * If a peer reaches more nodes, this node gives up its leaderships. After one link is cut, the
@@ -40,9 +40,9 @@ const SEND_AWAY_AFTER: Duration = Duration::from_secs(2);
 /// The period over which those clients are asked to move. They are not served meanwhile.
 const SEND_AWAY_PERIOD: Duration = Duration::from_secs(1);
 
-/// What one node can do at the moment.
+/// What one node cannot do at the moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Progress {
+struct Impairments {
     /// The members of the cluster that it cannot reach.
     unreachable_nodes: usize,
     /// The groups on which it cannot serve a send or a read.
@@ -52,11 +52,11 @@ struct Progress {
 }
 
 #[derive(Serialize, Deserialize)]
-struct ProgressRequest;
+struct ImpairmentsRequest;
 
-impl PeerRequest for ProgressRequest {
+impl PeerRequest for ImpairmentsRequest {
     const NAME: &'static str = "progress";
-    type Response = Progress;
+    type Response = Impairments;
 }
 
 /// Why a node sends its clients away although nobody has drained it.
@@ -85,9 +85,9 @@ impl fmt::Display for Obstacle {
 
 /// Tells whether a condition has held in every check for some time.
 #[derive(Default)]
-struct Lasting(Option<Instant>);
+struct HeldFor(Option<Instant>);
 
-impl Lasting {
+impl HeldFor {
     fn check(&mut self, holds: bool, period: Duration) -> bool {
         self.0 = holds.then(|| self.0.unwrap_or_else(Instant::now));
         self.0.is_some_and(|since| since.elapsed() >= period)
@@ -97,7 +97,7 @@ impl Lasting {
 /// Answers the other nodes' questions from now on.
 pub(crate) fn register_requests(node: &NodeHandle) {
     let this = node.clone();
-    node.handlers.register(move |_from, _: ProgressRequest| ready(measure(&this)));
+    node.handlers.register(move |_from, _: ImpairmentsRequest| ready(measure(&this)));
 }
 
 /// Runs the checks, and sets `drain_period` while client connections should move to other nodes.
@@ -107,7 +107,7 @@ pub(crate) async fn monitor(
     mut config_rx: ClusterConfigWatch,
     drain_period: Arc<watch::Sender<Option<Duration>>>,
 ) {
-    let (mut partitioned, mut obstructed) = (Lasting::default(), Lasting::default());
+    let (mut partitioned, mut obstructed) = (HeldFor::default(), HeldFor::default());
     loop {
         let own = measure(&node);
         let is_fine = own.unreachable_nodes == 0 && own.unserved_groups == 0;
@@ -131,12 +131,13 @@ pub(crate) async fn monitor(
     }
 }
 
-fn measure(node: &NodeHandle) -> Progress {
+fn measure(node: &NodeHandle) -> Impairments {
     let is_reachable = |other: NodeId| other == node.id || node.peers.is_alive(other.0);
     let is_served = |group: &&u32| {
         let status = node.raft.group(GroupId(**group)).map(|group| group.status());
         status.is_some_and(|status| {
             let is_stalled = status.is_stalled || status.stalled_voters.contains(&node.id);
+            // A follower forgets a leader that it does not hear, so one that it knows is reachable.
             status.leader.is_some() && !is_stalled && status.has_quorum(is_reachable)
         })
     };
@@ -148,7 +149,7 @@ fn measure(node: &NodeHandle) -> Progress {
             local.iter().filter(is_served).count() + remote.count()
         }
     };
-    Progress {
+    Impairments {
         unreachable_nodes: node.peer_ids().iter().filter(|id| !node.peers.is_alive(**id)).count(),
         unserved_groups: local.len() + remote.len() - served,
         refuses_clients: node.serving_state() != ServingState::Serving || node.is_draining(),
@@ -160,25 +161,26 @@ fn disk_obstacle(node: &NodeHandle) -> Option<Obstacle> {
     full.or_else(|| node.raft.journal_stats().disk_stalled.then_some(Obstacle::DiskStalled))
 }
 
-async fn ask_peers(node: &NodeHandle) -> Vec<Progress> {
+async fn ask_peers(node: &NodeHandle) -> Vec<Impairments> {
     let mut requests = Vec::new();
     for peer in node.peer_ids().into_iter().filter(|peer| node.peers.is_alive(*peer)) {
-        requests.push(node.peers.request(NodeId(peer), &ProgressRequest, CHECK_INTERVAL));
+        requests.push(node.peers.request(NodeId(peer), &ImpairmentsRequest, CHECK_INTERVAL));
     }
     join_all(requests).await.into_iter().flatten().collect()
 }
 
-fn find_obstacle(node: &NodeHandle, own: Progress, peers: &[Progress]) -> Option<Obstacle> {
+fn find_obstacle(node: &NodeHandle, own: Impairments, peers: &[Impairments]) -> Option<Obstacle> {
     if own.unserved_groups == 0 || planted::bug(planted::Bug::StalledNodeKeepsClients) {
         return None;
     }
+    // The metadata group's voters stand for the cluster: without them, the node's lease runs out.
     let voters = node.raft.group(GroupId::META)?.status().voters;
     let reachable = voters.iter().filter(|id| **id == node.id || node.peers.is_alive(id.0));
     if reachable.count() * 2 <= voters.len() {
         return Some(Obstacle::Isolated);
     }
     let serves_more =
-        |peer: &Progress| !peer.refuses_clients && peer.unserved_groups < own.unserved_groups;
+        |peer: &Impairments| !peer.refuses_clients && peer.unserved_groups < own.unserved_groups;
     let obstacle = disk_obstacle(node).unwrap_or(Obstacle::Groups(own.unserved_groups));
     peers.iter().any(serves_more).then_some(obstacle)
 }

@@ -16,7 +16,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use chat::{
     AssetCommand, AssetId, ConversationId, GrantEpoch, KeyBackupCommand, MessageOp, ReportCommand,
-    StorageCommand, UsageReport, UserCommand, UserId,
+    StorageCommand, UsageReport, UserId,
 };
 use cluster_config::GroupId;
 use prost::Message as _;
@@ -196,9 +196,7 @@ impl Command {
                 | chat::Command::ConfirmInBackground { .. }
                 | chat::Command::Confirm { .. } => false,
             },
-            Command::User { command, .. } => {
-                matches!(command, UserCommand::Create { .. } | UserCommand::Provision { .. })
-            }
+            Command::User { command, .. } => command.creates_account(),
             Command::Asset { command, .. } => {
                 matches!(command, AssetCommand::Create { .. } | AssetCommand::Grant { .. })
             }

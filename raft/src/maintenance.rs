@@ -149,7 +149,7 @@ fn transfer_if_unhealthy(replicas: &[Arc<Replica>]) {
         unhealthy.filter_map(|replica| Some((replica.clone(), replica.choose_successor()?)));
     for (replica, to) in transfers.take(TRANSFERS_PER_TICK_MAX) {
         replica.runtime.clone().spawn(async move {
-            tracing::info!(group = %replica.id, %to, "this replica is unhealthy; transferring leadership");
+            tracing::info!(group = %replica.id, %to, "another replica is better able to lead; transferring leadership");
             if let Err(error) = replica.transfer_leader(to).await {
                 tracing::info!(group = %replica.id, %to, %error, "leadership transfer failed");
             }

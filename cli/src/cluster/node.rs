@@ -15,7 +15,9 @@ use common::node_config::load_config;
 use common::output::{or_dash, print_table};
 use common::scrape::Scrape;
 use common::{operations, outln, row};
+use futures::future::join_all;
 use serde::Serialize;
+use tokio::time::timeout;
 
 use crate::admin::{
     AdminArgs, OperationsArgs, admin_client, has_operator_token, print_fields, print_response,
@@ -28,6 +30,9 @@ use crate::cluster::args::{
 use crate::cluster::{status, wait};
 use crate::node_clients::{self, NodeClients};
 
+/// How long `synod node ls` waits for the other nodes' views of an unreachable one.
+const SECOND_VIEW_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
+
 /// Runs `synod node ls`. Lists the nodes in the cluster config or, with `--operations` or without
 /// an operator token, the nodes as the operations ports report them.
 pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
@@ -36,7 +41,21 @@ pub(crate) async fn list_nodes(args: OperationsArgs) -> CommandResult {
         return status::list_nodes(args).await;
     }
     let cluster = admin_client(admin)?;
-    let (list, reports) = tokio::try_join!(cluster.list_nodes(), cluster.node_reports())?;
+    let (mut list, mut reports) = tokio::try_join!(cluster.list_nodes(), cluster.node_reports())?;
+    // That is the view of one node. Another may still reach those that it does not.
+    if list.nodes.iter().any(|node| !node.alive) {
+        let others = list.nodes.iter().filter_map(|node| node.client.parse().ok());
+        let views = others.map(async |address| {
+            let node = cluster.for_node(address);
+            timeout(SECOND_VIEW_TIMEOUT, node.node_reports()).await.ok()?.ok()
+        });
+        let views = join_all(views.collect::<Vec<_>>()).await;
+        reports.reports.extend(views.into_iter().flatten().flat_map(|view| view.reports));
+        let has_answered = |id| reports.reports.iter().any(|report| report.node == id);
+        for node in list.nodes.iter_mut().filter(|node| !node.alive && has_answered(node.node)) {
+            node.silent_seconds = Some(0);
+        }
+    }
     let describe = |mut node: ClusterNode| {
         mark_unreachable(&mut node);
         let report = reports.reports.iter().find(|report| report.node == node.node);

@@ -30,7 +30,11 @@ pub(crate) async fn run(args: RepairShardsArgs) -> CommandResult {
     let poll = async || {
         let shards = cluster.list_shards().await?.shards.into_iter();
         let pending: Vec<u32> = shards.filter(|it| it.repairing).map(|it| it.group).collect();
-        let progress = format!("repairing shards {}; this takes 25 s or more", join_ids(&pending));
+        let progress = format!(
+            "repairing shards {}; this takes 25 s, plus the time to read a backup; if that fails, \
+             the node's log says why",
+            join_ids(&pending)
+        );
         Ok(((), (!pending.is_empty()).then_some(progress)))
     };
     poll_until_done(WAIT_TIMEOUT, poll).await?;
@@ -40,7 +44,7 @@ pub(crate) async fn run(args: RepairShardsArgs) -> CommandResult {
 
 fn print_plan(plan: &RepairPlan) {
     if plan.shards.is_empty() {
-        return outln!("No shard has lost its quorum to an unreachable node.");
+        return outln!("No shard has lost its quorum to an unreachable node, unless it is being repaired.");
     }
     print_table(
         &["shard", "restarts on", "from", "what may be lost"],
@@ -51,8 +55,13 @@ fn print_plan(plan: &RepairPlan) {
         "Deletions, suspensions, bans, sign-outs and password changes among the lost writes are \
          undone: repeat them."
     );
+    outln!("A lost account that is still a member is suspended; group 0's leader logs each one.");
+    outln!("Files whose data was only on the lost nodes are lost, unless the backup restores them.");
     outln!("Clients synchronize again, and the event feed's cursors expire.");
     let nodes = comma_separated(plan.lost_nodes.iter());
+    if plan.lost_nodes.is_empty() {
+        return outln!("The earlier repair has lost its backup; its command starts this plan.");
+    }
     if plan.started {
         return outln!("Nodes {nodes} are removed for good.");
     }
@@ -62,7 +71,10 @@ fn print_plan(plan: &RepairPlan) {
     let empty = plan.shards.iter().filter(|shard| shard.source == RepairedShardSource::Empty);
     match comma_separated(empty.map(|shard| shard.group)).as_str() {
         "" => outln!("  synod shard repair --remove {nodes}"),
-        empty => outln!("  synod shard repair --remove {nodes} --accept-loss {empty}"),
+        empty => {
+            outln!("  synod shard repair --remove {nodes} --accept-loss {empty}");
+            outln!("If you have a backup elsewhere, first copy it into a running node's backup.dir.");
+        }
     }
 }
 

@@ -400,17 +400,19 @@ impl ClusterStatus {
             }
             false => "disk space is low, so the node does not lead any shard",
         };
-        let slow = "its disk is slow, so the node does not lead any shard";
+        let slow = "its disk is or recently was slow, so the node does not lead any shard";
         for node in self.responding() {
-            let disk =
-                [(node.disk.low, low), (node.disk.slow && !node.disk.stalled, slow)].into_iter();
-            let disk = disk.filter(|(applies, _)| *applies).map(|(_, description)| description);
-            let problems = node.damaged.iter().map(String::as_str).chain(disk);
-            let next_step = || format!("synod node show {}", node.node);
-            reasons
-                .extend(problems.map(|description| {
-                    (format!("node {}: {description}", node.node), next_step())
-                }));
+            let id = node.node;
+            let mut add = |problem: &str, next_step: &str| {
+                reasons.push((format!("node {id}: {problem}"), next_step.to_owned()));
+            };
+            node.damaged.iter().for_each(|damage| add(damage, &format!("synod node show {id}")));
+            if node.disk.low {
+                add(low, "free space or grow the volume of its data directory, or add nodes");
+            }
+            if node.disk.slow && !node.disk.stalled {
+                add(slow, "check its disk; it leads again 30 s to 8 min after the last slow write");
+            }
         }
         if let Some((ahead, behind, seconds)) = self.excessive_clock_skew() {
             let description =
@@ -890,7 +892,7 @@ mod tests {
         let reasons: Vec<String> =
             cluster.reasons().into_iter().map(|(description, _)| description).collect();
         assert_eq!(cluster.health(), Health::Degraded);
-        assert_eq!(reasons, ["node 3 is running, but unreachable from node 1, 2"]);
+        assert_eq!(reasons, ["node 3 is running, but unreachable from nodes 1, 2"]);
     }
 
     fn descriptions(cluster: &ClusterStatus) -> Vec<String> {
@@ -994,7 +996,7 @@ mod tests {
         for bad in [slow, full] {
             let cluster = with([healthy, bad, healthy]);
             assert_eq!(cluster.health(), Health::Degraded);
-            assert_eq!(cluster.reasons()[0].1, "synod node show 2");
+            assert!(cluster.reasons()[0].0.starts_with("node 2: "));
         }
         let cluster = with([healthy, full, full]);
         assert_eq!(cluster.health(), Health::Unhealthy);

@@ -24,7 +24,7 @@
 //! same with the data directories of surviving nodes as further sources.
 //!
 //! A running cluster can take single lost shards from a backup (`service/repair.rs`), and then mends
-//! their `references`.
+//! their `finish_repair`.
 //!
 //! `check` verifies the restored rows, and reconciles user rows that are newer than their
 //! conversations. `scrub` verifies a running node's rows in the same way once a day.
@@ -41,11 +41,11 @@ mod capture;
 mod check;
 mod chunker;
 mod error;
+mod finish_repair;
 mod merge;
 mod mirror;
 mod previous;
 mod rebuild;
-mod references;
 mod replay;
 mod replicas;
 mod repository;
@@ -74,7 +74,7 @@ pub use restore::{
 };
 pub use time::{parse as parse_time, rfc3339};
 
-pub use references::finish_repairs;
+pub use finish_repair::finish_repairs;
 pub use replicas::{ReplicaDeps, ShardReplicas};
 pub use scrub::{scrub_journal, scrub_rows};
 pub use service::{BackupDeps, BackupExtent, BackupService};

@@ -28,7 +28,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use chat::{AssetCommand, Holder, StorageCommand, UserCommand};
+use chat::{AssetCommand, Holder, StorageCommand};
 use cluster_config::GroupId;
 use proto::backup::{ArchivedEntry, Chunk, ChunkRef, GroupSection, Manifest};
 use proto::{Command, DecodeError};
@@ -318,9 +318,7 @@ impl ReplayBounds {
 /// Returns whether a command with an earlier timestamp may depend on this one.
 fn is_dependency(command: &Command) -> bool {
     match command {
-        Command::User { command, .. } => {
-            matches!(command, UserCommand::Create { .. } | UserCommand::Provision { .. })
-        }
+        Command::User { command, .. } => command.creates_account(),
         Command::Asset { command, .. } => {
             matches!(command, AssetCommand::Create { .. } | AssetCommand::Grant { .. })
         }

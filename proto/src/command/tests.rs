@@ -290,6 +290,7 @@ fn moderation_command() -> impl Strategy<Value = Command> {
             chat(Chat::SetBan { by: by.clone(), user: user.clone(), banned: flag }),
             chat(Chat::SetBlock { by: by.clone(), user: user.clone(), blocked: flag }),
             chat(Chat::DeleteGroup { by: by.clone() }),
+            own(UserCommand::CreateSuspended),
             own(UserCommand::Rewind { conversation: id, last_seq: seq }),
             own(UserCommand::SetMuted { conversation: id, muted: flag, last_seq: seq }),
             own(UserCommand::ListBlock { other: user, entry }),

@@ -40,6 +40,7 @@ fn to_wire(command: &UserCommand) -> Wire {
                 password_hash: update.password_hash.clone(),
             })
         }
+        UserCommand::CreateSuspended => Wire::CreateSuspended(crate::frames::Empty {}),
         UserCommand::MintSession { device, name, refresh_digest, start_seqs } => {
             Wire::MintSession(log::MintSession {
                 device: device.0,
@@ -160,6 +161,7 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             origin: convert::account_origin(create.issuer, create.provisioned),
         },
         Wire::Provision(provision) => provision_from_wire(provision)?,
+        Wire::CreateSuspended(_) => UserCommand::CreateSuspended,
         Wire::MintSession(mint) => mint_session_from_wire(mint)?,
         Wire::SignOut(log::SignOut { password_hash }) => UserCommand::SignOut { password_hash },
         Wire::Suspend(log::Suspend { suspended }) => UserCommand::Suspend { suspended },

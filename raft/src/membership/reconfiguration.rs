@@ -155,7 +155,12 @@ impl Replica {
     ) -> Result<(), Error> {
         const RETAIN: bool = true;
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: based_on };
-        tracing::info!(group = %self.id, %change, "changing group membership");
+        let step = match &change {
+            ChangeMembers::AddNodes(_) => "adding learners",
+            ChangeMembers::RemoveNodes(_) => "removing learners",
+            _ => "changing voters",
+        };
+        tracing::info!(group = %self.id, step, "changing group membership");
         let changed = self.engine.change_membership_if(change, RETAIN, [unchanged]);
         match timeout(CHANGE_TIMEOUT, changed).await {
             Ok(Ok(_)) => {

@@ -297,7 +297,9 @@ fn classify_error(error: &(dyn std::error::Error + 'static)) -> PeerConnectionEr
         }
         cause = error.source();
     }
-    PeerConnectionError::Broken(error.to_string())
+    // A gRPC status prints its source in `Debug` form, so name only the root cause.
+    let causes = std::iter::successors(Some(error), |it| it.source());
+    PeerConnectionError::Broken(causes.last().map(ToString::to_string).unwrap_or_default())
 }
 
 fn tls_failure(error: &std::io::Error) -> Option<PeerConnectionError> {

@@ -99,10 +99,12 @@ impl ClusterStatus {
                 let is_silent = peer.id == target.node && !peer.alive && peer.blocked.is_none();
                 is_silent && (reaches_any(node) || !reaches_any(target))
             });
-            let reporters: Vec<u64> = reports.map(|(node, _)| node.node).collect();
+            let reporters: BTreeSet<u64> = reports.map(|(node, _)| node.node).collect();
             let (id, address) = (target.node, self.peer_address(target.node));
-            let description =
-                format!("node {id} is running, but unreachable from node {}", join_ids(&reporters));
+            let description = format!(
+                "node {id} is running, but unreachable from {}",
+                name_all("node", &reporters)
+            );
             let next_step = format!("check the network between these nodes, for TCP to {address}");
             (!reporters.is_empty()).then(|| degraded(description, next_step))
         })
@@ -123,8 +125,9 @@ impl ClusterStatus {
         }
         let describe = |(node, groups): (u64, BTreeSet<u32>)| {
             let groups = name_all("group", &groups);
-            let description =
-                format!("node {node} stores no new entries of {groups}, so it is no spare voter");
+            let description = format!(
+                "node {node} stores no new entries of {groups}, so no other voter may fail"
+            );
             degraded(description, format!("synod node show {node}"))
         };
         let mut problems: Vec<HealthProblem> = stalled.into_iter().map(describe).collect();

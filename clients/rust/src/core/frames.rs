@@ -304,6 +304,7 @@ impl Core {
 
     fn on_deliver(&mut self, now: Duration, deliver: frames::Deliver) {
         self.boundaries.observe(&deliver.messages);
+        self.observe_heads(&deliver.messages);
         let mut own = BTreeSet::new();
         for message in deliver.messages {
             own.extend(self.delivery.on_message(now, message, &mut self.incoming));

@@ -22,6 +22,8 @@ use crate::store::ChainHead;
 pub(super) struct HistoryCheck {
     /// Whether the heads have been requested from the store and not returned yet.
     awaiting_heads: bool,
+    /// The last message that was received in each conversation, if there is no store to ask.
+    received: BTreeMap<ConversationId, ChainHead>,
     queue: VecDeque<(ConversationId, CheckStep)>,
     in_flight: BTreeMap<u64, (ConversationId, CheckStep)>,
     /// Identifies requests, so that the response to a cancelled one is ignored.
@@ -43,6 +45,21 @@ impl HistoryCheck {
         !std::mem::replace(&mut self.awaiting_heads, true)
     }
 
+    /// Remembers the newest message that a client without a store has received.
+    pub(super) fn observe(&mut self, message: &frames::Message) {
+        let Ok(conversation) = ConversationId::from_bytes(&message.conversation) else { return };
+        if self.received.get(&conversation).is_none_or(|head| head.seq.0 < message.seq) {
+            // A copy, which does not keep the whole frame in memory.
+            let (seq, chain) = (Seq(message.seq), Bytes::copy_from_slice(&message.chain));
+            self.received.insert(conversation, ChainHead { conversation, seq, chain });
+        }
+    }
+
+    /// Queues a comparison for each head that was [observed](Self::observe).
+    pub(super) fn compare_received(&mut self) {
+        self.on_heads(self.received.values().cloned().collect());
+    }
+
     /// Queues a comparison for each head that the store returned.
     pub(super) fn on_heads(&mut self, heads: Vec<ChainHead>) {
         self.awaiting_heads = false;
@@ -53,6 +70,7 @@ impl HistoryCheck {
 
     /// Starts refetching a discarded conversation, newest page first.
     pub(super) fn refill(&mut self, conversation: ConversationId) {
+        self.received.remove(&conversation);
         self.queue.retain(|(queued, _)| *queued != conversation);
         self.in_flight.retain(|_, (requested, _)| *requested != conversation);
         // Start from the end of the conversation.

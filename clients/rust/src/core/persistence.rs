@@ -68,6 +68,13 @@ impl Core {
         }
     }
 
+    /// Keeps what the history check needs of delivered messages, unless a store does.
+    pub(super) fn observe_heads(&mut self, messages: &[proto::frames::Message]) {
+        if !self.persistence.enabled {
+            messages.iter().for_each(|message| self.history_check.observe(message));
+        }
+    }
+
     /// Handles the result of [`Action::ReadHeads`].
     pub(crate) fn on_heads(&mut self, now: Duration, heads: Vec<ChainHead>) {
         self.history_check.on_heads(heads);
@@ -89,8 +96,10 @@ impl Core {
 
     /// Starts checking the stored history, after a connection could not be resumed.
     pub(super) fn start_history_check(&mut self) {
-        if self.persistence.enabled && self.history_check.start() {
-            self.actions.push_back(Action::ReadHeads);
+        match self.history_check.start() {
+            true if self.persistence.enabled => self.actions.push_back(Action::ReadHeads),
+            true => self.history_check.compare_received(),
+            false => {}
         }
     }
 
@@ -135,7 +144,7 @@ impl Core {
     /// each is preceded by an fsync.
     pub(super) fn try_start_confirm_round(&mut self, now: Duration) -> bool {
         if !self.persistence.enabled {
-            return true;
+            return !self.confirmations_suspended();
         }
         let pending = self.confirmations.has_pending() || self.changes.has_pending();
         if !pending || self.confirmations_suspended() || now < self.persistence.next_confirm_at {

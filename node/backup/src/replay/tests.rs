@@ -3,7 +3,7 @@
 
 use chat::{
     AssetId, Body, ConversationId, DeviceId, Digest, GrantEpoch, MessageId, SendMessage, Seq,
-    Timestamp, UserId,
+    Timestamp, UserCommand, UserId,
 };
 use proto::backup::{AssetSection, BackupTotals, ChunkRef, FORMAT_VERSION, SCHEMA};
 use proto::{keys, row};

@@ -27,6 +27,8 @@ const SCRATCH_DIR: &str = "repair-scratch";
 pub struct BackupExtent {
     /// It has everything that was acknowledged by this time, in Unix milliseconds.
     pub at_ms: u64,
+    /// The cluster's history epoch when it was taken.
+    pub history_epoch: u64,
     /// The term and index of each group's last entry.
     pub positions: BTreeMap<GroupId, (u64, u64)>,
 }
@@ -47,11 +49,14 @@ impl BackupService {
             let position: &mut (u64, u64) = positions.entry(GroupId(section.group)).or_default();
             *position = (section.term, section.users_index).max(*position);
         }
-        Ok(Some(BackupExtent { at_ms: plan.at_ms(), positions }))
+        let (at_ms, history_epoch) = (plan.at_ms(), plan.manifest.history_epoch);
+        Ok(Some(BackupExtent { at_ms, history_epoch, positions }))
     }
 
-    /// Writes the rows of `shards` from the newest backup into this node's tables, and the data of
-    /// their assets into `blobs`. No replica of these slots may be running. Needs the disk space of
+    /// Replaces the rows of `shards` with those of the newest backup, once all of these have been
+    /// read, and writes the data of their assets into `blobs`.
+    ///
+    /// No replica of these slots may be running. Needs the disk space of
     /// all rows in the backup.
     ///
     /// # Errors
@@ -105,6 +110,7 @@ fn copy_shards(
     })?;
     let copied = plan.reader().restore_shards(&tables, &plan.replay, cluster).and_then(|()| {
         for (group, slots) in shards {
+            offline::delete_replica(target, *group, slots.clone())?;
             offline::copy_rows(&*tables, target, *group, slots.clone())?;
         }
         Ok(())

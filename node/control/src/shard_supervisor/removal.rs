@@ -22,12 +22,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_config::{ClusterConfig, GroupId, NodeId};
-use proto::keys;
-use raft::{FatalError, Position, Raft};
+use raft::{Position, Raft};
 use runtime::tasks::TaskSet;
 use serde::{Deserialize, Serialize};
 use shard::routing::rpc::{PeerRequest, RpcHandlers};
-use store::tables::{Batch, Tables};
+use shard::state::offline;
 use tokio::time::{sleep, timeout};
 
 use super::inventory::is_placed;
@@ -67,15 +66,6 @@ pub(super) fn register_handler(handlers: &RpcHandlers, raft: Raft) {
 /// Returns whether the cluster config has the shard and places it only on other nodes.
 pub(super) fn is_placed_elsewhere(config: &ClusterConfig, group: GroupId, node: NodeId) -> bool {
     config.shards.contains_key(&group) && !is_placed(config, group, node)
-}
-
-/// Durably deletes the rows that make a replica the owner of all its other rows.
-pub(super) fn delete_applied_state(tables: &dyn Tables, group: GroupId) -> Result<(), FatalError> {
-    let mut batch = Batch::new();
-    batch.delete(keys::applied(group));
-    batch.delete(keys::installing(group));
-    tables.write(batch)?;
-    Ok(tables.flush()?)
 }
 
 impl ShardSupervisor {
@@ -143,7 +133,7 @@ impl ShardSupervisor {
         tracing::info!(group = %id, first_slot = slots.start, end_slot = slots.end, index = removed_at.index, "the shard has moved away; deleting this node's replica");
         self.publish.on_removed(id, slots);
         let tables = Arc::clone(&self.tables);
-        self.run_blocking(move || delete_applied_state(&*tables, id)).await?;
+        self.run_blocking(move || offline::delete_applied_state(&*tables, id)).await?;
         self.raft.discard_log(id, removed_at).await?;
         metrics::counter!("synod_replicas_removed_total").increment(1);
         Ok(())

@@ -23,12 +23,9 @@ use store::tables::Tables;
 use tokio::time::sleep;
 
 use super::ShardSupervisor;
-use super::removal::delete_applied_state;
 
 /// How often to check that the old replicas have stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after the backup could not be read.
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A shard that this node has yet to restart.
 #[derive(Clone, PartialEq, Eq)]
@@ -61,15 +58,15 @@ impl ShardSupervisor {
         pending_repairs(&self.membership.meta.config(), self.membership.node, &*self.tables)
     }
 
-    /// Waits until the pending repairs satisfy `is_awaited`, and returns them.
+    /// Waits until the pending repairs satisfy `condition`, and returns them.
     pub(super) async fn wait_for_repairs(
         &self,
-        is_awaited: impl Fn(&BTreeMap<GroupId, PendingRepair>) -> bool,
+        condition: impl Fn(&BTreeMap<GroupId, PendingRepair>) -> bool,
     ) -> Result<BTreeMap<GroupId, PendingRepair>, FatalError> {
         let mut config_watch = self.membership.meta.watch_config();
         loop {
             let pending = self.pending_repairs()?;
-            if is_awaited(&pending) {
+            if condition(&pending) {
                 return Ok(pending);
             }
             if config_watch.changed().await.is_err() {
@@ -85,63 +82,62 @@ impl ShardSupervisor {
             let pending = self.wait_for_repairs(|pending| !pending.is_empty()).await?;
             tracing::warn!(
                 shards = pending.len(),
-                seconds = MembershipLease::EXPIRED_AFTER.as_secs(),
+                seconds = MembershipLease::FENCING_DELAY.as_secs(),
                 "repairing lost shards; waiting until the removed nodes can acknowledge nothing"
             );
-            sleep(MembershipLease::EXPIRED_AFTER).await;
+            sleep(MembershipLease::FENCING_DELAY).await;
             let overlaps = |a: &Range<u16>, b: &Range<u16>| a.start < b.end && b.start < a.end;
-            let is_needed = |slots| pending.values().any(|repair| overlaps(&repair.slots, &slots));
-            while self.owners.local_slots().into_values().any(is_needed) {
+            let overlaps_repair =
+                |slots| pending.values().any(|repair| overlaps(&repair.slots, &slots));
+            while self.owners.local_slots().into_values().any(overlaps_repair) {
                 sleep(POLL_INTERVAL).await;
             }
-            // After a crash, the stored cluster config must still keep the old replicas stopped.
+            // The config with this repair must be durable before any row changes. Otherwise a crash
+            // could restart the old replica on half-replaced rows.
             let tables = Arc::clone(&self.tables);
             self.run_blocking(move || tables.flush()).await.map_err(FatalError::from)?;
-            self.restore_rows(&pending).await?;
-            for (group, repair) in pending {
-                self.restart(group, repair).await?;
+            // A backup that cannot be read must not hold up the other shards.
+            let (from_backup, others): (BTreeMap<_, _>, BTreeMap<_, _>) =
+                pending.into_iter().partition(|(_, it)| it.source == RepairSource::Backup);
+            for (group, repair) in others {
+                self.commit_repair(group, repair).await?;
+            }
+            if !from_backup.is_empty() && self.restore_from_backup(&from_backup).await {
+                for (group, repair) in from_backup {
+                    self.commit_repair(group, repair).await?;
+                }
             }
         }
     }
 
-    /// Replaces the rows of those shards that do not continue from this node's replica.
-    async fn restore_rows(
-        &self,
-        pending: &BTreeMap<GroupId, PendingRepair>,
-    ) -> Result<(), raft::Error> {
-        let mut from_backup = BTreeMap::new();
-        for (&group, repair) in pending.iter().filter(|(_, it)| it.source != RepairSource::Replica)
-        {
-            let (tables, slots) = (Arc::clone(&self.tables), repair.slots.clone());
-            let deleted = self.run_blocking(move || {
-                delete_applied_state(&*tables, group)?;
-                offline::delete_rows(&*tables, group, slots)
-            });
-            deleted.await?;
-            self.raft.discard_log(group, repair.position).await?;
-            if repair.source == RepairSource::Backup {
-                from_backup.insert(group, repair.slots.clone());
-            }
-        }
-        while !from_backup.is_empty()
-            && let Err(error) = self.membership.backups.restore_shards(from_backup.clone()).await
-        {
-            tracing::error!(error, "cannot restore the lost shards from the backup; retrying");
-            sleep(RETRY_INTERVAL).await;
-        }
-        Ok(())
+    /// Replaces the rows of `shards`. Returns `false` if the backup cannot be read; the next attempt
+    /// follows the plan of that time.
+    async fn restore_from_backup(&self, shards: &BTreeMap<GroupId, PendingRepair>) -> bool {
+        let slots = shards.iter().map(|(group, repair)| (*group, repair.slots.clone())).collect();
+        let Err(error) = self.membership.backups.restore_shards(slots).await else { return true };
+        tracing::error!(
+            error,
+            "cannot restore the lost shards from the backup; replace it, or move it away and run \
+             the same `synod shard repair` command again"
+        );
+        false
     }
 
-    async fn restart(&self, group: GroupId, repair: PendingRepair) -> Result<(), raft::Error> {
+    /// Completes the rows, and writes the applied state with which the group starts again.
+    async fn commit_repair(&self, group: GroupId, repair: PendingRepair) -> Result<(), raft::Error> {
         let PendingRepair { slots, source, position } = repair;
+        if source != RepairSource::Replica {
+            self.raft.discard_log(group, position).await?;
+        }
         let (tables, journal) = (Arc::clone(&self.tables), self.raft.journal().clone());
         let restarted = self.run_blocking(move || {
-            let is_replica = source == RepairSource::Replica;
-            if is_replica {
-                offline::apply_log(&journal, &tables, group, slots.clone())?;
+            match source {
+                RepairSource::Replica => offline::apply_log(&journal, &tables, group, slots.clone())?,
+                RepairSource::Empty => offline::delete_replica(&*tables, group, slots.clone())?,
+                RepairSource::Backup => {}
             }
-            let state = raft::repaired_state(position);
-            offline::restart_at(&*tables, (group, slots), &state, is_replica)
+            let keeps_feed = source == RepairSource::Replica;
+            offline::restart_at(&*tables, (group, slots), &raft::repaired_state(position), keeps_feed)
         });
         // The group purges its log when it starts, as after the installation of a snapshot.
         restarted.await?;

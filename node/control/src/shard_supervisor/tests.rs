@@ -6,11 +6,12 @@ use bytes::Bytes;
 use cluster_config::{ClusterConfig, GroupId, NodeId, SLOTS, Split};
 use proto::{keys, row, rows};
 use raft::{LogSummary, Position, StartMode};
+use shard::state::offline::delete_applied_state;
 use store::MemoryTables;
 use store::tables::{Batch, Direction, KeyRange, Row, Tables as _};
 
 use super::inventory::{Inventory, StartPlan, StoredReplica, read_stored};
-use super::removal::{delete_applied_state, is_placed_elsewhere};
+use super::removal::is_placed_elsewhere;
 use super::row_collector::RowCollector;
 
 const NODE: NodeId = NodeId(4);

@@ -65,10 +65,14 @@ async fn own_survey(admin: &AdminState) -> Result<Survey, String> {
         }
     }
     let reachable = config.nodes.keys().copied().filter(|id| admin.peers.is_alive(id.0)).collect();
-    let backup = admin.backups.extent().await.unwrap_or_else(|error| {
+    let mut backup = admin.backups.extent().await.unwrap_or_else(|error| {
         tracing::warn!(%error, "this node's backup cannot serve for a repair");
         None
     });
+    // Positions of different history epochs are not comparable.
+    if let Some(backup) = backup.as_mut().filter(|it| it.history_epoch != config.history_epoch) {
+        backup.positions.clear();
+    }
     Ok(Survey { reachable, replicas, backup })
 }
 
@@ -85,23 +89,26 @@ async fn own_survey(admin: &AdminState) -> Result<Survey, String> {
 pub(super) async fn repair_shards(
     State(admin): State<Arc<AdminState>>,
     Operator(operator_name): Operator,
-    ApiJson(request): ApiJson<RepairRequest>,
+    ApiJson(mut request): ApiJson<RepairRequest>,
 ) -> Result<Json<RepairPlan>, ApiError> {
     let config = latest_config(&admin).await?;
     let surveys = survey_nodes(&admin, &config).await?;
     let lost: BTreeSet<NodeId> =
         config.nodes.keys().copied().filter(|node| !surveys.contains_key(node)).collect();
     let (mut shards, mut sources) = (Vec::new(), BTreeMap::new());
-    for group in lost_shards(&admin, &config, &lost).await {
+    for group in lost_shards(&admin, &config, &surveys).await {
         let (node, source) =
             choose_source(group, &surveys).unwrap_or((NodeId(admin.api.node), RepairSource::Empty));
         shards.push(describe(group, node, source, &surveys[&node]));
         sources.insert(group, (node, source));
     }
     let lost_nodes = lost.iter().map(|node| node.0).collect();
-    let plan = RepairPlan { lost_nodes, shards, started: !request.remove.is_empty() };
+    let is_dry_run = request.remove.is_empty();
+    // The command that started a repair may be repeated, to plan it anew.
+    request.remove.retain(|node| !config.is_removed(NodeId(*node)));
+    let plan = RepairPlan { lost_nodes, shards, started: !is_dry_run };
     let command = Command::StartRepair { lost, shards: sources, if_epoch: config.epoch };
-    if plan.started {
+    if !is_dry_run {
         check_consent(&request, &plan)?;
         admin.execute(&operator_name, &command).await?;
     } else if !plan.shards.is_empty() {
@@ -144,18 +151,26 @@ async fn survey_nodes(
     Ok(surveys)
 }
 
-/// Returns the shards that cannot commit because of the `lost` nodes.
+/// Returns the shards that cannot commit without the nodes that have no survey, and those that wait
+/// for a backup which is gone.
 async fn lost_shards(
     admin: &AdminState,
     config: &ClusterConfig,
-    lost: &BTreeSet<NodeId>,
+    surveys: &BTreeMap<NodeId, Survey>,
 ) -> Vec<GroupId> {
     let has_quorum = |voters: &[NodeId]| {
-        voters.iter().filter(|node| lost.contains(node)).count() * 2 < voters.len()
+        voters.iter().filter(|node| !surveys.contains_key(node)).count() * 2 < voters.len()
     };
     let mut checks = Vec::new();
     for (&group, shard) in &config.shards {
-        if !has_quorum(&shard.replicas) || !has_quorum(config.target_voters(group)) {
+        let lacks_backup = shard.repair.is_some_and(|it| it.source == RepairSource::Backup)
+            && shard
+                .replicas
+                .iter()
+                .filter_map(|node| surveys.get(node))
+                .all(|it| it.backup.is_none());
+        if lacks_backup || !has_quorum(&shard.replicas) || !has_quorum(config.target_voters(group))
+        {
             // During a move, only the shard itself knows which of the two sets it needs.
             let barrier = admin.api.router.read_barrier(shard.slots.start);
             checks.push(async move { barrier.await.is_err().then_some(group) });
@@ -164,18 +179,32 @@ async fn lost_shards(
     join_all(checks).await.into_iter().flatten().collect()
 }
 
-/// Returns the newest copy of a shard by Raft's rule. A replica is preferred to an equally recent
-/// backup, and a backup from before the shard was split off is older than any replica.
+/// Orders the copies of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Recency {
+    /// The term and index. A backup from before the shard was split off, or from another history
+    /// epoch, has none, and so is older than any replica.
+    last_entry: Option<(u64, u64)>,
+    /// The maximum for a replica, which therefore wins a tie.
+    taken_at_ms: u64,
+}
+
+/// Returns the newest copy of a shard by Raft's rule.
 fn choose_source(
     group: GroupId,
     surveys: &BTreeMap<NodeId, Survey>,
 ) -> Option<(NodeId, RepairSource)> {
     let mut copies = Vec::new();
     for (node, Survey { replicas, backup, .. }) in surveys {
-        let replica = replicas.get(&group).map(|at| (Some(*at), u64::MAX));
-        copies.extend(replica.map(|recency| (recency, (*node, RepairSource::Replica))));
-        let backup = backup.as_ref().map(|it| (it.positions.get(&group).copied(), it.at_ms));
-        copies.extend(backup.map(|recency| (recency, (*node, RepairSource::Backup))));
+        if let Some(last_entry) = replicas.get(&group) {
+            let recency = Recency { last_entry: Some(*last_entry), taken_at_ms: u64::MAX };
+            copies.push((recency, (*node, RepairSource::Replica)));
+        }
+        if let Some(BackupExtent { at_ms, positions, .. }) = backup {
+            let recency =
+                Recency { last_entry: positions.get(&group).copied(), taken_at_ms: *at_ms };
+            copies.push((recency, (*node, RepairSource::Backup)));
+        }
     }
     copies.into_iter().max_by_key(|(recency, _)| *recency).map(|(_, copy)| copy)
 }
@@ -205,10 +234,10 @@ fn check_consent(request: &RepairRequest, plan: &RepairPlan) -> Result<(), Probl
             "the unreachable nodes are {nodes}; start those that can return, and name all others"
         )));
     }
-    let is_lost = |shard: &&RepairedShard| {
+    let lacks_consent = |shard: &&RepairedShard| {
         shard.source == RepairedShardSource::Empty && !request.accept_loss.contains(&shard.group)
     };
-    match plan.shards.iter().find(is_lost) {
+    match plan.shards.iter().find(lacks_consent) {
         Some(RepairedShard { group, .. }) => Err(refused(format!(
             "no running node has a replica of shard {group} or a backup; copy a backup into a \
              node's backup directory, or accept the loss of the shard's users and conversations"
@@ -229,6 +258,7 @@ mod tests {
             replicas: replica.map(|at| (group, at)).into_iter().collect(),
             backup: backup.map(|at| BackupExtent {
                 at_ms: 5,
+                history_epoch: 0,
                 positions: at.map(|at| (group, at)).into_iter().collect(),
             }),
         };

@@ -270,7 +270,7 @@ impl Shards {
     async fn require_lease(&self, recency: Recency) -> Result<(), RouteError> {
         match &self.0.replicas {
             Replicas::Cluster(remote) => match recency {
-                Recency::Monotonic => remote.lease().require_any().await,
+                Recency::Monotonic => remote.lease().require_confirmed_once().await,
                 Recency::Linearizable => remote.lease().require_valid().await,
             },
             #[cfg(any(test, feature = "testing"))]

@@ -21,7 +21,7 @@ pub enum Reference {
     /// The user has an account, whose list has the conversation.
     Member(UserId, ConversationId, ListTarget),
     /// The conversation has reached this seq, at which a device or push registration of the user is.
-    Position(UserId, ConversationId, Seq),
+    DeliveryCursor(UserId, ConversationId, Seq),
     /// The asset is granted to the conversation.
     Attachment(AssetId, ConversationId),
 }
@@ -30,7 +30,9 @@ impl Reference {
     /// Returns the slots of both ends.
     pub fn slots(&self) -> [u16; 2] {
         match self {
-            Self::Member(user, id, _) | Self::Position(user, id, _) => [user.slot(), id.slot()],
+            Self::Member(user, id, _) | Self::DeliveryCursor(user, id, _) => {
+                [user.slot(), id.slot()]
+            }
             Self::Attachment(asset, id) => [asset.slot(), id.slot()],
         }
     }
@@ -105,11 +107,11 @@ fn collect(
         Key::Device(user, _) => {
             let starts = row::decode_device(value).map_err(corrupt_row)?.start_seqs.into_iter();
             let starts = starts.filter(|(_, seq)| !Device::is_deferred_start(*seq));
-            found.extend(starts.map(|(id, seq)| Reference::Position(user.clone(), id, seq)));
+            found.extend(starts.map(|(id, seq)| Reference::DeliveryCursor(user.clone(), id, seq)));
         }
         Key::PushMark(user, _, id) => {
             let seq = row::decode_push_mark(value).map_err(corrupt_row)?;
-            found.push(Reference::Position(user, id, seq));
+            found.push(Reference::DeliveryCursor(user, id, seq));
         }
         Key::Attachment(id, asset, _) => found.push(Reference::Attachment(asset, id)),
         _ => {}

@@ -26,8 +26,10 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct MembershipLease(watch::Sender<Option<Instant>>);
 
 impl MembershipLease {
-    /// This long after its removal is committed, a node acknowledges nothing more.
-    pub const EXPIRED_AFTER: Duration =
+    /// This long after its removal is committed, a node acknowledges nothing more. The lease is
+    /// checked when a write is submitted, which may be acknowledged `ROUTE_TIMEOUT` later. One more
+    /// second covers the drift of clocks.
+    pub const FENCING_DELAY: Duration =
         DURATION.saturating_add(ROUTE_TIMEOUT).saturating_add(Duration::from_secs(1));
 
     /// Keeps the lease of `node` valid for as long as it is a member. Never returns.
@@ -49,16 +51,17 @@ impl MembershipLease {
 
     /// Waits briefly for a valid lease, which writes and linearizable reads need.
     pub(crate) async fn require_valid(&self) -> Result<(), RouteError> {
-        if self.is_valid() { Ok(()) } else { Box::pin(self.next_renewal()).await }
+        if self.is_valid() { Ok(()) } else { Box::pin(self.wait_until_valid()).await }
     }
 
-    /// Waits briefly for the first confirmation, which reads that may be stale need.
-    pub(crate) async fn require_any(&self) -> Result<(), RouteError> {
+    /// Waits briefly for the first confirmation, which reads that may be stale need: a removed node
+    /// that restarts on its old disk must not serve its abandoned history.
+    pub(crate) async fn require_confirmed_once(&self) -> Result<(), RouteError> {
         let was_confirmed = self.0.borrow().is_some();
-        if was_confirmed { Ok(()) } else { Box::pin(self.next_renewal()).await }
+        if was_confirmed { Ok(()) } else { Box::pin(self.wait_until_valid()).await }
     }
 
-    async fn next_renewal(&self) -> Result<(), RouteError> {
+    async fn wait_until_valid(&self) -> Result<(), RouteError> {
         let mut renewals = self.0.subscribe();
         let valid = renewals.wait_for(|at| at.is_some_and(|at| at.elapsed() < DURATION));
         timeout(WAIT_TIMEOUT, valid).await.map(drop).map_err(|_| UNAVAILABLE)
@@ -72,10 +75,16 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn node_serves_nothing_before_a_confirmation_and_only_stale_reads_after_it_runs_out() {
         let lease = MembershipLease::default();
-        assert!(lease.require_any().await.is_err() && lease.require_valid().await.is_err());
+        assert!(
+            lease.require_confirmed_once().await.is_err() && lease.require_valid().await.is_err()
+        );
         lease.0.send_replace(Some(Instant::now()));
-        assert!(lease.require_any().await.is_ok() && lease.require_valid().await.is_ok());
+        assert!(
+            lease.require_confirmed_once().await.is_ok() && lease.require_valid().await.is_ok()
+        );
         sleep(DURATION).await;
-        assert!(lease.require_any().await.is_ok() && lease.require_valid().await.is_err());
+        assert!(
+            lease.require_confirmed_once().await.is_ok() && lease.require_valid().await.is_err()
+        );
     }
 }

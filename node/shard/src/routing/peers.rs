@@ -132,7 +132,7 @@ impl PeerClient {
         logged_at.insert(group, Instant::now());
         match peer {
             Some(peer) => {
-                tracing::warn!(%group, %peer, "a {kind} failed: the node that should answer it did not")
+                tracing::warn!(%group, %peer, "a {kind} failed: no answer from the peer arrived or was applied in time")
             }
             None => {
                 tracing::warn!(%group, "a {kind} failed: no node that could answer it is reachable")

@@ -308,10 +308,7 @@ impl CommandExecutor {
         command: &UserCommand,
         pending: &mut PendingBatch,
     ) -> Result<Outcome, FatalError> {
-        let name_taken = match command {
-            UserCommand::Create { .. } | UserCommand::Provision { .. } => self.group_exists(&id)?,
-            _ => false,
-        };
+        let name_taken = command.creates_account() && self.group_exists(&id)?;
         let cached = load_user(&mut self.users, &*self.tables, &id)?;
         let before = cached.state.as_ref().map(chat::UserSummary::from);
         let applied = chat::apply_user(&mut cached.state, at, command, name_taken);

@@ -51,6 +51,25 @@ pub fn stored_groups(tables: &dyn Tables) -> Result<Vec<GroupId>, FatalError> {
     Ok(groups)
 }
 
+/// Durably deletes the rows that make a replica the owner of all its other rows.
+pub fn delete_applied_state(tables: &dyn Tables, group: GroupId) -> Result<(), FatalError> {
+    let mut batch = Batch::new();
+    batch.delete(keys::applied(group));
+    batch.delete(keys::installing(group));
+    tables.write(batch)?;
+    Ok(tables.flush()?)
+}
+
+/// Deletes a replica so that a crash leaves no part of it that counts as state.
+pub fn delete_replica(
+    tables: &dyn Tables,
+    group: GroupId,
+    slots: Range<u16>,
+) -> Result<(), FatalError> {
+    delete_applied_state(tables, group)?;
+    delete_rows(tables, group, slots)
+}
+
 /// Deletes the rows of `slots` and those that belong to `group` itself.
 pub fn delete_rows(
     tables: &dyn Tables,
@@ -130,8 +149,8 @@ pub fn apply_log(
 
 /// Durably makes the rows of `slots` the state of `group` at `state`.
 ///
-/// Unless it `keeps_feed`, the feed starts again beyond any earlier event number. That of a backup may
-/// end before a split, and the feed of the shard that was split off would wait for it forever.
+/// Unless it `keeps_feed`, the feed starts again beyond any earlier event number. A backup's feed
+/// may end before a split, and the shard that was split off would wait forever for its missing end.
 pub fn restart_at(
     tables: &dyn Tables,
     (group, slots): (GroupId, Range<u16>),

@@ -44,17 +44,25 @@ impl DeviceStart {
         if !Device::is_deferred_start(self.stored) {
             return Ok(self.stored);
         }
-        let (mut low, mut high) = (0, last_seq.0);
+        let mut high = last_seq;
         if self.stored == Device::START_AT_UNDELIVERED {
             let view = replica.view(id, &[user])?;
-            high = high.min(view.map_or(0, |view| view.user_progress(user).delivered.0));
+            high = high.min(view.map_or(Seq(0), |view| view.user_progress(user).delivered));
         }
-        // A conversation's timestamps never decrease, so a binary search finds the last old message.
         let cutoff = Timestamp(self.signed_in_at.0.saturating_sub(CLOCK_SKEW_MAX_MS));
+        Ok(replica.last_seq_before(id, cutoff)?.min(high))
+    }
+}
+
+impl ShardReader {
+    /// Returns the last message of a conversation that is older than `at`, or 0. Times never decrease
+    /// within a conversation, so this is a binary search.
+    pub fn last_seq_before(&self, id: ConversationId, at: Timestamp) -> Result<Seq, StoreError> {
+        let (mut low, mut high) = (0, self.head(id)?.map_or(0, |head| head.last_seq.0));
         while low < high {
             let middle = low + (high - low).div_ceil(2);
-            let message = replica.messages(id, MessageRange::single(Seq(middle)))?.pop();
-            match message.is_none_or(|message| message.at < cutoff) {
+            let message = self.messages(id, MessageRange::single(Seq(middle)))?.pop();
+            match message.is_none_or(|message| message.at < at) {
                 true => low = middle,
                 false => high = middle - 1,
             }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use chat::{
     Asset, AssetId, Blocks, ConversationHead, ConversationId, ConversationListEntry, Departure,
-    Device, DeviceId, GrantEpoch, Member, NameClaim, PushId, PushRegistration, StorageUsage,
-    UserId,
+    Device, DeviceId, GrantEpoch, Member, NameClaim, PushId, PushRegistration, Seq, StorageUsage,
+    Timestamp, UserId,
 };
 use proto::Problem;
 use proto::row::{Account, Settings};
@@ -75,6 +75,8 @@ macro_rules! argument {
 row_queries! {
     ReadHead => head(id: copied ConversationId) -> Option<ConversationHead>;
     ReadMember => member(id: copied ConversationId, user: borrowed UserId) -> Option<Member>;
+    ReadMembers => members(id: copied ConversationId) -> BTreeMap<UserId, Member>;
+    ReadLastSeqBefore => last_seq_before(id: copied ConversationId, at: copied Timestamp) -> Seq;
     ReadBlocks => blocks(id: copied ConversationId) -> Blocks;
     ReadDeparture => departure(id: copied ConversationId, user: borrowed UserId) -> Departure;
     ReadGrantEpoch => grant_epoch(id: copied ConversationId) -> GrantEpoch;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use chat::{AccountUpdate, AssetCommand, ChangeNumber, Seq, UserCommand};
-use cluster_config::{ClusterConfig, Command, Slot};
+use chat::{AssetCommand, ChangeNumber, Timestamp, UserCommand};
+use cluster_config::{ClusterConfig, Command, Repair, Slot};
 use futures::future::try_join_all;
 use proto::Problem;
 use shard::meta::MetaClient;
@@ -19,6 +19,8 @@ use crate::BackupService;
 
 /// How often to check for a repair whose shards are all running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The most that the clocks of two leaders may differ. A repair waits more than twice as long.
+const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 /// How many references are mended concurrently.
 const CONCURRENCY: usize = 64;
 
@@ -36,18 +38,19 @@ pub async fn finish_repairs(meta: MetaClient, shards: Shards, backups: BackupSer
         }
         let finish = Command::FinishRepair { history_epoch: config.history_epoch };
         if meta.propose("system", &finish).await.is_ok() {
-            // The log archive ends where the shards were lost.
+            // The log archive cannot continue across history epochs, so take a full backup.
             backups.start_unless_failing();
         }
     }
 }
 
 async fn mend_all(config: &ClusterConfig, shards: &Shards) -> Result<(), Problem> {
+    // Fails until every shard serves.
     for shard in config.shards.values() {
         let barrier = shards.router().read_barrier(shard.slots.start).await;
         barrier.map_err(|error| problems::from_route(&error))?;
     }
-    let is_repaired = |slot: u16| config.shards[&config.shard_of(Slot(slot))].repair.is_some();
+    let is_repaired = |slot: u16| repair_of(config, slot).is_some();
     let mut next = ListReferences::from_slot(0);
     while let Some(query) = next {
         let mut references;
@@ -55,31 +58,41 @@ async fn mend_all(config: &ClusterConfig, shards: &Shards) -> Result<(), Problem
         references.retain(|reference| reference.slots().into_iter().any(is_repaired));
         references.dedup();
         for chunk in references.chunks(CONCURRENCY) {
-            try_join_all(chunk.iter().cloned().map(|reference| mend(shards, reference))).await?;
+            try_join_all(chunk.iter().cloned().map(|reference| mend(config, shards, reference)))
+                .await?;
         }
     }
     Ok(())
 }
 
+fn repair_of(config: &ClusterConfig, slot: u16) -> Option<Repair> {
+    config.shards[&config.shard_of(Slot(slot))].repair
+}
+
 /// A refusal is final, such as that of a full conversation list, and so is not an error.
-async fn mend(shards: &Shards, reference: Reference) -> Result<(), Problem> {
+async fn mend(
+    config: &ClusterConfig,
+    shards: &Shards,
+    reference: Reference,
+) -> Result<(), Problem> {
     let router = shards.router();
     match reference {
         Reference::Member(user, conversation, to) => {
             if shards.user(&user).await?.is_none() {
                 // Otherwise anyone could register the id and read the conversation.
                 tracing::warn!(%user, "a repair has lost this account; it is now suspended");
-                let update = AccountUpdate::default();
-                let create = UserCommand::Provision { application_issuer: None, update };
-                propose_to_user(router, &user, &create).await?;
-                propose_to_user(router, &user, &UserCommand::Suspend { suspended: true }).await?;
+                propose_to_user(router, &user, &UserCommand::CreateSuspended).await?;
             }
-            // For a deleted user, this requests the cleanup again.
+            // Restores the list entry, and leaves an existing one as it is. For a deleted user, this
+            // instead restarts their removal from conversations.
             let add = UserCommand::AddToList { conversation, to, joined: ChangeNumber(0) };
             propose_to_user(router, &user, &add).await?;
         }
-        Reference::Position(user, conversation, seq) => {
-            let last_seq = shards.head(conversation).await?.map_or(Seq(0), |head| head.last_seq);
+        Reference::DeliveryCursor(user, conversation, seq) => {
+            let Some(repair) = repair_of(config, conversation.slot()) else { return Ok(()) };
+            // The shard serves already, and the messages since its restart must not be skipped.
+            let restarted_after = Timestamp(repair.started_at_ms + CLOCK_SKEW_MAX_MS);
+            let last_seq = shards.last_seq_before(conversation, restarted_after).await?;
             if seq > last_seq {
                 let rewind = UserCommand::Rewind { conversation, last_seq };
                 propose_to_user(router, &user, &rewind).await?;
