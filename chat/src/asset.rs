@@ -115,6 +115,20 @@ pub struct Asset {
     /// The conversations the asset is granted to, each with the highest grant epoch that a grant to it
     /// carried.
     pub grants: BTreeMap<ConversationId, GrantEpoch>,
+    /// The numbers of the open reports that keep the asset from being deleted.
+    pub holds: BTreeSet<u64>,
+    /// Its owner has deleted it. Only moderators can read it, and it goes with its last hold.
+    pub withdrawn: bool,
+}
+
+/// Further reports of an asset are not recorded in [`Asset::holds`].
+const HOLDS_MAX: usize = 1024;
+
+impl Asset {
+    /// Returns whether neither a conversation nor a report needs the asset.
+    pub fn is_unused(&self) -> bool {
+        self.grants.is_empty() && self.holds.is_empty()
+    }
 }
 
 /// A command to an asset record.
@@ -159,12 +173,19 @@ pub enum AssetCommand {
         /// The new holder.
         holder: Holder,
     },
-    /// Deletes the record if it has no grants and is old enough.
+    /// Adds a report to [`Asset::holds`], or removes it.
+    SetHold {
+        /// The report's number.
+        report: u64,
+        /// Whether it holds the asset.
+        is_held: bool,
+    },
+    /// Deletes the record if it has no grants or holds, and is old enough.
     Delete {
         /// The record must have been created before this time.
         created_before: Timestamp,
     },
-    /// Deletes the record whatever its grants. Messages that refer to the asset stay.
+    /// Deletes the record whatever its grants, or withdraws it if it is held. Messages that refer to the asset stay.
     DeleteByOwner {
         /// The requesting user, who must be the owner.
         by: UserId,
@@ -202,6 +223,8 @@ pub fn apply_asset(
                 created_at: at,
                 holders: holders.clone(),
                 grants: BTreeMap::new(),
+                holds: BTreeSet::new(),
+                withdrawn: false,
             };
             match existing {
                 Some(existing) => duplicate_or_conflict(existing, &new),
@@ -209,6 +232,9 @@ pub fn apply_asset(
             }
         }
         (None, _) => Outcome::Refused(Refusal::NoSuchAsset),
+        (Some(asset), AssetCommand::Grant { .. }) if asset.withdrawn => {
+            Outcome::Refused(Refusal::NoSuchAsset)
+        }
         (Some(asset), AssetCommand::Grant { conversation, by, grant_epoch }) => {
             grant(asset, at, (*conversation, *grant_epoch), by)
         }
@@ -219,12 +245,17 @@ pub fn apply_asset(
         (Some(asset), AssetCommand::DeleteByOwner { by }) if *by != asset.owner => {
             Outcome::Refused(Refusal::NotAllowed)
         }
-        (Some(_), AssetCommand::DeleteByOwner { .. }) => {
-            *state = None;
+        (Some(asset), AssetCommand::DeleteByOwner { .. }) => {
+            asset.withdrawn = true;
+            accepted(at)
+        }
+        (Some(asset), AssetCommand::SetHold { report, is_held }) => {
+            asset.holds.remove(report);
+            asset.holds.extend((*is_held && asset.holds.len() < HOLDS_MAX).then_some(report));
             accepted(at)
         }
         (Some(asset), AssetCommand::Delete { created_before }) => {
-            let deletable = asset.grants.is_empty() && asset.created_at < *created_before;
+            let deletable = asset.is_unused() && asset.created_at < *created_before;
             if deletable {
                 *state = None;
                 accepted(at)
@@ -233,6 +264,7 @@ pub fn apply_asset(
             }
         }
     };
+    state.take_if(|asset| asset.withdrawn && asset.holds.is_empty());
     let changed = before != *state;
     let is_accepted = matches!(outcome, Outcome::Accepted(_));
     assert!(is_accepted || !changed, "only accepted commands change state");

@@ -39,7 +39,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use crate::change::MessageOp;
+use crate::change::{MessageEdit, MessageOp, MetadataEdit};
 use crate::hex;
 use crate::message::{Body, Message};
 use crate::mls::{EncryptedPayload, MlsContent};
@@ -92,9 +92,14 @@ impl Digest {
         Self(hash.chain_update(self.0).finalize().into())
     }
 
-    /// The salted digest of an edit's text.
-    pub(crate) fn from_edit(text: &str, salt: &Salt) -> Self {
-        let hash = Sha256::new().chain_update(b"synod/edit/1").chain_update(text);
+    /// The salted digest of an edit's content.
+    pub(crate) fn from_edit(edit: &MessageEdit, salt: &Salt) -> Self {
+        let MetadataEdit { custom, mentions } = &edit.metadata;
+        let mut hash = Sha256::new().chain_update(b"synod/edit/2");
+        hash.update([edit.text.is_some(), custom.is_some(), mentions.is_some()].map(u8::from));
+        hash_str(&mut hash, edit.text.as_deref().unwrap_or_default());
+        hash_str(&mut hash, custom.iter().flatten().next().map_or("", |custom| custom.as_str()));
+        mentions.iter().flatten().for_each(|user| hash_str(&mut hash, user.as_str()));
         Self(hash.finalize().into()).salted(salt)
     }
 

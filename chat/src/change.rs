@@ -12,10 +12,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::CustomData;
 use crate::chain::Digest;
 use crate::conversation::{Retention, Role};
 use crate::id::{DeviceId, MessageId, UserId};
-use crate::message::Message;
+use crate::message::{Body, Message};
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::slot::ConversationId;
 
@@ -45,6 +46,8 @@ pub enum ChangeKind {
         seq: Seq,
         /// The new text; `None` if the message has since been deleted or has expired.
         text: Option<String>,
+        /// The other fields that the edit replaced.
+        metadata: MetadataEdit,
     },
     /// A message was deleted for all members.
     Deleted {
@@ -113,7 +116,7 @@ impl ChangeKind {
     /// its author is erased.
     pub fn erase(&mut self) {
         match self {
-            Self::Edited { text, .. } => *text = None,
+            Self::Edited { text, metadata, .. } => (*text, *metadata) = Default::default(),
             Self::Reacted { reaction, .. } => reaction.clear(),
             _ => {}
         }
@@ -125,9 +128,11 @@ impl ChangeKind {
 pub struct MessagePatch {
     /// The current text, if the message was edited and not deleted.
     pub text: Option<String>,
+    /// The other fields that edits have replaced.
+    pub metadata: MetadataEdit,
     /// The change numbers of its edits, ascending.
     pub edits: Vec<ChangeNumber>,
-    /// The total length of the texts of its edits; 0 once it is deleted.
+    /// The total length of the content of its edits; 0 once it is deleted.
     pub edit_bytes: u64,
     /// Time of the last edit; 0 if there was none.
     pub edited_at: Timestamp,
@@ -135,6 +140,9 @@ pub struct MessagePatch {
     pub deleted: Option<ChangeNumber>,
     /// The current reaction of each user.
     pub reactions: BTreeMap<UserId, Reaction>,
+    /// The number of messages with content in the thread that this one starts. No change affects it;
+    /// the shard derives it from the messages.
+    pub replies: u64,
 }
 
 /// One user's reaction to a message.
@@ -147,6 +155,14 @@ pub struct Reaction {
 }
 
 impl MessagePatch {
+    /// Makes `body`, as it was sent, read as it does after the edits.
+    pub fn apply_to(&self, body: &mut Body) {
+        let MetadataEdit { custom, mentions } = self.metadata.clone();
+        body.text = self.text.clone().unwrap_or_else(|| std::mem::take(&mut body.text));
+        body.custom = custom.unwrap_or_else(|| body.custom.take());
+        body.mentions = mentions.unwrap_or_else(|| std::mem::take(&mut body.mentions));
+    }
+
     /// Returns the numbers of the edits, the deletion and the current reactions.
     pub fn change_numbers(&self) -> BTreeSet<ChangeNumber> {
         let reactions = self.reactions.values().map(|reaction| reaction.change);
@@ -158,7 +174,7 @@ impl MessagePatch {
         let reactions = self.reactions.iter();
         let reactions: usize =
             reactions.map(|(user, reaction)| user.as_str().len() + reaction.text.len()).sum();
-        self.text.as_ref().map_or(0, String::len) + reactions
+        self.text.as_ref().map_or(0, String::len) + self.metadata.byte_len() + reactions
     }
 }
 
@@ -180,12 +196,64 @@ pub struct ChangeMessage {
 /// An operation on an existing message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MessageOp {
-    /// Replaces the text.
-    Edit(String),
+    /// Replaces some of the content.
+    Edit(MessageEdit),
     /// Deletes the message for all members.
     Delete,
     /// Sets the user's reaction; an empty string removes it.
     React(String),
+}
+
+impl MessageOp {
+    /// Returns the edit that replaces only the text.
+    pub fn edit(text: impl Into<String>) -> Self {
+        Self::Edit(MessageEdit { text: Some(text.into()), metadata: MetadataEdit::default() })
+    }
+
+    pub(crate) fn metadata(&self) -> Option<&MetadataEdit> {
+        match self {
+            Self::Edit(edit) => Some(&edit.metadata),
+            Self::Delete | Self::React(_) => None,
+        }
+    }
+}
+
+/// What an edit replaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MessageEdit {
+    /// The new text; `None` keeps the current one.
+    pub text: Option<String>,
+    /// The other fields.
+    pub metadata: MetadataEdit,
+}
+
+impl MessageEdit {
+    /// Returns the size of the new content in bytes.
+    pub fn byte_len(&self) -> usize {
+        self.text.as_ref().map_or(0, String::len) + self.metadata.byte_len()
+    }
+}
+
+/// New values for the editable fields besides the text. `None` keeps a field.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MetadataEdit {
+    /// The application's data; `Some(None)` removes it.
+    pub custom: Option<Option<CustomData>>,
+    /// The mentioned users. A stored edit has only those who were members when it was accepted.
+    pub mentions: Option<BTreeSet<UserId>>,
+}
+
+impl MetadataEdit {
+    /// Returns whether it keeps every field.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Returns the size of the new values in bytes.
+    pub fn byte_len(&self) -> usize {
+        let custom = self.custom.iter().flatten().map(CustomData::as_str);
+        custom.chain(self.mentions.iter().flatten().map(UserId::as_str)).map(str::len).sum()
+    }
 }
 
 /// The deduplication record of an accepted change, keyed by device and change id.

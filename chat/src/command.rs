@@ -15,7 +15,8 @@ use crate::message::Body;
 use crate::number::{ChangeNumber, GrantEpoch, OrderNumber, Seq, Timestamp};
 
 /// A command to a conversation. `by`, `sender` and `user` were authenticated before the command was
-/// proposed.
+/// proposed. A group's own id as `by` [stands for the backend](crate::ConversationHead::is_backend),
+/// which may do all that an owner may.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
     /// Creates a group.
@@ -97,6 +98,13 @@ pub enum Command {
     },
     /// Sends a message.
     Send(SendMessage),
+    /// Stores a message from another system. Refused once a message has been sent live.
+    Import {
+        /// The message, from its sender's [import device](DeviceId::import).
+        message: SendMessage,
+        /// Its original time, which must not precede that of the previous message.
+        sent_at: Timestamp,
+    },
     /// Edits, deletes or reacts to a message.
     Change(ChangeMessage),
     /// Deletes content or rows on the cluster's own authority.

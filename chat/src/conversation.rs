@@ -15,6 +15,7 @@ mod channel;
 mod cleanup;
 mod confirm;
 mod encryption;
+mod import;
 mod membership;
 mod progress;
 mod retention;
@@ -41,6 +42,7 @@ pub use channel::{ChannelHead, ChannelMember};
 pub use cleanup::{CleanupCommand, MemberHistory};
 pub use encryption::EncryptionState;
 use membership::NewGroup;
+pub use membership::successors;
 pub use progress::{LowestTwo, ReceiptWatermarks, UserProgress};
 pub use retention::{Retention, RetentionSpan};
 pub use unreadable::{MemberUnreadable, UnreadableByMember, UserUnreadable};
@@ -101,6 +103,10 @@ pub struct ConversationHead {
     pub encryption: Option<EncryptionState>,
     /// Set if the group is a channel.
     pub channel: Option<ChannelHead>,
+    /// The messages up to this seq were imported. They count as read by every member.
+    pub imported: Seq,
+    /// Whether any message has been sent in a thread.
+    pub has_threads: bool,
 }
 
 impl ConversationHead {
@@ -120,7 +126,20 @@ impl ConversationHead {
             deleted: false,
             encryption: None,
             channel: None,
+            imported: Seq(0),
+            has_threads: false,
         }
+    }
+
+    /// Returns whether any message may have a [`MessagePatch`](crate::MessagePatch).
+    pub fn has_patches(&self) -> bool {
+        self.last_change > ChangeNumber(0) || self.has_threads
+    }
+
+    /// Returns whether `by` stands for the application's backend, which manages a group under the
+    /// group's own id. No user can have that id, because users and groups share one namespace.
+    pub fn is_backend(&self, by: &UserId) -> bool {
+        matches!(&self.kind, ConversationKind::Group { group, .. } if group.as_str() == by.as_str())
     }
 
     fn first_visible_seq(&self, member: &Member) -> Seq {
@@ -332,7 +351,7 @@ impl Conversation {
 
     /// Returns an owned summary of how far all members have received and read.
     pub fn watermarks(&self) -> ReceiptWatermarks {
-        self.progress.watermarks(self.head.last_receipt_seq())
+        self.progress.watermarks(&self.head)
     }
 
     /// Returns the seq up to which all members other than `except` have received everything, or the
@@ -400,6 +419,7 @@ impl Conversation {
         assert_eq!(last_seq == Seq(0), self.head.chain == Chain::default(), "chain and seq agree");
         assert!(!self.head.deleted || self.members.is_empty(), "a deleted group has no members");
         assert!(self.head.expired <= last_seq, "only existing messages expire");
+        assert!(self.head.imported <= last_seq, "only existing messages are imported");
         self.head.encryption.iter().for_each(|encryption| encryption.assert_invariants(&self.head));
         let last_change = self.head.last_change;
         let last_join = if self.head.is_channel() { last_change.next() } else { last_change };
@@ -514,6 +534,9 @@ fn dispatch(
             cleanup::apply(conversation, id, at, command, prefetched)
         }),
         Command::Send(message) => send::send(state, id, at, message, prefetched),
+        Command::Import { message, sent_at } => {
+            import::import(state, id, (message, sent_at), prefetched)
+        }
         Command::Change(change) => changes::apply_op(state, id, at, &change, prefetched),
         Command::Confirm { user, device, seq, read, hidden, unreadable } => {
             if_exists(state, |conversation| {
@@ -598,7 +621,9 @@ fn assert_transition(
     let body = applied.writes.message.as_ref().map(|message| &message.body);
     encryption::assert_transition(before.encryption, after.head.encryption, body);
     assert!(existed || applied.writes.head, "a new conversation writes its head");
-    let monotonic = before.last_at <= after.head.last_at;
+    // The first imported message may be older than its group.
+    let starts_import = before.last_seq == Seq(0) && after.head.imported == Seq(1);
+    let monotonic = before.last_at <= after.head.last_at || starts_import;
     assert!(monotonic || planted::bug(planted::Bug::TimeNotClamped), "time is monotonic");
     match &applied.writes.message {
         Some(message) => {

@@ -41,11 +41,15 @@ pub enum EventType {
     UserDeleted = 11,
     /// A user reported a message.
     ReportCreated = 12,
+    /// A member's role changed.
+    MemberUpdated = 13,
+    /// A conversation's name, custom data or retention period changed.
+    ConversationUpdated = 14,
 }
 
 impl EventType {
     /// All types.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 14] = [
         Self::MessageCreated,
         Self::MessageUpdated,
         Self::MessageDeleted,
@@ -58,6 +62,8 @@ impl EventType {
         Self::UserUpdated,
         Self::UserDeleted,
         Self::ReportCreated,
+        Self::MemberUpdated,
+        Self::ConversationUpdated,
     ];
 
     /// Returns the name that the API uses, such as `message.created`.
@@ -75,6 +81,8 @@ impl EventType {
             Self::UserUpdated => "user.updated",
             Self::UserDeleted => "user.deleted",
             Self::ReportCreated => "report.created",
+            Self::MemberUpdated => "member.updated",
+            Self::ConversationUpdated => "conversation.updated",
         }
     }
 }
@@ -147,10 +155,18 @@ pub fn conversation_events(
     if let Some(Event::GroupDeleted { .. }) = event {
         push(EventType::ConversationDeleted, EventSubject::Conversation(id));
     }
-    if let Some(sent) = &writes.message {
+    if let Some(Event::MessageSent(sent)) = event {
         push(EventType::MessageCreated, EventSubject::Message(message(sent.seq)));
     }
-    let Some(change) = writes.change.as_ref().map(|written| &written.change) else { return };
+    let change = writes.change.as_ref().map(|written| &written.change);
+    let sets_custom = writes.group_custom.is_some() && existed && !after.head.deleted;
+    let kind = change.map(|change| &change.kind);
+    if sets_custom
+        || matches!(kind, Some(ChangeKind::Renamed { .. } | ChangeKind::RetentionSet { .. }))
+    {
+        push(EventType::ConversationUpdated, EventSubject::Conversation(id));
+    }
+    let Some(change) = change else { return };
     match &change.kind {
         ChangeKind::Edited { seq, .. } => {
             push(EventType::MessageUpdated, EventSubject::Message(message(*seq)));
@@ -166,10 +182,14 @@ pub fn conversation_events(
             members.iter().for_each(|user| push(EventType::MemberAdded, member(user)));
         }
         // The removal of a user who has already left is recorded too, but changes no membership.
-        ChangeKind::Removed { member: user, .. } if writes.members.contains(user) => {
+        ChangeKind::Removed { member: user, promoted } if writes.members.contains(user) => {
             push(EventType::MemberRemoved, member(user));
+            promoted.iter().for_each(|user| push(EventType::MemberUpdated, member(user)));
         }
-        _ => {}
+        ChangeKind::RoleSet { member: user, .. } => push(EventType::MemberUpdated, member(user)),
+        ChangeKind::Removed { .. }
+        | ChangeKind::Renamed { .. }
+        | ChangeKind::RetentionSet { .. } => {}
     }
 }
 

@@ -160,8 +160,16 @@ impl DeviceId {
     /// Returns the permanent device from which the application's backend acts as `user`. It has no
     /// session and does not count towards the device limit.
     pub fn backend(user: &UserId) -> Self {
-        let hash =
-            Sha256::new().chain_update(b"synod/backend-device/1").chain_update(user.as_str());
+        Self::derive(b"synod/backend-device/1", user)
+    }
+
+    /// Returns the device from which the imported messages of `user` come. It has no session.
+    pub fn import(user: &UserId) -> Self {
+        Self::derive(b"synod/import-device/1", user)
+    }
+
+    fn derive(domain: &[u8], user: &UserId) -> Self {
+        let hash = Sha256::new().chain_update(domain).chain_update(user.as_str());
         let id = hash.finalize().iter().take(8).fold(0, |id, byte| (id << 8) | u64::from(*byte));
         Self(id.max(1))
     }

@@ -70,8 +70,8 @@ pub use asset::{
 };
 pub use chain::{Chain, Digest, Salt};
 pub use change::{
-    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp, MessagePatch,
-    MessageWithPatch, Reaction,
+    Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageEdit, MessageOp,
+    MessagePatch, MessageWithPatch, MetadataEdit, Reaction,
 };
 pub use command::{Command, PrefetchedRows, SendDedupRecord, SendMessage};
 pub use conversation::{
@@ -79,7 +79,7 @@ pub use conversation::{
     ConversationKind, ConversationView, Cursor, Departure, EncryptionState, HistoryVisibility,
     InvitationId, LowestTwo, MEMBERS_WITHOUT_SUMMARY_MAX, Member, MemberHistory, MemberUnreadable,
     ReceiptSummary, ReceiptWatermarks, Retention, RetentionSpan, Role, SenderState, SeqHistogram,
-    UnreadableByMember, Usage, UsageReport, UserProgress, UserUnreadable, apply,
+    UnreadableByMember, Usage, UsageReport, UserProgress, UserUnreadable, apply, successors,
 };
 pub use custom::{CustomData, CustomDataError};
 pub use event::{
@@ -98,13 +98,13 @@ pub use name::{NAME_CLAIM_LEASE_MS, NameClaim, claim_name};
 pub use number::{ChangeNumber, Epoch, GrantEpoch, OrderNumber, Seq, Timestamp};
 pub use outcome::{CommitInfo, Conflict, Outcome, Refusal};
 pub use push::{DeadLetter, PushCommand, PushId, PushNotification, PushRegistration, PushTarget};
-pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, create_report};
+pub use report::{OpenReports, REPORTS_SLOT, Report, ReportCommand, ReportContext, create_report};
 pub use slot::{CanonicalId, ConversationId, SLOTS, slot_of};
 pub use unreadable::{UnreadableRanges, UnreadableRangesError};
 pub use user::{
     AccountOrigin, AccountState, AccountUpdate, AddressDigest, BlockListEntry, Cleanup,
-    ConversationListEntry, Device, IssuerName, PushWriteSet, User, UserApplyResult, UserCommand,
-    UserEvent, UserWriteSet, apply_user, avatar_digest,
+    ConversationListEntry, Device, IssuerName, ListFlag, PushWriteSet, User, UserApplyResult,
+    UserCommand, UserEvent, UserWriteSet, apply_user, avatar_digest,
 };
 pub use webhook::{
     WEBHOOK_SLOT, WEBHOOKS_MAX, Webhook, WebhookCommand, WebhookProgress, Webhooks, apply_webhook,

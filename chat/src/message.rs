@@ -145,6 +145,12 @@ impl Message {
         self.erased.is_none() && self.body.handshake().is_none()
     }
 
+    /// Returns whether the message counts as unread for `user`, and causes a push notification, until
+    /// they have it: it is from someone else, has content and is not silent.
+    pub fn notifies(&self, user: &UserId) -> bool {
+        self.sender != *user && self.has_content() && !self.body.is_silent()
+    }
+
     /// Returns the message's permanent, cluster-wide id.
     pub fn canonical_id(&self) -> CanonicalId {
         CanonicalId { conversation: self.conversation, seq: self.seq }

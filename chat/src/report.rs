@@ -3,7 +3,7 @@
 //! All reports are in one slot, which numbers them. Each holds a copy of the message, so it
 //! outlives a deletion by the author.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -12,6 +12,7 @@ use crate::limits::OPEN_REPORTS_MAX;
 use crate::number::{OrderNumber, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::slot::CanonicalId;
+use crate::{Attachment, CustomData};
 
 /// The slot that stores all reports.
 pub const REPORTS_SLOT: u16 = 0;
@@ -36,6 +37,25 @@ pub struct Report {
     pub unverified: bool,
     /// The file name of each attachment, or its URI if it has none.
     pub attachments: Vec<String>,
+    /// What else the reporter saw.
+    pub context: ReportContext,
+}
+
+/// The parts of a reported message besides its text.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportContext {
+    /// The sender's display name.
+    pub sender_name: String,
+    /// The URIs of the attachments.
+    pub attachment_uris: Vec<String>,
+    /// The uploaded files among them. The report [holds](crate::Asset::holds) each.
+    pub files: Vec<Attachment>,
+    /// The application's data, including edits.
+    pub custom: Option<CustomData>,
+    /// The mentioned users, including edits.
+    pub mentions: BTreeSet<UserId>,
+    /// Each user's reaction.
+    pub reactions: BTreeMap<UserId, String>,
 }
 
 /// A command for the reports.
@@ -43,7 +63,7 @@ pub struct Report {
 pub enum ReportCommand {
     /// Stores a report; see [`create_report`]. The proposer has checked that the reporter may see
     /// the message.
-    Create(Report),
+    Create(Box<Report>),
     /// Deletes the report with this number, if it exists.
     Delete(u64),
 }
@@ -93,6 +113,7 @@ mod tests {
                 text: String::new(),
                 unverified: false,
                 attachments: Vec::new(),
+                context: ReportContext::default(),
             };
             create_report(&mut last, &mut open, Timestamp(0), &report)
         };

@@ -22,9 +22,12 @@ impl Command {
     /// `TooLarge`, `TooManyMembers`, `TooManyAttachments` or `TooManyMentions`.
     pub fn check_size(&self) -> Result<(), Refusal> {
         match self {
-            Self::Send(message) => check_body(&message.body),
+            Self::Send(message) | Self::Import { message, .. } => check_body(&message.body),
             Self::Change(change) => match &change.op {
-                MessageOp::Edit(text) => check_bytes(text.len(), TEXT_BYTES_MAX),
+                MessageOp::Edit(edit) => {
+                    check_mentions(edit.metadata.mentions.as_ref().map_or(0, |all| all.len()))?;
+                    check_optional(edit.text.as_deref(), TEXT_BYTES_MAX)
+                }
                 MessageOp::React(reaction) => check_bytes(reaction.len(), REACTION_BYTES_MAX),
                 MessageOp::Delete => Ok(()),
             },
@@ -103,6 +106,8 @@ impl UserCommand {
             | Self::AddToList { .. }
             | Self::RemoveFromList { .. }
             | Self::SetMuted { .. }
+            | Self::SetListFlag { .. }
+            | Self::RecordParticipation { .. }
             | Self::Rewind { .. }
             | Self::ListBlock { .. }
             | Self::Configure { .. }
@@ -128,6 +133,7 @@ impl AssetCommand {
             Self::Grant { .. }
             | Self::Revoke { .. }
             | Self::AddHolder { .. }
+            | Self::SetHold { .. }
             | Self::Delete { .. }
             | Self::DeleteByOwner { .. } => Ok(()),
         }
@@ -154,7 +160,7 @@ fn check_body(body: &Body) -> Result<(), Refusal> {
     check_bytes(body.client_timestamp.len(), CLIENT_TIMESTAMP_BYTES_MAX)?;
     check(body.attachment_uris.len(), ATTACHMENTS_MAX)
         .map_err(|limit| Refusal::TooManyAttachments { limit })?;
-    check(body.mentions.len(), MENTIONS_MAX).map_err(|limit| Refusal::TooManyMentions { limit })?;
+    check_mentions(body.mentions.len())?;
     body.attachment_uris.iter().try_for_each(|uri| check_bytes(uri.len(), URI_BYTES_MAX))
 }
 
@@ -183,6 +189,10 @@ fn check_optional(text: Option<&str>, limit: usize) -> Result<(), Refusal> {
 
 fn check_bytes(bytes: usize, limit: usize) -> Result<(), Refusal> {
     check(bytes, limit).map_err(|limit| Refusal::TooLarge { limit })
+}
+
+fn check_mentions(count: usize) -> Result<(), Refusal> {
+    check(count, MENTIONS_MAX).map_err(|limit| Refusal::TooManyMentions { limit })
 }
 
 fn check_members(count: usize, limit: usize) -> Result<(), Refusal> {

@@ -192,6 +192,26 @@ pub struct ConversationListEntry {
     pub joined: ChangeNumber,
     /// Whether the conversation's messages cause no push notifications.
     pub muted: bool,
+    /// Whether the user keeps it at the top of their list.
+    pub pinned: bool,
+    /// Whether the user has put it out of sight.
+    pub archived: bool,
+}
+
+impl ConversationListEntry {
+    /// Returns an entry without flags.
+    pub fn new(to: ListTarget, at: Timestamp, joined: ChangeNumber) -> Self {
+        Self { to, at, joined, muted: false, pinned: false, archived: false }
+    }
+}
+
+/// A flag of a [`ConversationListEntry`] that only clients interpret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListFlag {
+    /// [`ConversationListEntry::pinned`].
+    Pinned,
+    /// [`ConversationListEntry::archived`].
+    Archived,
 }
 
 /// A command to a member history.
@@ -294,6 +314,21 @@ pub enum UserCommand {
         muted: bool,
         /// The conversation's last seq. After unmuting, only later messages cause notifications.
         last_seq: Seq,
+    },
+    /// Pins or archives a conversation on the user's list, or undoes that.
+    SetListFlag {
+        /// The conversation.
+        conversation: ConversationId,
+        /// Which flag to set.
+        flag: ListFlag,
+        /// Its new value.
+        on: bool,
+    },
+    /// Records that the user has imported messages in a conversation, so that their export and their
+    /// erasure find it although they are not a member.
+    RecordParticipation {
+        /// The conversation.
+        conversation: ConversationId,
     },
     /// Moves the positions of devices and push registrations back to the end of a conversation that
     /// has lost messages in a repair.
@@ -639,6 +674,11 @@ fn apply_to_existing(user: &mut User, at: Timestamp, command: &UserCommand) -> U
         UserCommand::SetMuted { conversation, muted, last_seq } => {
             lists::set_muted(user, at, *conversation, (*muted, *last_seq))
         }
+        UserCommand::SetListFlag { conversation, flag, on } => {
+            lists::set_flag(user, at, *conversation, (*flag, *on))
+        }
+        // The shard writes the row, which is not part of this state.
+        UserCommand::RecordParticipation { .. } => no_op(at),
         UserCommand::Rewind { conversation, last_seq } => {
             lists::rewind(user, at, *conversation, *last_seq)
         }
@@ -769,8 +809,7 @@ fn add_to_list(
     if user.conversations.len() >= CONVERSATIONS_MAX {
         return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
     }
-    user.conversations
-        .insert(id, ConversationListEntry { to: to.clone(), at, joined, muted: false });
+    user.conversations.insert(id, ConversationListEntry::new(to.clone(), at, joined));
     let event = UserEvent::AddedToList { conversation: id, to: to.clone() };
     accepted(at, Some(event), list_entry_changed(id))
 }

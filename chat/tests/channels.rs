@@ -204,7 +204,7 @@ fn only_owners_and_admins_post_in_a_channel() {
     let retried = send("bob", "retried", Body::default());
     channel.accept(retried.clone());
     channel.accept(set_role("alice", "bob", Role::Member));
-    let edit = change("bob", Seq(1), MessageOp::Edit("new text".to_owned()));
+    let edit = change("bob", Seq(1), MessageOp::edit("new text"));
     assert_eq!(channel.refusal(edit), Refusal::PostingNotAllowed);
     channel.accept(remove("alice", "bob"));
     assert!(matches!(channel.run(retried).outcome, Outcome::Duplicate(_)));

@@ -48,6 +48,7 @@ fn open_reports_are_bounded() {
             text: String::new(),
             unverified: false,
             attachments: Vec::new(),
+            context: chat::ReportContext::default(),
         };
         create_report(&mut last, &mut open, Timestamp(1), &report)
     });

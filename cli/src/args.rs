@@ -104,6 +104,11 @@ pub(crate) enum ClusterGroup {
     /// Create, list, suspend, export and delete users
     #[command(subcommand)]
     User(UserCommand),
+    /// Import users, groups and messages from another system
+    ///
+    /// Lines that the cluster already has are skipped, so the same command resumes an import. The
+    /// token may also be an API key with the scopes `users` and `messages`.
+    Import(crate::cluster::import::ImportArgs),
     /// List or rotate certificates, the CA and token signing keys
     #[command(subcommand)]
     Cert(CertCommand),

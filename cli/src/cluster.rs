@@ -11,6 +11,7 @@ pub(crate) mod backup;
 pub(crate) mod cert;
 pub(crate) mod dead_letter;
 pub(crate) mod debug_bundle;
+pub(crate) mod import;
 pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod rebalance;

@@ -117,6 +117,7 @@ fn dispatch_cluster(command: ClusterGroup) -> CommandResult {
         ClusterGroup::Operator(args) => block_on(cluster::operator::run(args)),
         ClusterGroup::ApiKey(args) => block_on(cluster::api_key::run(args)),
         ClusterGroup::User(args) => block_on(cluster::user::run(args)),
+        ClusterGroup::Import(args) => block_on(cluster::import::run(args)),
         ClusterGroup::Cert(args) => block_on(cluster::cert::cert(args)),
         ClusterGroup::Upgrade(args) => block_on(cluster::upgrade::run(args)),
         ClusterGroup::Audit(args) => block_on(cluster::audit::run(args)),

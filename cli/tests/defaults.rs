@@ -228,14 +228,14 @@ async fn send_to_an_offline_user(config: Config, receiver: &RecordingServer) -> 
 #[derive(Clone)]
 pub(crate) struct RecordingServer {
     pub(crate) address: SocketAddr,
-    paths: Arc<Mutex<Vec<String>>>,
+    requests: Arc<Mutex<Vec<(String, Vec<u8>)>>>,
 }
 
 impl RecordingServer {
     pub(crate) async fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let receiver =
-            Self { address: listener.local_addr().expect("bound"), paths: Arc::default() };
+            Self { address: listener.local_addr().expect("bound"), requests: Arc::default() };
         let serving = receiver.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -246,7 +246,12 @@ impl RecordingServer {
     }
 
     pub(crate) fn count(&self, path: &str) -> usize {
-        self.paths.lock().iter().filter(|seen| *seen == path).count()
+        self.bodies(path).len()
+    }
+
+    pub(crate) fn bodies(&self, path: &str) -> Vec<Vec<u8>> {
+        let requests = self.requests.lock();
+        requests.iter().filter(|(seen, _)| seen == path).map(|(_, body)| body.clone()).collect()
     }
 
     /// Answers one request: 503 to the first at [`WEBHOOK`], otherwise 200.
@@ -260,9 +265,10 @@ impl RecordingServer {
             }
         }
         let mut stream = lines.into_inner();
-        stream.read_exact(&mut vec![0; length]).await.ok()?;
+        let mut body = vec![0; length];
+        stream.read_exact(&mut body).await.ok()?;
         let status = if path == WEBHOOK && self.count(WEBHOOK) == 0 { 503 } else { 200 };
-        self.paths.lock().push(path);
+        self.requests.lock().push((path, body));
         let head = format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
         stream.write_all(head.as_bytes()).await.ok()
     }

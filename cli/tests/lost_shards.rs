@@ -3,40 +3,20 @@
 
 use api_types::cluster::ShardInfo;
 use serde_json::{Value, json};
-use tokio::runtime::Runtime;
 
-use crate::api::{RestClient, as_user, create_api_key, start_default_cluster};
+use crate::api::{BackendClient, as_user, start_default_cluster};
 use crate::node_clients::TestCluster;
 use crate::remote_shards::{name_in, wait_until_balanced};
 use crate::synod::{TestHome, eventually};
 
-struct Backend {
-    runtime: Runtime,
-    api: RestClient,
-    key: String,
-}
-
-impl Backend {
-    fn call(&self, user: Option<&str>, request: &str, body: Value) -> (u16, Value) {
-        let token = user.map_or(self.key.clone(), |user| as_user(&self.key, user));
-        self.runtime.block_on(self.api.call(request, &token, body))
-    }
-
-    fn ok(&self, user: Option<&str>, request: &str, body: Value) -> Value {
-        let (status, response) = self.call(user, request, body);
-        assert!(status < 300, "{request}: {response}");
-        response
-    }
-
-    fn send(&self, user: &str, group: &str, text: &str) -> Value {
+impl BackendClient {
+    fn post(&self, user: &str, group: &str, text: &str) -> Value {
         self.ok(Some(user), "POST /v1/messages", message(group, text))
     }
 
     fn texts(&self, user: &str, group: &str) -> Vec<String> {
-        let page = self.ok(Some(user), &format!("GET /messages/{group}"), json!({}));
-        let messages = page["messages"].as_array().expect("a page").iter();
-        let items = messages.flat_map(|it| it["payload"].as_array().expect("a payload"));
-        items.map(|item| item["messageText"].as_str().expect("a text").to_owned()).collect()
+        let messages = self.messages(user, &format!("/messages/{group}"));
+        messages.iter().map(|it| it["messageText"].as_str().expect("a text").to_owned()).collect()
     }
 }
 
@@ -58,9 +38,7 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
         |it: &ShardInfo| it.voters.iter().filter(|id| gone.voters.contains(id)).count();
     let kept = shards.iter().find(|shard| lost_voters(shard) <= 1).expect("such a shard exists");
     let survivor = (1..=6).find(|node| !gone.voters.contains(node)).expect("three survive");
-    let key = create_api_key(&cluster, "backend", &[]);
-    let runtime = Runtime::new().expect("a runtime");
-    let backend = Backend { runtime, api: apis[survivor as usize - 1], key };
+    let backend = BackendClient::new(&cluster, apis[survivor as usize - 1]);
 
     let (ann, late, dan) = (name_in(kept, "ann"), name_in(gone, "late"), name_in(gone, "dan"));
     let groups: Vec<String> = shards.iter().map(|shard| name_in(shard, "group")).collect();
@@ -69,7 +47,7 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     }
     for group in &groups {
         backend.ok(Some(&ann), "POST /v1/groups", json!({ "groupId": group, "members": [dan] }));
-        backend.send(&ann, group, "before");
+        backend.post(&ann, group, "before");
     }
     let survivor = survivor.to_string();
     let take_backup = |cluster: &TestCluster<'_>| {
@@ -80,14 +58,14 @@ fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     let shared = name_in(kept, "shared");
     backend.ok(None, &format!("PUT /v1/admin/users/{late}"), json!({}));
     backend.ok(Some(&ann), "POST /v1/groups", json!({ "groupId": shared, "members": [late, dan] }));
-    groups.iter().for_each(|group| drop(backend.send(&ann, group, "after")));
+    groups.iter().for_each(|group| drop(backend.post(&ann, group, "after")));
     let cursor = backend.ok(None, "GET /v1/admin/events", json!({}))["cursor"].take();
 
     gone.voters.iter().for_each(|node| cluster.kill(*node as usize));
     repair(&cluster, &shards, gone);
 
     for (shard, group) in shards.iter().zip(&groups) {
-        let sequence = backend.send(&ann, group, "repaired")["sequence"].as_u64();
+        let sequence = backend.post(&ann, group, "repaired")["sequence"].as_u64();
         let texts = backend.texts(&dan, group);
         let has_all = texts == ["before", "after", "repaired"];
         assert!(has_all || lost_voters(shard) >= 2 && texts == ["before", "repaired"], "{texts:?}");

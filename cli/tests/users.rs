@@ -319,7 +319,7 @@ async fn the_rust_client_renews_tokens_and_changes_messages(app: &App) {
     credentials.wait_for(|current| current.access_token != first).await.expect("it runs");
     assert_eq!(calls.load(Ordering::Relaxed), 2);
 
-    let (edit, id) = (MessageOp::Edit("hello".to_owned()), client::new_message_id());
+    let (edit, id) = (MessageOp::edit("hello"), client::new_message_id());
     for _ in 0..2 {
         let applied = client.change_message(message, edit.clone(), &id).await.expect("edited");
         assert_eq!(applied.change, 1);

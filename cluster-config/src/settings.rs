@@ -72,6 +72,9 @@ pub struct Settings {
     /// Whether users may find each other by a prefix of an id or a name, and not only by a whole id.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub user_search: bool,
+    /// Whether a push notification carries the sender's name, a preview and the badge count.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub push_content: bool,
 }
 
 #[allow(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -115,6 +118,7 @@ impl Default for Settings {
             shard_split_bytes: 4 << 30,
             upgrade_automatic: true,
             user_search: false,
+            push_content: false,
         }
     }
 }
@@ -155,6 +159,8 @@ pub enum Setting {
     UserSearch(bool),
     /// See [`Settings::start_encryption`]; [`Policy::Anyone`] or [`Policy::Nobody`].
     StartEncryption(Policy),
+    /// See [`Settings::push_content`].
+    PushContent(bool),
 }
 
 impl Setting {
@@ -177,6 +183,7 @@ impl Setting {
             Setting::ShardSplitBytes(_) => "shard_split_bytes",
             Setting::UpgradeAutomatic(_) => "upgrade_automatic",
             Setting::UserSearch(_) => "user_search",
+            Setting::PushContent(_) => "push_content",
         }
     }
 
@@ -218,6 +225,7 @@ impl Setting {
             Setting::OpenRegistration(_)
             | Setting::Rebalance(_)
             | Setting::UserSearch(_)
+            | Setting::PushContent(_)
             | Setting::UpgradeAutomatic(_) => true,
         }
     }
@@ -249,6 +257,7 @@ impl fmt::Display for Setting {
             Setting::OpenRegistration(on)
             | Setting::Rebalance(on)
             | Setting::UserSearch(on)
+            | Setting::PushContent(on)
             | Setting::UpgradeAutomatic(on) => write!(out, "{on}"),
         }
     }
@@ -284,6 +293,7 @@ impl Settings {
             Setting::ShardSplitBytes(bytes) => self.shard_split_bytes = bytes,
             Setting::UpgradeAutomatic(on) => self.upgrade_automatic = on,
             Setting::UserSearch(on) => self.user_search = on,
+            Setting::PushContent(on) => self.push_content = on,
         }
     }
 }

@@ -1,9 +1,12 @@
-//! Generates the list of prebuilt web client files to embed in the binary, so building a node does
-//! not require Node.js.
+//! Generates the list of prebuilt web client files to embed in the binary, each with its gzip form,
+//! so building a node does not require Node.js.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs, io};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 /// Output directory of the web client's build.
 const DIST: &str = "../../clients/web/dist";
@@ -12,21 +15,26 @@ fn main() -> io::Result<()> {
     println!("cargo:rerun-if-changed={DIST}");
     let dist = Path::new(&env::var("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR"))
         .join(DIST);
+    let out = PathBuf::from(env::var("OUT_DIR").expect("cargo sets OUT_DIR"));
     let mut files = Vec::new();
     collect_files(&dist, &mut files)?;
     files.sort();
     let mut list = "&[\n".to_owned();
-    for file in files {
+    for (index, file) in files.into_iter().enumerate() {
         let name = file
             .strip_prefix(&dist)
             .expect("the file is inside the dist directory")
             .to_string_lossy();
         let name = name.replace('\\', "/");
-        writeln!(list, "    ({name:?}, include_bytes!({:?})),", file)
+        let (compressed, mut encoder) =
+            (out.join(format!("{index}.gz")), GzEncoder::new(Vec::new(), Compression::best()));
+        io::copy(&mut fs::File::open(&file)?, &mut encoder)?;
+        fs::write(&compressed, encoder.finish()?)?;
+        writeln!(list, "    ({name:?}, include_bytes!({file:?}), include_bytes!({compressed:?})),")
             .expect("writing to a String cannot fail");
     }
     list.push_str("]\n");
-    fs::write(PathBuf::from(env::var("OUT_DIR").expect("cargo sets OUT_DIR")).join("web.rs"), list)
+    fs::write(out.join("web.rs"), list)
 }
 
 fn collect_files(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {

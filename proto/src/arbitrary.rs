@@ -54,8 +54,10 @@ prop_compose! {
         created_at in timestamp(),
         holders in holders(),
         grants in proptest::collection::btree_map(conversation(), grant_epoch(), 0..4),
+        holds in proptest::collection::btree_set(any::<u64>(), 0..3),
     ) -> Asset {
-        Asset { owner, size, sha256, name, media_type, created_at, holders, grants }
+        let withdrawn = holds.len() == 1;
+        Asset { owner, size, sha256, name, media_type, created_at, holders, grants, holds, withdrawn }
     }
 }
 
@@ -194,8 +196,11 @@ pub(crate) fn retention() -> impl Strategy<Value = Option<Retention>> {
 pub(crate) fn change_kind() -> impl Strategy<Value = ChangeKind> {
     let members = proptest::collection::btree_set(user(), 0..3);
     prop_oneof![
-        (seq(), proptest::option::of(text(40)))
-            .prop_map(|(seq, text)| ChangeKind::Edited { seq, text }),
+        (seq(), proptest::option::of(text(40))).prop_map(|(seq, text)| ChangeKind::Edited {
+            seq,
+            text,
+            metadata: Default::default()
+        }),
         seq().prop_map(|seq| ChangeKind::Deleted { seq }),
         (seq(), text(8)).prop_map(|(seq, reaction)| ChangeKind::Reacted { seq, reaction }),
         text(20).prop_map(|name| ChangeKind::Renamed { name }),
@@ -221,17 +226,28 @@ prop_compose! {
 }
 
 prop_compose! {
+    pub(crate) fn metadata()(
+        custom in proptest::option::of(any::<bool>()),
+        mentions in proptest::option::of(proptest::collection::btree_set(user(), 0..3)),
+    ) -> chat::MetadataEdit {
+        let data = || chat::CustomData::parse(r#"{"a":1}"#).expect("valid");
+        chat::MetadataEdit { custom: custom.map(|is_set| is_set.then(data)), mentions }
+    }
+}
+
+prop_compose! {
     pub(crate) fn patch()(
         text in proptest::option::of(text(40)),
         edits in proptest::collection::vec(change_number(), 0..4),
         edited_at in timestamp(),
         deleted in proptest::option::of(change_number()),
         reactions in proptest::collection::btree_map(user(), (text(8), change_number()), 0..4),
+        (metadata, replies) in (metadata(), any::<u64>()),
     ) -> MessagePatch {
         let reactions = reactions.into_iter();
         let reactions =
             reactions.map(|(user, (text, change))| (user, Reaction { text, change })).collect();
-        MessagePatch { edit_bytes: edits.len() as u64, text, edits, edited_at, deleted, reactions }
+        MessagePatch { metadata, replies, edit_bytes: edits.len() as u64, text, edits, edited_at, deleted, reactions }
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chat::{
-    Change, ChangeKind, ChangeNumber, ConversationId, Message, MessagePatch, Reaction, Retention,
-    Role, Seq, Timestamp, UserId,
+    Change, ChangeKind, ChangeNumber, ConversationId, Message, MessagePatch, MetadataEdit,
+    Reaction, Retention, Role, Seq, Timestamp, UserId,
 };
 
 use crate::frames::change_kind::Kind as Wire;
@@ -39,12 +39,33 @@ pub(crate) fn retention_from_wire(seconds: u64) -> Option<Retention> {
     (seconds > 0).then_some(Retention(seconds))
 }
 
+pub(crate) fn metadata_to_wire(edit: &MetadataEdit) -> Option<frames::MetadataEdit> {
+    (!edit.is_empty()).then(|| frames::MetadataEdit {
+        custom: edit.custom.as_ref().map(|new| convert::custom_text(new.as_ref()).to_owned()),
+        sets_mentions: edit.mentions.is_some(),
+        mentions: edit.mentions.iter().flatten().map(UserId::to_string).collect(),
+    })
+}
+
+pub(crate) fn metadata_from_wire(
+    field: &'static str,
+    wire: Option<frames::MetadataEdit>,
+) -> Result<MetadataEdit, DecodeError> {
+    let frames::MetadataEdit { custom, sets_mentions, mentions } = wire.unwrap_or_default();
+    let mentions = mentions.iter().map(|name| convert::user(field, name));
+    Ok(MetadataEdit {
+        custom: custom.map(|text| convert::custom_field(field, &text)).transpose()?,
+        mentions: sets_mentions.then(|| mentions.collect()).transpose()?,
+    })
+}
+
 impl From<&ChangeKind> for frames::ChangeKind {
     fn from(kind: &ChangeKind) -> frames::ChangeKind {
         let name = |user: &UserId| user.as_str().to_owned();
         let kind = match kind {
-            ChangeKind::Edited { seq, text } => {
-                Wire::Edited(frames::Edited { seq: seq.0, text: text.clone() })
+            ChangeKind::Edited { seq, text, metadata } => {
+                let metadata = metadata_to_wire(metadata);
+                Wire::Edited(frames::Edited { seq: seq.0, text: text.clone(), metadata })
             }
             ChangeKind::Deleted { seq } => Wire::Deleted(seq.0),
             ChangeKind::Reacted { seq, reaction } => {
@@ -75,7 +96,11 @@ pub(crate) fn kind(
 ) -> Result<ChangeKind, DecodeError> {
     let kind = kind.and_then(|kind| kind.kind).ok_or_else(|| DecodeError::missing(field))?;
     Ok(match kind {
-        Wire::Edited(edited) => ChangeKind::Edited { seq: Seq(edited.seq), text: edited.text },
+        Wire::Edited(edited) => ChangeKind::Edited {
+            seq: Seq(edited.seq),
+            text: edited.text,
+            metadata: metadata_from_wire(field, edited.metadata)?,
+        },
         Wire::Deleted(seq) => ChangeKind::Deleted { seq: Seq(seq) },
         Wire::Reacted(reacted) => {
             ChangeKind::Reacted { seq: Seq(reacted.seq), reaction: reacted.reaction }
@@ -156,6 +181,7 @@ impl frames::MessageState {
             edits: u32::try_from(patch.edits.len()).expect("the number of edits is bounded"),
             deleted: patch.deleted.is_some(),
             reactions: reactions_to_wire(patch),
+            replies: patch.replies,
             digest: match body_changed {
                 true => Bytes::copy_from_slice(&message.digest().0),
                 false => Bytes::new(),

@@ -40,6 +40,16 @@ pub enum Command {
     /// Confirmations of messages in any conversations. Each is applied as if it were alone, and has
     /// its own response: see [`decode_receipt_responses`](crate::decode_receipt_responses).
     Receipts(Vec<(ConversationId, chat::Command)>),
+    /// Imported messages of one conversation. The outcome is that of the first one that is not
+    /// accepted, or else of the last.
+    Import {
+        /// The conversation.
+        id: ConversationId,
+        /// Unless this is its last seq, nothing is stored: the seqs that replies name would be wrong.
+        after: chat::Seq,
+        /// Each is a [`chat::Command::Import`].
+        messages: Vec<chat::Command>,
+    },
     /// A command for a user.
     User {
         /// The user.
@@ -124,6 +134,7 @@ impl Command {
         match self {
             Command::Conversation { id, command } => encode_conversation_command(*id, command),
             Command::Receipts(receipts) => encode_receipts(receipts),
+            Command::Import { id, after, messages } => encode_import(*id, *after, messages),
             Command::User { user, command } => encode_user_command(user, command),
             Command::Asset { id, command } => encode_asset_command(*id, command),
             Command::Storage { user, asset, command } => {
@@ -153,6 +164,9 @@ impl Command {
         match self {
             Command::Conversation { command, .. } => command.check_size(),
             Command::Receipts(receipts) => receipts.iter().try_for_each(|(_, it)| it.check_size()),
+            Command::Import { messages, .. } => {
+                messages.iter().try_for_each(chat::Command::check_size)
+            }
             Command::User { command, .. } => command.check_size(),
             Command::Asset { command, .. } => command.check_size(),
             Command::Report(ReportCommand::Create(report)) => report.check_size(),
@@ -177,6 +191,7 @@ impl Command {
         match self {
             Command::Conversation { command, .. } => match command {
                 chat::Command::Send(_)
+                | chat::Command::Import { .. }
                 | chat::Command::CreateGroup { .. }
                 | chat::Command::AcceptInvitation { .. }
                 | chat::Command::AddMembers { .. } => true,
@@ -207,7 +222,7 @@ impl Command {
                 entries.values().any(Option::is_some)
             }
             Command::KeyBackup { .. } => false,
-            Command::ClaimName { .. } => true,
+            Command::ClaimName { .. } | Command::Import { .. } => true,
             Command::TrimFeed { .. } | Command::Webhook { .. } => false,
             Command::RaiseGrantEpoch { .. } | Command::OutboxDone(_) | Command::Split { .. } => {
                 false
@@ -223,16 +238,44 @@ pub fn encode_receipts(receipts: &[(ConversationId, chat::Command)]) -> Bytes {
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
+/// Decodes a conversation command within another command, which only permits some kinds.
+fn decode_nested(
+    field: &'static str,
+    bytes: Bytes,
+    is_permitted: impl Fn(&chat::Command) -> bool,
+) -> Result<(ConversationId, chat::Command), DecodeError> {
+    let decoded = log::Command::decode(bytes).map_err(DecodeError::for_field(field))?;
+    if let Some(log::command::Command::Conversation(command)) = decoded.command
+        && let (id, command) = conversation::from_wire(command)?
+        && is_permitted(&command)
+    {
+        return Ok((id, command));
+    }
+    Err(DecodeError::new(field, "a command is of the wrong kind".to_owned()))
+}
+
 fn decode_receipt(bytes: Bytes) -> Result<(ConversationId, chat::Command), DecodeError> {
     use chat::Command::{Confirm, ConfirmInBackground};
-    let decoded = log::Command::decode(bytes).map_err(DecodeError::for_field("receipts"))?;
-    if let Some(log::command::Command::Conversation(command)) = decoded.command
-        && let receipt @ (_, Confirm { .. } | ConfirmInBackground { .. }) =
-            conversation::from_wire(command)?
-    {
-        return Ok(receipt);
-    }
-    Err(DecodeError::new("receipts", "a command is not a confirmation".to_owned()))
+    decode_nested("receipts", bytes, |it| matches!(it, Confirm { .. } | ConfirmInBackground { .. }))
+}
+
+fn encode_import(id: ConversationId, after: chat::Seq, messages: &[chat::Command]) -> Bytes {
+    let command = log::command::Command::Import(log::Import {
+        conversation: convert::conversation_bytes(id),
+        after: after.0,
+        commands: messages.iter().map(|it| encode_conversation_command(id, it)).collect(),
+    });
+    log::Command { command: Some(command) }.encode_to_vec().into()
+}
+
+fn import_from_wire(import: log::Import) -> Result<Command, DecodeError> {
+    let is_import = |command: &chat::Command| matches!(command, chat::Command::Import { .. });
+    let decode = |bytes| Ok(decode_nested("import", bytes, is_import)?.1);
+    Ok(Command::Import {
+        id: convert::conversation("import.conversation", &import.conversation)?,
+        after: chat::Seq(import.after),
+        messages: import.commands.into_iter().map(decode).collect::<Result<_, DecodeError>>()?,
+    })
 }
 
 fn encode_report_command(command: &ReportCommand) -> Bytes {
@@ -292,13 +335,14 @@ pub fn decode_command(bytes: &[u8]) -> Result<Command, DecodeError> {
             .map(decode_receipt)
             .collect::<Result<_, _>>()
             .map(Command::Receipts),
+        log::command::Command::Import(import) => import_from_wire(import),
         log::command::Command::User(command) => {
             let (user, command) = user::from_wire(command)?;
             Ok(Command::User { user, command })
         }
         log::command::Command::Asset(command) => asset::from_wire(command),
         log::command::Command::CreateReport(report) => {
-            Ok(Command::Report(ReportCommand::Create(row::report_from_wire(report)?)))
+            Ok(Command::Report(ReportCommand::Create(Box::new(row::report_from_wire(report)?))))
         }
         log::command::Command::DeleteReport(number) => {
             Ok(Command::Report(ReportCommand::Delete(number)))

@@ -121,6 +121,10 @@ keys! {
     ChangeRef, change_ref, decode_change_ref =
         [0x50 (id: ConversationId) 0x02 (change: &MessageId) (device: DeviceId)];
 
+    /// An empty row which records that a message is in the thread of `root`, until it is deleted or
+    /// expires.
+    Reply, reply, decode_reply = [0x50 (id: ConversationId) 0x03 (root: Seq) (seq: Seq)];
+
     // Assets and storage accounting.
 
     /// An asset's record.
@@ -150,6 +154,8 @@ keys! {
     Avatar, avatar = [0xb4 (user: &UserId)];
     /// The application's data of a group. It is not in the head, which every message rewrites.
     GroupCustom, group_custom, decode_group_custom = [0xb8 (id: ConversationId)];
+    /// An entry of the index of the groups that are not deleted, by id. Its value is empty.
+    GroupName, group_name, decode_group_name = [0xb9 (group: &UserId)];
     /// All webhooks of the event feed.
     Webhooks, webhooks = WEBHOOK_SLOT [0xc0];
     /// A user's departure from a group.

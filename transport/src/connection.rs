@@ -31,10 +31,12 @@ pub const FRAME_BYTES_MAX: usize = 1 << 20;
 /// A peer that sends nothing for this long, despite keep-alive pings, is silent. Presence relies on
 /// this bound.
 ///
-/// Silence ends a QUIC connection, where every packet is acknowledged, and a client's connection to
-/// a node. A node waits six times as long for a WebSocket client, whose pings may be queued behind
-/// a large message.
+/// Silence ends a client's connection to a node. A node waits six times as long for a client, which
+/// may be suspended, be changing networks, or have its pings queued behind a large message.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many further timeouts a server waits for a silent client: 30 s in all by default, in which
+/// the largest frame arrives at 22 kbit/s.
+pub(crate) const SERVER_GRACE_TIMEOUTS: u32 = 5;
 /// How long a client's request may still take effect after its connection was lost.
 ///
 /// It covers the keep-alive timeout, after which a partitioned node notices the loss, plus the time
@@ -383,8 +385,10 @@ impl FrameReader {
     /// Calls `listener` with true when the peer has been silent for [`KEEPALIVE_TIMEOUT`] but stays
     /// connected, and with false when it is heard again. It must not use this connection.
     pub fn on_silence(&mut self, listener: impl Fn(bool) + Send + 'static) {
-        if let ReaderKind::WebSocket(reader) = &self.kind {
-            reader.on_silence(Box::new(listener));
+        match &mut self.kind {
+            ReaderKind::Quic(reader) => reader.on_silence(listener),
+            ReaderKind::WebSocket(reader) => reader.on_silence(Box::new(listener)),
+            ReaderKind::Memory(_) => {}
         }
     }
 

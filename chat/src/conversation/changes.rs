@@ -21,7 +21,7 @@ use super::{Conversation, ConversationKind, Role, outcome_only, refused};
 use crate::chain::Digest;
 use crate::change::{
     Change, ChangeDedupRecord, ChangeKind, ChangeMessage, ChangeWriteSet, MessageOp, MessagePatch,
-    MessageWithPatch, Reaction,
+    MessageWithPatch, MetadataEdit, Reaction,
 };
 use crate::command::PrefetchedRows;
 use crate::event::{ApplyResult, Event, WriteSet};
@@ -107,8 +107,8 @@ pub(super) fn earlier_deletion(
 /// The digest of an edit's text. `None` for other changes, and once the message's salt is erased.
 fn text_digest(op: &MessageOp, message: &Message) -> Option<Digest> {
     match op {
-        MessageOp::Edit(text) if message.erased.is_none() => {
-            Some(Digest::from_edit(text, &message.body.salt))
+        MessageOp::Edit(edit) if message.erased.is_none() => {
+            Some(Digest::from_edit(edit, &message.body.salt))
         }
         MessageOp::Edit(_) | MessageOp::Delete | MessageOp::React(_) => None,
     }
@@ -212,7 +212,15 @@ pub(super) fn accept(
 ) -> ApplyResult {
     let seq = target.message.seq;
     let kind = match op {
-        MessageOp::Edit(text) => ChangeKind::Edited { seq, text: Some(text.clone()) },
+        MessageOp::Edit(edit) => {
+            let text = edit.text.as_ref().or(target.patch.text.as_ref());
+            let text = Some(text.unwrap_or(&target.message.body.text).clone());
+            let mut metadata = edit.metadata.clone();
+            if let Some(mentions) = &mut metadata.mentions {
+                mentions.retain(|user| conversation.is_member(user));
+            }
+            ChangeKind::Edited { seq, text, metadata }
+        }
         MessageOp::Delete => ChangeKind::Deleted { seq },
         MessageOp::React(reaction) => ChangeKind::Reacted { seq, reaction: reaction.clone() },
     };
@@ -247,14 +255,17 @@ pub(super) fn accept(
 
 fn update_patch(patch: &mut MessagePatch, change: &Change) {
     match &change.kind {
-        ChangeKind::Edited { text, .. } => {
+        ChangeKind::Edited { text, metadata, .. } => {
             patch.text.clone_from(text);
+            let MetadataEdit { custom, mentions } = metadata.clone();
+            patch.metadata.custom = custom.or(patch.metadata.custom.take());
+            patch.metadata.mentions = mentions.or(patch.metadata.mentions.take());
             patch.edits.push(change.number);
-            patch.edit_bytes += text.as_ref().map_or(0, String::len) as u64;
+            patch.edit_bytes += (text.as_ref().map_or(0, String::len) + metadata.byte_len()) as u64;
             patch.edited_at = change.at;
         }
         ChangeKind::Deleted { .. } => {
-            patch.text = None;
+            (patch.text, patch.metadata) = Default::default();
             patch.edit_bytes = 0;
             patch.reactions.clear();
             patch.deleted = Some(change.number);

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::changes::append_change;
-use super::membership::{group_changed, promote_successor, successor};
+use super::membership::{group_changed, promote_successor, successors};
 use super::{
     CleanupCommand, Conversation, ConversationHead, Departure, Member, Role, head_info,
     outcome_only, refused,
@@ -81,14 +81,21 @@ impl Conversation {
         let with_successor = |user: &'a UserId| {
             let is_owner = self.members.get(user).is_some_and(|member| member.role == Role::Owner);
             let admins = self.members.iter().filter(|(_, member)| member.role == Role::Admin);
-            is_owner.then(|| successor(admins)).flatten().into_iter().chain([user])
+            is_owner
+                .then(|| successors(admins).into_iter().next())
+                .flatten()
+                .into_iter()
+                .chain([user])
         };
         match command {
             _ if !self.head.is_channel() => BTreeSet::new(),
             Command::Send(send) => {
                 send.body.mentions.iter().take(MENTIONS_MAX).chain([&send.sender]).collect()
             }
-            Command::Change(change) => [&change.by].into(),
+            Command::Change(change) => {
+                let mentions = change.op.metadata().and_then(|it| it.mentions.as_ref());
+                mentions.into_iter().flatten().take(MENTIONS_MAX).chain([&change.by]).collect()
+            }
             Command::AddMembers { by, members, .. } => {
                 members.iter().take(CHANNEL_BATCH_MAX).chain([by]).collect()
             }
@@ -111,6 +118,7 @@ impl Conversation {
                 members.iter().take(CHANNEL_BATCH_MAX).collect()
             }
             Command::CreateGroup { .. }
+            | Command::Import { .. }
             | Command::SetBlock { .. }
             | Command::Cleanup(_)
             | Command::MarkExpired { .. }
@@ -123,6 +131,7 @@ impl Conversation {
     pub fn channel_usage_to_prefetch<'a>(&self, command: &'a Command) -> Option<&'a UserId> {
         let user = match command {
             Command::Change(change) => &change.by,
+            Command::Import { message, .. } => &message.sender,
             Command::AcceptInvitation { user, .. }
             | Command::SetRole { member: user, .. }
             | Command::Cleanup(CleanupCommand::EraseReaction { user, .. }) => user,
@@ -201,8 +210,8 @@ pub(super) fn unload_members(
         conversation.progress.members_changed(&conversation.members);
     }
     let Some(user) = usage_of else { return };
-    if conversation.is_member(&user) {
-        // The usage of a promoted member moves into the conversation, and stays there.
+    if conversation.is_member(&user) || writes.message.is_some() {
+        // The usage of a promoted member or an imported sender moves into the conversation for good.
         writes.usage.extend(prefetched.channel_usage.map(|_| user));
     } else if let Some(usage) = conversation.usage.remove(&user)
         && writes.usage.remove(&user)

@@ -150,6 +150,8 @@ fn admit_to_group(
     let (joined_at, joined_change) = (conversation.head.last_seq, change.number);
     let member = Member { role: Role::Member, joined_at, joined_change, passive };
     conversation.members.extend(new.iter().map(|user| (user.clone(), member)));
+    // The backend may add members to a group that everyone has left.
+    promote_successor(&mut conversation.members, Role::Member);
     conversation.progress.members_changed(&conversation.members);
     assert!(conversation.members.len() <= MEMBERS_MAX && outbox.len() == new.len());
     group_changed(change, new, outbox)
@@ -284,7 +286,8 @@ pub(super) fn set_role(
     if member.role == role {
         return outcome_only(Outcome::Accepted(head_info(&conversation.head)));
     }
-    if member.role == Role::Owner && owners == 1 {
+    // A channel whose owner was deleted has none, and needs one before it can have an admin.
+    if role != Role::Owner && owners == usize::from(member.role == Role::Owner) {
         return refused(Refusal::NotAllowed);
     }
     // Only a channel can have an ordinary member besides as many owners and admins.
@@ -333,6 +336,9 @@ pub(super) fn authorize(
     if conversation.head.deleted {
         return Err(Refusal::NoSuchConversation);
     }
+    if conversation.head.is_backend(by) {
+        return Ok(());
+    }
     let Some(member) = conversation.members.get(by) else {
         return Err(Refusal::NotAMember);
     };
@@ -344,7 +350,7 @@ pub(super) fn authorize(
     }
 }
 
-/// Promotes the [`successor`] among the members with at least the `eligible` role, if no owner is
+/// Promotes the first of the [`successors`] among the members with at least the `eligible` role, if no owner is
 /// left.
 pub(super) fn promote_successor(
     members: &mut BTreeMap<UserId, Member>,
@@ -353,18 +359,19 @@ pub(super) fn promote_successor(
     if members.values().any(|member| member.role == Role::Owner) {
         return None;
     }
-    let user = successor(members.iter().filter(|(_, member)| member.role >= eligible))?.clone();
+    let candidates = members.iter().filter(|(_, member)| member.role >= eligible);
+    let user = successors(candidates).into_iter().next()?.clone();
     members.get_mut(&user)?.role = Role::Owner;
     Some(user)
 }
 
-/// Returns the candidate who follows the last owner, preferring the highest role, then the earliest
-/// to join, then the lowest id.
-pub(super) fn successor<'a>(
+/// Returns the candidates in the order in which they follow the last owner: the highest role first,
+/// then the earliest to join, then the lowest id.
+pub fn successors<'a>(
     candidates: impl Iterator<Item = (&'a UserId, &'a Member)>,
-) -> Option<&'a UserId> {
+) -> Vec<&'a UserId> {
     let ranks = candidates.map(|(user, member)| (Reverse(member.role), member.joined_change, user));
-    ranks.min().map(|(_, _, user)| user)
+    ranks.collect::<BTreeSet<_>>().into_iter().map(|(_, _, user)| user).collect()
 }
 
 fn add_to_list_ops(

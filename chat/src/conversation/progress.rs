@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::unreadable::{self, UnreadableByMember};
-use super::{Cursor, Member, MemberHistory};
+use super::{ConversationHead, Cursor, Member, MemberHistory};
 use crate::id::{DeviceId, UserId};
 use crate::number::Seq;
 use crate::unreadable::UnreadableRanges;
@@ -35,6 +35,14 @@ pub struct UserProgress {
 }
 
 impl UserProgress {
+    /// Returns the progress with every position at or beyond `seq`.
+    #[must_use]
+    pub fn at_least(self, seq: Seq) -> Self {
+        let [delivered, foreground, read, public_read] =
+            [self.delivered, self.foreground, self.read, self.public_read].map(|own| own.max(seq));
+        Self { delivered, foreground, read, public_read }
+    }
+
     pub(super) fn include(&mut self, cursor: &Cursor) {
         self.delivered = self.delivered.max(cursor.delivered);
         self.foreground = self.foreground.max(cursor.foreground);
@@ -50,6 +58,8 @@ pub struct ReceiptWatermarks {
     pub(super) delivered: LowestTwo,
     pub(super) read: LowestTwo,
     pub(super) last_seq: Seq,
+    /// No watermark is below the imported messages.
+    pub(super) imported: Seq,
     pub(super) unreadable: Arc<UnreadableByMember>,
 }
 
@@ -57,14 +67,14 @@ impl ReceiptWatermarks {
     /// Returns the seq up to which all members other than `except` have received everything, or the
     /// last seq if there are no other members.
     pub fn delivered(&self, except: &UserId) -> Seq {
-        self.delivered.min_excluding(except).unwrap_or(self.last_seq).min(self.last_seq)
+        self.watermark(self.delivered.min_excluding(except))
     }
 
     /// Returns the seq up to which all members other than `except` have publicly read everything,
     /// or the last seq if there are no other members. The [unreadable](Self::unreadable) messages
     /// are exceptions.
     pub fn read(&self, except: &UserId) -> Seq {
-        self.read.min_excluding(except).unwrap_or(self.last_seq).min(self.last_seq)
+        self.watermark(self.read.min_excluding(except))
     }
 
     /// Returns the messages up to the [read watermark](Self::read) that a member other than `except`
@@ -94,9 +104,13 @@ impl ReceiptWatermarks {
     /// [`ReceiptWatermarks::delivered`] and [`ReceiptWatermarks::read`] for all but the members who are
     /// [furthest behind](ReceiptWatermarks::furthest_behind).
     pub fn overall(&self) -> (Seq, Seq) {
-        let watermark =
-            |two: &LowestTwo| two.lowest.as_ref().map_or(self.last_seq, |(seq, _)| *seq);
-        (watermark(&self.delivered).min(self.last_seq), watermark(&self.read).min(self.last_seq))
+        let watermark = |two: &LowestTwo| self.watermark(two.lowest.as_ref().map(|(seq, _)| *seq));
+        (watermark(&self.delivered), watermark(&self.read))
+    }
+
+    /// Returns the watermark for the `lowest` position of the members who count, if there are any.
+    fn watermark(&self, lowest: Option<Seq>) -> Seq {
+        lowest.unwrap_or(self.last_seq).max(self.imported).min(self.last_seq)
     }
 
     /// Returns the member furthest behind in delivery and the one furthest behind in reading, which
@@ -211,11 +225,12 @@ impl Progress {
         self.users.get(user).copied().unwrap_or_default()
     }
 
-    pub(super) fn watermarks(&self, last_seq: Seq) -> ReceiptWatermarks {
+    pub(super) fn watermarks(&self, head: &ConversationHead) -> ReceiptWatermarks {
         ReceiptWatermarks {
             delivered: self.delivered.clone(),
             read: self.read.clone(),
-            last_seq,
+            last_seq: head.last_receipt_seq(),
+            imported: head.imported,
             unreadable: Arc::clone(&self.unreadable),
         }
     }

@@ -194,7 +194,7 @@ fn send_first_direct(
     applied
 }
 
-fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
+pub(super) fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
     let (low, high) = if one <= other { (one, other) } else { (other, one) };
     let member = Member {
         role: Role::Member,
@@ -220,7 +220,11 @@ fn new_direct(one: &UserId, other: &UserId, at: Timestamp) -> Conversation {
 
 /// Returns the outbox operations that add the conversation to both users' lists, or to one list for
 /// a conversation with oneself.
-fn add_to_list_ops(conversation: ConversationId, one: &UserId, other: &UserId) -> Vec<OutboxOp> {
+pub(super) fn add_to_list_ops(
+    conversation: ConversationId,
+    one: &UserId,
+    other: &UserId,
+) -> Vec<OutboxOp> {
     let add = |user: &UserId, peer: &UserId| OutboxOp::AddToList {
         user: user.clone(),
         conversation,
@@ -234,7 +238,7 @@ fn add_to_list_ops(conversation: ConversationId, one: &UserId, other: &UserId) -
 }
 
 /// Appends a message that has passed all checks.
-fn accept(
+pub(super) fn accept(
     conversation: &mut Conversation,
     id: ConversationId,
     at: Timestamp,
@@ -272,6 +276,7 @@ fn accept(
     conversation.head.last_seq = message.seq;
     conversation.head.last_at = message.at;
     conversation.head.chain = message.chain;
+    conversation.head.has_threads |= message.body.thread.is_some();
     if message.body.handshake().is_some() {
         encryption::advance_epoch(&mut conversation.head);
     }

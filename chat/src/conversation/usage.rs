@@ -101,7 +101,7 @@ pub(super) fn update_usage(
     // The sender state of a removed device may have held the newest copy.
     writes.usage.extend(writes.member_history.clone());
     let mut adjust_row = |user: &UserId, charge: u64, refund: u64| {
-        if charge != refund {
+        if charge != refund && !conversation.head.is_backend(user) {
             adjust(user, charge, refund);
             writes.usage.insert(user.clone());
         }
@@ -159,9 +159,12 @@ fn erasable_bytes(stored: &MessageWithPatch) -> u64 {
 fn change_bytes(kind: &ChangeKind) -> u64 {
     match kind {
         ChangeKind::Deleted { .. } => 0,
-        ChangeKind::Edited { text: Some(text), .. }
-        | ChangeKind::Reacted { reaction: text, .. }
-        | ChangeKind::Renamed { name: text } => ROW_OVERHEAD_BYTES + text.len() as u64,
+        ChangeKind::Edited { text: Some(text), metadata, .. } => {
+            ROW_OVERHEAD_BYTES + (text.len() + metadata.byte_len()) as u64
+        }
+        ChangeKind::Reacted { reaction: text, .. } | ChangeKind::Renamed { name: text } => {
+            ROW_OVERHEAD_BYTES + text.len() as u64
+        }
         ChangeKind::Added { members } => ROW_OVERHEAD_BYTES * (1 + members.len() as u64),
         _ => ROW_OVERHEAD_BYTES,
     }

@@ -144,7 +144,15 @@ impl ConversationView {
 
     /// Returns a member's furthest progress over all their devices.
     pub fn user_progress(&self, user: &UserId) -> UserProgress {
-        self.members.get(user).map(|(_, progress)| *progress).unwrap_or_default()
+        let progress = self.members.get(user).map(|(_, progress)| *progress);
+        progress.map(|it| it.at_least(self.head.imported)).unwrap_or_default()
+    }
+
+    /// Returns the seq after which messages are news to `user`: they may see them, and were a member
+    /// when they were sent. Returns `None` for a non-member.
+    pub fn news_after(&self, user: &UserId) -> Option<Seq> {
+        let (member, _) = self.members.get(user)?;
+        Some(member.joined_at.max(self.head.expired).max(self.head.imported))
     }
 
     /// Returns how far all members have received and read.
@@ -153,6 +161,7 @@ impl ConversationView {
             delivered: self.receipts.delivered_watermark.clone(),
             read: self.receipts.read_watermark.clone(),
             last_seq: self.head.last_receipt_seq(),
+            imported: self.head.imported,
             unreadable: Arc::clone(&self.receipts.unreadable),
         }
     }
@@ -178,8 +187,8 @@ impl ConversationView {
         if self.head.is_channel() {
             return Vec::new();
         }
-        let reached = self.members.iter().filter(|(_, (member, progress))| {
-            self.head.first_visible_seq(member) <= seq && position(progress) >= seq
+        let reached = self.members.iter().filter(|(user, (member, _))| {
+            self.head.first_visible_seq(member) <= seq && position(&self.user_progress(user)) >= seq
         });
         reached.map(|(user, _)| user).collect()
     }
@@ -194,6 +203,11 @@ impl ConversationView {
         // Members who may not see the message are at or above it in every histogram.
         let joined_later = self.receipts.visible_after.count_at_or_above(seq);
         let is_visible = self.visible_from(except).is_some_and(|first| first <= seq);
+        if seq <= self.head.imported {
+            let all =
+                (self.member_count() as u64).saturating_sub(joined_later + u64::from(is_visible));
+            return (all, all);
+        }
         let count = |all: &SeqHistogram, own: Seq| {
             let excluded = joined_later + u64::from(is_visible && own >= seq);
             all.count_at_or_above(seq).saturating_sub(excluded)

@@ -89,13 +89,16 @@ pub(super) fn apply_to_deleted(
     match command {
         UserCommand::Delete { erase } if user.cleanup.erase || !erase => return no_op(at),
         UserCommand::Delete { .. } => user.cleanup.erase = true,
-        // A conversation admitted the user while they were being deleted.
-        UserCommand::AddToList { .. } => {}
+        // A conversation admitted the user, or their imported messages, while they were being deleted.
+        UserCommand::AddToList { .. } | UserCommand::RecordParticipation { .. } => {}
         UserCommand::RemoveFromList { conversation, left } => {
             return super::remove_from_list(user, at, *conversation, *left);
         }
         UserCommand::SetMuted { conversation, muted: false, last_seq } => {
             return super::lists::set_muted(user, at, *conversation, (false, *last_seq));
+        }
+        UserCommand::SetListFlag { conversation, flag, on: false } => {
+            return super::lists::set_flag(user, at, *conversation, (*flag, false));
         }
         UserCommand::FinishCleanup { requested, ended_up_to } => {
             return finish(user, at, *requested, *ended_up_to);

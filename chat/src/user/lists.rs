@@ -1,6 +1,8 @@
-//! A user's block list, and the mute flag of their conversation list entries.
+//! A user's block list, and the flags of their conversation list entries.
 
-use super::{User, UserApplyResult, UserWriteSet, accepted, list_entry_changed, no_op, refused};
+use super::{
+    ListFlag, User, UserApplyResult, UserWriteSet, accepted, list_entry_changed, no_op, refused,
+};
 use crate::id::UserId;
 use crate::limits::BLOCKS_MAX;
 use crate::number::{Seq, Timestamp};
@@ -68,6 +70,25 @@ pub(super) fn set_muted(
         writes.push.notified_seqs.insert((*push, id));
     }
     accepted(at, None, writes)
+}
+
+pub(super) fn set_flag(
+    user: &mut User,
+    at: Timestamp,
+    id: ConversationId,
+    (flag, on): (ListFlag, bool),
+) -> UserApplyResult {
+    let Some(entry) = user.conversations.get_mut(&id) else {
+        return refused(Refusal::NoSuchConversation);
+    };
+    let stored = match flag {
+        ListFlag::Pinned => &mut entry.pinned,
+        ListFlag::Archived => &mut entry.archived,
+    };
+    match std::mem::replace(stored, on) == on {
+        true => no_op(at),
+        false => accepted(at, None, list_entry_changed(id)),
+    }
 }
 
 pub(super) fn rewind(

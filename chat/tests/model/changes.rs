@@ -42,7 +42,7 @@ impl ChangeStep {
             seq: Seq(self.seq),
             op: match self.kind {
                 0 => MessageOp::Delete,
-                1 | 2 => MessageOp::Edit(text),
+                1 | 2 => MessageOp::edit(text),
                 _ => MessageOp::React(text),
             },
         }

@@ -134,8 +134,12 @@ fn names(users: &BTreeSet<UserId>) -> String {
 fn change(change: &Change) -> String {
     let (number, by) = (change.number, &change.by);
     let description = match &change.kind {
-        ChangeKind::Edited { seq, text: Some(text) } => format!("edited message {seq}: {text:?}"),
-        ChangeKind::Edited { seq, text: None } => format!("edited message {seq}, deleted since"),
+        ChangeKind::Edited { seq, text: Some(text), .. } => {
+            format!("edited message {seq}: {text:?}")
+        }
+        ChangeKind::Edited { seq, text: None, .. } => {
+            format!("edited message {seq}, deleted since")
+        }
         ChangeKind::Deleted { seq } => format!("deleted message {seq}"),
         ChangeKind::Reacted { seq, reaction } => format!("reacted to message {seq}: {reaction:?}"),
         ChangeKind::Renamed { name } => format!("renamed the group: {name:?}"),

@@ -237,7 +237,7 @@ impl World {
         words.expect("of");
         let id = self.resolve(&by, &words.word());
         let op = match verb {
-            "edits" => MessageOp::Edit(words.word()),
+            "edits" => MessageOp::edit(words.word()),
             "deletes" => MessageOp::Delete,
             _ => MessageOp::React(words.word()),
         };

@@ -44,7 +44,9 @@ pub(crate) async fn run(args: RepairShardsArgs) -> CommandResult {
 
 fn print_plan(plan: &RepairPlan) {
     if plan.shards.is_empty() {
-        return outln!("No shard has lost its quorum to an unreachable node, unless it is being repaired.");
+        return outln!(
+            "No shard has lost its quorum to an unreachable node, unless it is being repaired."
+        );
     }
     print_table(
         &["shard", "restarts on", "from", "what may be lost"],
@@ -56,7 +58,9 @@ fn print_plan(plan: &RepairPlan) {
          undone: repeat them."
     );
     outln!("A lost account that is still a member is suspended; group 0's leader logs each one.");
-    outln!("Files whose data was only on the lost nodes are lost, unless the backup restores them.");
+    outln!(
+        "Files whose data was only on the lost nodes are lost, unless the backup restores them."
+    );
     outln!("Clients synchronize again, and the event feed's cursors expire.");
     let nodes = comma_separated(plan.lost_nodes.iter());
     if plan.lost_nodes.is_empty() {
@@ -73,7 +77,9 @@ fn print_plan(plan: &RepairPlan) {
         "" => outln!("  synod shard repair --remove {nodes}"),
         empty => {
             outln!("  synod shard repair --remove {nodes} --accept-loss {empty}");
-            outln!("If you have a backup elsewhere, first copy it into a running node's backup.dir.");
+            outln!(
+                "If you have a backup elsewhere, first copy it into a running node's backup.dir."
+            );
         }
     }
 }

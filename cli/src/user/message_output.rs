@@ -204,8 +204,11 @@ mod tests {
             ..Default::default()
         };
         let text = Some("red\u{1b}[2J fox".to_owned());
-        let edited =
-            change(Some(frames::change_kind::Kind::Edited(frames::Edited { seq: 3, text })));
+        let edited = change(Some(frames::change_kind::Kind::Edited(frames::Edited {
+            seq: 3,
+            text,
+            metadata: None,
+        })));
         let line = format_change(&edited, false).expect("a known kind");
         assert!(line.starts_with(&format!("00:00:01  alice edited {id}-3: red")), "{line}");
         assert!(!line.contains('\u{1b}'), "{line}");

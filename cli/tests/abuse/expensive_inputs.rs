@@ -248,6 +248,10 @@ async fn group_routes(inputs: &mut Inputs<'_>) {
         "DELETE /v1/blocks/{user}",
         "PUT /v1/conversations/{conversation}/mute",
         "DELETE /v1/conversations/{conversation}/mute",
+        "PUT /v1/conversations/{conversation}/pin",
+        "DELETE /v1/conversations/{conversation}/pin",
+        "PUT /v1/conversations/{conversation}/archive",
+        "DELETE /v1/conversations/{conversation}/archive",
     ];
     inputs.call_each(User, &routes).await;
     inputs
@@ -291,6 +295,9 @@ async fn message_routes(inputs: &mut Inputs<'_>) {
         "GET /v1/conversations/{conversation}/search?q=word&limit=100",
         "GET /v1/search?q=word&limit=100",
         "GET /v1/messages/{id}",
+        "GET /v1/messages/{id}/replies?limit=100",
+        "GET /v1/unread",
+        "DELETE /v1/messages/{id}/reactions/{user}",
         "DELETE /v1/messages/{id}/reaction",
         "DELETE /v1/messages/{id}",
     ];
@@ -436,10 +443,14 @@ async fn backend_routes(inputs: &mut Inputs<'_>) {
         "GET /v1/admin/events?limit=10000&cursor={cursor}",
         "GET /v1/admin/users?limit=1000",
         "GET /v1/admin/reports?limit=100",
+        "DELETE /v1/admin/messages/{id}/reactions/{user}",
         "DELETE /v1/admin/messages/{id}",
     ];
     inputs.call_each(ApiKey, &routes).await;
     inputs.set("id", "1");
+    inputs.set("asset", "0".repeat(32));
+    inputs.send_refused(ApiKey, "GET /v1/admin/reports/{id}/files/{asset}", json!({})).await;
+    imported_group_routes(inputs).await;
     inputs.send_bytes(ApiKey, "DELETE /v1/admin/reports/{id}", b"").await;
     let webhook = inputs.send(ApiKey, "POST /v1/admin/webhooks", url).await;
     inputs.set("id", webhook["id"].clone());
@@ -469,6 +480,38 @@ async fn backend_routes(inputs: &mut Inputs<'_>) {
 }
 
 /// What these routes start in the cluster is the operator's decision, so a dry run is enough.
+async fn imported_group_routes(inputs: &mut Inputs<'_>) {
+    let (members, owner) = (inputs.members.clone(), inputs.members[0].clone());
+    let group = json!({ "type": "group", "groupId": "old", "name": "", "members": members });
+    let message = |id: usize| {
+        json!({
+            "type": "message", "senderId": owner, "groupId": "old", "messageId": id.to_string(),
+            "timestamp": "2020-01-01T00:00:00Z", "messageText": largest_text(), "custom": largest_custom(),
+        })
+    };
+    let lines = [group].into_iter().chain((0..LARGE_ITEMS).map(message));
+    let lines: String = lines.map(|line| format!("{line}\n")).collect();
+    inputs.send_bytes(ApiKey, "POST /v1/admin/import", lines.as_bytes()).await;
+    let before = inputs.parameters.insert("group", "old".to_owned());
+    let update = json!({ "name": longest_name(), "custom": largest_custom() });
+    inputs.send(ApiKey, "PATCH /v1/admin/groups/{group}", update).await;
+    inputs
+        .send(ApiKey, "POST /v1/admin/groups/{group}/members", json!({ "members": members }))
+        .await;
+    inputs
+        .send(ApiKey, "PUT /v1/admin/groups/{group}/members/{user}", json!({ "role": "owner" }))
+        .await;
+    let routes = [
+        "GET /v1/admin/groups?limit=1000",
+        "GET /v1/admin/groups/{group}",
+        "GET /v1/admin/groups/{group}/members?limit=1000",
+        "DELETE /v1/admin/groups/{group}/members/{user}",
+        "DELETE /v1/admin/groups/{group}",
+    ];
+    inputs.call_each(ApiKey, &routes).await;
+    inputs.set("group", before);
+}
+
 async fn operator_routes(inputs: &mut Inputs<'_>) {
     for (parameter, value) in [("node", "1"), ("group", "1"), ("name", "eve"), ("letter", "none")] {
         inputs.set(parameter, value);

@@ -138,3 +138,78 @@ impl RestClient {
         self.call("PUT /v1/users/me/password", token, body).await.0
     }
 }
+
+/// An application's backend with an API key, for tests that are not asynchronous.
+pub(crate) struct BackendClient {
+    pub(crate) runtime: tokio::runtime::Runtime,
+    api: RestClient,
+    pub(crate) key: String,
+}
+
+impl BackendClient {
+    pub(crate) fn new(cluster: &TestCluster<'_>, api: RestClient) -> Self {
+        let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+        Self { runtime, api, key: create_api_key(cluster, "backend", &[]) }
+    }
+
+    /// Also creates `users`, whose display names are their ids in capitals.
+    pub(crate) fn with_users(cluster: &TestCluster<'_>, api: RestClient, users: &[&str]) -> Self {
+        let backend = Self::new(cluster, api);
+        for user in users {
+            let profile = json!({ "displayName": user.to_uppercase() });
+            backend.ok(None, &format!("PUT /v1/admin/users/{user}"), profile);
+        }
+        backend
+    }
+
+    /// Makes a request, as `user` if there is one.
+    pub(crate) fn call_raw(&self, user: Option<&str>, request: &str, body: &str) -> (u16, Value) {
+        let token = user.map_or(self.key.clone(), |user| as_user(&self.key, user));
+        self.runtime.block_on(self.api.call_raw(request, &token, body))
+    }
+
+    pub(crate) fn call(&self, user: Option<&str>, request: &str, body: Value) -> (u16, Value) {
+        self.call_raw(user, request, &body.to_string())
+    }
+
+    pub(crate) fn ok(&self, user: Option<&str>, request: &str, body: Value) -> Value {
+        let (status, response) = self.call(user, request, body);
+        assert!(status < 300, "{request}: {response}");
+        response
+    }
+
+    /// Sends `text` with further `fields` to a group, and returns its canonical id.
+    pub(crate) fn send(&self, user: &str, group: &str, text: &str, mut fields: Value) -> String {
+        (fields["groupId"], fields["messageText"]) = (group.into(), text.into());
+        if fields["messageId"].is_null() {
+            fields["messageId"] = text.into();
+        }
+        let sent = self.ok(Some(user), "POST /v1/messages", fields);
+        sent["canonicalId"].as_str().expect("an id").to_owned()
+    }
+
+    /// Returns the messages of the page at `path`.
+    pub(crate) fn messages(&self, user: &str, path: &str) -> Vec<Value> {
+        let page = self.ok(Some(user), &format!("GET {path}"), json!({}));
+        page["messages"][0]["payload"].as_array().cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn feed_cursor(&self) -> String {
+        let page = self.ok(None, "GET /v1/admin/events", json!({}));
+        page["cursor"].as_str().expect("a cursor").to_owned()
+    }
+
+    pub(crate) fn events(&self, cursor: &str) -> Vec<Value> {
+        let page = self.ok(None, &format!("GET /v1/admin/events?cursor={cursor}"), json!({}));
+        page["events"].as_array().cloned().expect("a list")
+    }
+}
+
+impl TestCluster<'_> {
+    /// Returns the lines of `synod user export`.
+    pub(crate) fn export(&self, user: &str) -> Vec<Value> {
+        let output = self.run_plain(&["user", "export", user]);
+        let text = String::from_utf8_lossy(&output.stdout);
+        text.lines().map(|line| proto::json::from_str(line).expect("JSON")).collect()
+    }
+}

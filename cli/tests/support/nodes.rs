@@ -182,6 +182,11 @@ impl<'a> TestCluster<'a> {
         serde_json::from_str(&stdout(&self.execute(args).1)).unwrap_or_default()
     }
 
+    /// Runs an operator command without `--json`, and returns all that it did.
+    pub fn run_plain(&self, args: &[&str]) -> std::process::Output {
+        self.home.run(&[args, &["--ctx", "synod"]].concat())
+    }
+
     /// Repeats a status command, without the context, until it prints JSON. On a busy machine all
     /// nodes may miss its short timeout.
     pub fn run_until_json(&self, args: &[&str]) -> Value {

@@ -3,6 +3,7 @@
 //! Any node answers cluster-wide requests, so the nodes are tried in turn. For node-local
 //! endpoints, select the node with [`AdminClient::for_node`].
 
+mod backend;
 mod endpoints;
 mod users;
 
@@ -96,10 +97,7 @@ impl AdminClient {
         path: &[&str],
         parameters: &[(&str, Option<String>)],
     ) -> Result<T, RestError> {
-        let pairs = parameters.iter().filter_map(|(name, value)| {
-            Some(format!("{name}={}", encode_segment(value.as_ref()?)))
-        });
-        let query = pairs.collect::<Vec<_>>().join("&");
+        let query = query_string(parameters);
         self.request(Method::GET, format!("{}?{query}", admin_path(path)), None).await
     }
 
@@ -119,6 +117,14 @@ impl AdminClient {
         proto::json::from_value(response)
             .map_err(|error| RestError::InvalidResponse(error.to_string()))
     }
+}
+
+/// Encodes those of the query `parameters` that have a value.
+fn query_string(parameters: &[(&str, Option<String>)]) -> String {
+    let pairs = parameters
+        .iter()
+        .filter_map(|(name, value)| Some(format!("{name}={}", encode_segment(value.as_ref()?))));
+    pairs.collect::<Vec<_>>().join("&")
 }
 
 /// Percent-encodes the segments and appends them to `/v1/cluster`.

@@ -23,7 +23,7 @@ impl Client {
         message: CanonicalId,
         text: impl Into<String>,
     ) -> Result<AppliedChange, RestError> {
-        self.change_message(message, MessageOp::Edit(text.into()), &new_message_id()).await
+        self.change_message(message, MessageOp::edit(text), &new_message_id()).await
     }
 
     /// Deletes a message for everyone. Allowed for its sender and for a group's admins and owners.
@@ -91,8 +91,8 @@ impl Client {
         let query = format!("?changeId={}", encode_segment(change_id.as_str()));
         let change_id = Some(ChangeId(change_id.to_string()));
         let (method, suffix, body) = match op {
-            MessageOp::Edit(message_text) => {
-                (Method::PATCH, "", Some(json!(EditMessageRequest { message_text, change_id })))
+            MessageOp::Edit(edit) => {
+                (Method::PATCH, "", Some(json!(EditMessageRequest::new(edit, change_id))))
             }
             MessageOp::Delete => (Method::DELETE, query.as_str(), None),
             MessageOp::React(reaction) => {

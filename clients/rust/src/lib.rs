@@ -23,6 +23,7 @@ mod changes;
 mod client;
 mod config;
 mod connector;
+mod conversation_list;
 mod core;
 #[cfg(feature = "mls")]
 mod encryption;

@@ -88,7 +88,7 @@ pub(crate) fn effect(message: &frames::Message, target: &frames::Message) -> Opt
     let is_readable = !matches!(EncryptionStatus::of(target), EncryptionStatus::Unreadable(_));
     match relation.kind() {
         RelationKind::Edit if message.sender == target.sender && is_readable => {
-            Some(Kind::Edited(frames::Edited { seq, text: Some(text) }))
+            Some(Kind::Edited(frames::Edited { seq, text: Some(text), metadata: None }))
         }
         RelationKind::Reaction if text.len() <= REACTION_BYTES_MAX => {
             Some(Kind::Reacted(frames::Reacted { seq, reaction: text }))

@@ -264,6 +264,18 @@ impl RestClient {
         response::parse(&self.execute(request).await?)
     }
 
+    /// Posts JSON lines, which must be harmless to repeat.
+    pub(crate) async fn post_lines<T: DeserializeOwned + 'static>(
+        &self,
+        path: &str,
+        bearer: Option<&str>,
+        lines: Bytes,
+    ) -> Result<T, RestError> {
+        let (path, body) = (path.to_owned(), Some(lines));
+        let request = RestRequest { method: Method::POST, path, bearer, body, idempotent: true };
+        response::parse(&self.execute(request).await?)
+    }
+
     /// Sends an idempotent request and parses the response as JSON. An empty body yields `null`.
     ///
     /// If a write is refused after an attempt with an unknown outcome, that attempt may have

@@ -4,6 +4,8 @@
 pub(crate) mod erasure;
 pub(crate) mod events;
 pub(crate) mod export;
+pub(crate) mod groups;
 pub(crate) mod hooks;
+pub(crate) mod import;
 pub(crate) mod reports;
 pub(crate) mod users;

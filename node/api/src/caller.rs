@@ -215,6 +215,14 @@ impl FromRequestParts<Arc<ApiState>> for Backend {
     }
 }
 
+/// Checks a second scope of a route whose [`Backend`] was accepted. An operator has all scopes.
+pub(crate) fn require_further_scope(request: &Extensions, scope: ApiScope) -> Result<(), Problem> {
+    match request.get().and_then(|Authentication(result)| result.as_deref().ok()) {
+        Some(Credential::ApiKey { key, .. }) => require_scope(key, scope),
+        _ => Ok(()),
+    }
+}
+
 fn require_scope(key: &ApiKey, scope: ApiScope) -> Result<(), Problem> {
     if key.scopes.contains(&scope) {
         return Ok(());

@@ -91,8 +91,10 @@ async fn read_body_into(body: Body, bytes_max: usize, bytes: &mut Vec<u8>) -> Re
     Ok(())
 }
 
-fn not_an_object() -> Problem {
-    Problem::new(ProblemCode::InvalidRequest, "the request body must be a JSON object")
+const BODY: &str = "the request body";
+
+fn not_an_object(subject: &str) -> Problem {
+    Problem::new(ProblemCode::InvalidRequest, format!("{subject} must be a JSON object"))
 }
 
 /// A JSON object body whose type depends on one of its fields. Otherwise use [`ApiJson`].
@@ -100,6 +102,34 @@ fn not_an_object() -> Problem {
 pub(crate) struct JsonObject(Map<String, Value>);
 
 impl JsonObject {
+    /// Parses `text`, which errors call `subject`.
+    pub(crate) fn from_slice(subject: &str, text: &[u8]) -> Result<Self, Problem> {
+        match proto::json::parse(text) {
+            Ok(Value::Object(mut fields)) => {
+                // Keep the original text; see `api_types::scalars::Custom`.
+                if let Some(custom) = fields.get_mut("custom").filter(|custom| !custom.is_null()) {
+                    *custom = proto::json::raw_field(text, "custom").unwrap_or_default().into();
+                }
+                Ok(Self(fields))
+            }
+            Ok(_) => Err(not_an_object(subject)),
+            Err(error) => {
+                let detail = format!("{subject} is not valid JSON: {error}");
+                Err(Problem::new(ProblemCode::InvalidRequest, detail))
+            }
+        }
+    }
+
+    /// Returns a field if it is a string.
+    pub(crate) fn text(&self, field: &str) -> Option<&str> {
+        self.0.get(field)?.as_str()
+    }
+
+    /// Returns whether a field is present and not null.
+    pub(crate) fn has(&self, field: &str) -> bool {
+        self.0.get(field).is_some_and(|value| !value.is_null())
+    }
+
     /// Returns the fields, for a body that has a parser of its own.
     pub(crate) fn into_fields(self) -> Map<String, Value> {
         self.0
@@ -108,6 +138,11 @@ impl JsonObject {
     /// Deserializes the body into `T`, as [`ApiJson`] does.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         deserialize_fields(self.0.clone())
+    }
+
+    /// Like [`Self::parse`], without a copy.
+    pub(crate) fn into_type<T: DeserializeOwned>(self) -> Result<T, Problem> {
+        deserialize_fields(self.0)
     }
 }
 
@@ -119,25 +154,11 @@ impl<S: Send + Sync> FromRequest<S> for JsonObject {
         let read = read_body_into(request.into_body(), BODY_BYTES_MAX, &mut body).await;
         // This comes before `too_large`, because a shorter array would not help.
         if body.trim_ascii_start().starts_with(b"[") {
-            return Err(not_an_object().into());
+            return Err(not_an_object(BODY).into());
         }
         read?;
-        match proto::json::parse(&body) {
-            // An empty body is equivalent to `{}`.
-            _ if body.is_empty() => Ok(Self(Map::new())),
-            Ok(Value::Object(mut fields)) => {
-                // Keep the original text; see `api_types::scalars::Custom`.
-                if let Some(custom) = fields.get_mut("custom").filter(|custom| !custom.is_null()) {
-                    *custom = proto::json::raw_field(&body, "custom").unwrap_or_default().into();
-                }
-                Ok(Self(fields))
-            }
-            Ok(_) => Err(not_an_object().into()),
-            Err(error) => {
-                let detail = format!("the request body is not valid JSON: {error}");
-                Err(Problem::new(ProblemCode::InvalidRequest, detail).into())
-            }
-        }
+        // An empty body is equivalent to `{}`.
+        Ok(if body.is_empty() { Self(Map::new()) } else { Self::from_slice(BODY, &body)? })
     }
 }
 

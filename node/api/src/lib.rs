@@ -171,12 +171,23 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(backend::users::sign_out)).with_scope(ApiScope::Users),
         Route::new(routes!(backend::users::suspend)).with_scope(ApiScope::Users),
         Route::new(routes!(backend::users::unsuspend)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::list)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::show)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::update)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::delete)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::list_members)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::add_members)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::set_role)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::groups::remove_member)).with_scope(ApiScope::Users),
+        Route::new(routes!(backend::import::import)).with_scope(ApiScope::Users),
         Route::new(routes!(user::users::set_profile)),
         Route::new(routes!(backend::erasure::delete_own_account))
             .with_class(RequestClass::SignIn)
             .with_scope(ApiScope::Users),
         Route::new(routes!(backend::erasure::delete_user)).with_scope(ApiScope::Users),
         Route::new(routes!(backend::erasure::delete_message)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(backend::erasure::remove_reaction)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(backend::erasure::remove_reaction_in_group)),
         Route::new(routes!(backend::export::export_user)).with_scope(ApiScope::Users),
         Route::new(routes!(user::users::profile)),
         Route::new(routes!(user::user_search::find)).with_class(RequestClass::Write),
@@ -204,16 +215,22 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(user::blocks::block)),
         Route::new(routes!(user::blocks::unblock)),
         Route::new(routes!(user::blocks::list)),
-        Route::new(routes!(user::mute::mute)),
-        Route::new(routes!(user::mute::unmute)),
+        Route::new(routes!(user::list_flags::mute)),
+        Route::new(routes!(user::list_flags::unmute)),
+        Route::new(routes!(user::list_flags::pin)),
+        Route::new(routes!(user::list_flags::unpin)),
+        Route::new(routes!(user::list_flags::archive)),
+        Route::new(routes!(user::list_flags::unarchive)),
         Route::new(routes!(backend::reports::create)),
         Route::new(routes!(backend::reports::list)).with_scope(ApiScope::Moderation),
+        Route::new(routes!(backend::reports::download)).with_scope(ApiScope::Moderation),
         Route::new(routes!(backend::reports::delete)).with_scope(ApiScope::Moderation),
         Route::new(routes!(user::retention::set_for_group)),
         Route::new(routes!(user::retention::set_for_conversation)),
         Route::new(routes!(user::encryption::group_info)),
         Route::new(routes!(user::messages::list)),
         Route::new(routes!(user::messages::show)),
+        Route::new(routes!(user::threads::list)),
         Route::new(routes!(user::messages::list_by_conversation)),
         Route::new(routes!(user::sends::send)).inline(),
         Route::new(routes!(user::sends::send_partial)).inline(),
@@ -243,6 +260,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(files::asset_links::download)),
         Route::new(routes!(user::settings::storage)),
         Route::new(routes!(user::conversations::list)),
+        Route::new(routes!(user::conversations::unread)),
         Route::new(routes!(user::search::search_all)).with_class(RequestClass::Write),
         Route::new(routes!(user::search::search_conversation)).with_class(RequestClass::Write),
         Route::new(routes!(user::users::presence)),
@@ -269,8 +287,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
 /// Answers the queries of the handlers for other nodes.
 pub fn register_queries(server: &QueryServer) {
     server.register::<user::accounts::ReadLastSeen>();
-    server.register::<backend::users::UserSearch>();
-    server.register::<files::avatars::ReadAvatar>();
+    server.register::<backend::users::IdSearch>();
     server.register::<user::bans::ReadBans>();
     server.register::<Batch<user::blocks::ReadHasBlocked>>();
     server.register::<user::encryption::ReadEncryptionState>();
@@ -288,6 +305,11 @@ pub fn register_queries(server: &QueryServer) {
     server.register::<backend::reports::ReadReportedMessage>();
     server.register::<backend::reports::ReadReports>();
     server.register::<user::sessions::ReadSessions>();
+    server.register::<user::threads::ReadThread>();
+    server.register::<Batch<backend::groups::ReadGroupSummary>>();
+    server.register::<backend::export::ReadOwnChanges>();
+    server.register::<backend::export::ReadOwnReports>();
+    backend::import::register_queries(server);
     server.register::<user::user_search::ScanAccounts>();
     server.register::<Batch<user::users::ReadAccounts>>();
 }

@@ -17,8 +17,8 @@ use ring::digest::{SHA256, digest};
 use super::ApiState;
 use crate::files::assets::{is_not_modified, strong_etag};
 
-/// Name and content of every embedded file.
-static FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/web.rs"));
+/// Name, content and gzip form of every embedded file.
+static FILES: &[(&str, &[u8], &[u8])] = include!(concat!(env!("OUT_DIR"), "/web.rs"));
 /// The paths at which pages are served, besides their file names.
 const PAGES: [(&str, &str); 3] =
     [("/", "index.html"), ("/console", "console.html"), ("/console/", "console.html")];
@@ -34,16 +34,38 @@ const BASE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'sel
 
 struct StaticFile {
     name: &'static str,
+    plain: Representation,
+    /// `None` if it would save less than a tenth, as for images.
+    gzip: Option<Representation>,
+}
+
+struct Representation {
     bytes: &'static [u8],
     etag: ETag,
+}
+
+impl Representation {
+    fn new(bytes: &'static [u8]) -> Self {
+        Self { bytes, etag: strong_etag(&digest(&SHA256, bytes).as_ref()[..16]) }
+    }
+}
+
+/// Returns whether `Accept-Encoding` names gzip with a weight above zero (RFC 9110, 12.5.3).
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    let values = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|it| it.to_str().ok());
+    values.flat_map(|list| list.split(',')).any(|item| {
+        let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
+        let weight = weight.split_once('=').and_then(|(_, it)| it.trim().parse::<f32>().ok());
+        coding.trim().eq_ignore_ascii_case("gzip") && weight.is_some_and(|weight| weight > 0.0)
+    })
 }
 
 /// Returns the path and handler of every file.
 pub(crate) fn routes() -> Vec<(String, MethodRouter<Arc<ApiState>>)> {
     let mut routes = Vec::new();
-    for &(name, bytes) in FILES {
-        let etag = strong_etag(&digest(&SHA256, bytes).as_ref()[..16]);
-        let file = Arc::new(StaticFile { name, bytes, etag });
+    for &(name, bytes, gzip) in FILES {
+        let gzip = (gzip.len() < bytes.len() / 10 * 9).then(|| Representation::new(gzip));
+        let file = Arc::new(StaticFile { name, plain: Representation::new(bytes), gzip });
         for (path, _) in PAGES.iter().filter(|(_, page)| *page == name) {
             routes.push(((*path).to_owned(), file_handler(Arc::clone(&file))));
         }
@@ -62,12 +84,18 @@ impl StaticFile {
     fn respond(&self, state: &ApiState, request_headers: &HeaderMap) -> Response {
         let cache_control =
             if self.name.starts_with(HASHED_PREFIX) { CACHE_FOREVER } else { CACHE_REVALIDATE };
-        let mut response = match is_not_modified(request_headers, &self.etag) {
+        let gzip = self.gzip.as_ref().filter(|_| accepts_gzip(request_headers));
+        let Representation { bytes, etag } = gzip.unwrap_or(&self.plain);
+        let mut response = match is_not_modified(request_headers, etag) {
             true => StatusCode::NOT_MODIFIED.into_response(),
-            false => self.bytes.into_response(),
+            false => bytes.into_response(),
         };
         let headers = response.headers_mut();
-        headers.typed_insert(self.etag.clone());
+        headers.typed_insert(etag.clone());
+        headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
+        if gzip.is_some() {
+            headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+        }
         for (name, value) in [
             (header::CONTENT_TYPE, media_type(self.name)),
             (header::CACHE_CONTROL, cache_control),
@@ -139,8 +167,8 @@ mod tests {
 
     #[tokio::test]
     async fn files_are_served_with_media_type_and_cache_headers() {
-        assert!(FILES.iter().any(|(name, _)| *name == "index.html"), "index.html is embedded");
-        for (name, bytes) in FILES {
+        assert!(FILES.iter().any(|(name, ..)| *name == "index.html"), "index.html is embedded");
+        for (name, bytes, _) in FILES {
             let response = send("GET", &format!("/{name}"), "").await;
             assert_eq!(response.status(), 200, "{name}");
             assert_ne!(
@@ -157,6 +185,24 @@ mod tests {
             let again = send("GET", &format!("/{name}"), &etag).await;
             assert_eq!(again.status(), 304, "{name}");
             assert_eq!(header_text(&again, header::ETAG), etag);
+        }
+    }
+
+    #[tokio::test]
+    async fn scripts_are_compressed_for_a_client_that_accepts_gzip() {
+        let scripts = FILES.iter().filter(|(name, ..)| name.ends_with(".js"));
+        let (name, plain, gzip) =
+            scripts.max_by_key(|(_, plain, _)| plain.len()).expect("a script");
+        assert!(gzip.len() < plain.len() / 2);
+        for (accepted, expected) in
+            [("gzip, br", gzip), ("br, GZIP;q=0.5", gzip), ("gzip; q=0", plain), ("br", plain)]
+        {
+            let request =
+                Request::get(format!("/{name}")).header(header::ACCEPT_ENCODING, accepted);
+            let request = request.body(Body::empty()).expect("a request");
+            let response = router(fake_node().1).oneshot(request).await.expect("infallible");
+            assert_eq!(response.headers().contains_key(header::CONTENT_ENCODING), expected == gzip);
+            assert!(to_bytes(response.into_body(), usize::MAX).await.expect("a body") == *expected);
         }
     }
 
@@ -183,7 +229,8 @@ mod tests {
     #[tokio::test]
     async fn pages_are_served_at_their_paths() {
         for (path, name) in PAGES {
-            let (_, bytes) = FILES.iter().find(|(file, _)| *file == name).expect("it is embedded");
+            let (_, bytes, _) =
+                FILES.iter().find(|(file, ..)| *file == name).expect("it is embedded");
             let body = to_bytes(send("GET", path, "").await.into_body(), usize::MAX).await;
             assert!(body.expect("a body") == *bytes, "{path}");
         }

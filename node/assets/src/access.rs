@@ -78,6 +78,7 @@ impl AssetService {
             true => self.current_record(id).await?,
             false => self.deps.shards.asset(id).await?,
         };
+        let asset = asset.filter(|asset| !asset.withdrawn);
         let asset = asset.ok_or_else(|| Problem::new(ProblemCode::NotFound, "asset not found"))?;
         if asset.owner == *user || self.is_visible_to(user, (id, &asset), linearizable).await? {
             return Ok(asset);
@@ -198,7 +199,7 @@ impl AssetService {
 
 /// Returns whether the asset has a grant to conversation `to` at or above `grant_epoch`.
 fn is_granted(asset: &Asset, to: ConversationId, grant_epoch: GrantEpoch) -> bool {
-    asset.grants.get(&to).is_some_and(|granted| *granted >= grant_epoch)
+    !asset.withdrawn && asset.grants.get(&to).is_some_and(|granted| *granted >= grant_epoch)
 }
 
 /// Gives a sender the same error for a missing asset as for one they may not read.

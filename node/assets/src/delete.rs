@@ -2,7 +2,7 @@
 //!
 //! Deleting the record ends all access, and leaves repair nothing to restore. Each replica removes
 //! its copy when it applies that entry. The sweep finds the copies of a node that missed the entry or
-//! no longer holds the shard.
+//! no longer holds the shard. While a report holds an asset, its record is only marked as withdrawn.
 
 use std::sync::Arc;
 
@@ -23,7 +23,8 @@ impl AssetService {
     /// # Errors
     /// `not_allowed` for another user's asset, or a routing or storage error.
     pub async fn delete(&self, owner: &UserId, id: AssetId) -> Result<bool, Problem> {
-        let Some(asset) = self.current_record(id).await? else { return Ok(false) };
+        let asset = self.current_record(id).await?.filter(|asset| !asset.withdrawn);
+        let Some(asset) = asset else { return Ok(false) };
         if asset.owner != *owner {
             return Err(Problem::new(
                 ProblemCode::NotAllowed,
@@ -39,8 +40,25 @@ impl AssetService {
         }
         // Awaited so that the owner's next upload finds the space. `discard` tries again.
         let _ = self.release_quota(owner, id).await;
-        self.discard(id, owner).await;
+        if self.is_known_absent(id).await {
+            self.discard(id, owner).await;
+        }
         Ok(true)
+    }
+
+    /// Makes the open report `report` keep an asset, or ends that. An asset that its owner has deleted
+    /// meanwhile goes with its last hold. Does nothing if there is no such asset.
+    ///
+    /// # Errors
+    /// A routing or storage error.
+    pub async fn set_hold(&self, id: AssetId, report: u64, is_held: bool) -> Result<(), Problem> {
+        let Some(asset) = self.current_record(id).await? else { return Ok(()) };
+        let command = proto::encode_asset_command(id, &AssetCommand::SetHold { report, is_held });
+        propose(self.deps.shards.router(), id.slot(), command).await?;
+        if !is_held && self.is_known_absent(id).await {
+            self.discard(id, &asset.owner).await;
+        }
+        Ok(())
     }
 }
 

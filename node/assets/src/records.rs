@@ -94,7 +94,7 @@ impl Query for ListUploads {
 
 impl AssetService {
     /// Returns the record of an asset as of a linearizable read.
-    pub(crate) async fn current_record(&self, id: AssetId) -> Result<Option<Asset>, Problem> {
+    pub async fn current_record(&self, id: AssetId) -> Result<Option<Asset>, Problem> {
         self.deps.shards.query_with(Recency::Linearizable, ReadRecord(id)).await
     }
 

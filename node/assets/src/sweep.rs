@@ -151,7 +151,7 @@ impl AssetService {
         let assets = self.read_local_slot(slot, |shard| shard.assets_in_slot(slot));
         let is_leader = self.deps.cluster.is_leader(slot);
         for (id, asset) in assets {
-            if is_leader && asset.grants.is_empty() && self.is_expired(asset.created_at) {
+            if is_leader && asset.is_unused() && self.is_expired(asset.created_at) {
                 self.delete_ungranted(id, &asset).await;
             } else if self.age_of(asset.created_at) >= REPAIR_MIN_AGE {
                 // Scrubbing is slow, so skip it while a leaving node is waiting.

@@ -431,6 +431,8 @@ fn is_user_row(key: &Key) -> bool {
         | Key::Receipts(_)
         | Key::Departure(..)
         | Key::Ban(..)
+        | Key::Reply(..)
+        | Key::GroupName(_)
         | Key::RevokedInvitations(..)
         | Key::Report(_)
         | Key::OpenReports(_)

@@ -157,6 +157,7 @@ impl StateChecker<'_> {
             | Key::Message(..)
             | Key::MessageRef(..)
             | Key::Attachment(..)
+            | Key::Reply(..)
             | Key::Change(..)
             | Key::MessagePatch(..)
             | Key::ChangeRef(..)
@@ -184,6 +185,10 @@ impl StateChecker<'_> {
             Key::Departure(id, _) => {
                 self.require_conversation(id, "a departure");
                 row::decode_departure(value).map(drop)
+            }
+            Key::GroupName(name) => {
+                self.require_conversation(ConversationId::group(&(&name).into()), "a group name");
+                Ok(())
             }
             Key::Ban(id, _) => {
                 self.require_conversation(id, "a ban");
@@ -268,6 +273,7 @@ impl StateChecker<'_> {
                 self.require_seq_exists(id, message_seq, "a message id index entry");
             }
             Key::Attachment(id, _, seq) => self.require_seq_exists(id, seq, "an attachment"),
+            Key::Reply(id, _, seq) => self.require_seq_exists(id, seq, "a reply index entry"),
             Key::MessagePatch(id, seq) => {
                 row::decode_patch(value)?;
                 self.require_seq_exists(id, seq, "a message patch");
@@ -467,7 +473,7 @@ impl StateChecker<'_> {
         };
         let ConversationKind::Group { group, .. } = &head.kind else { return Ok(()) };
         let (to, at) = (ListTarget::Group(group.clone()), head.created_at);
-        let entry = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
+        let entry = ConversationListEntry::new(to, at, ChangeNumber(0));
         let key = keys::list_entry(user, id);
         if !head.deleted && self.tables.get(&key)?.is_none() {
             self.queue_fix(&key, row::encode_list_entry(&entry));

@@ -301,6 +301,7 @@ impl ReplayBounds {
             }
             Command::Conversation { .. }
             | Command::Receipts(_)
+            | Command::Import { .. }
             | Command::Report(_)
             | Command::RaiseGrantEpoch { .. }
             | Command::TrimFeed { .. }

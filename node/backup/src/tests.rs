@@ -95,6 +95,8 @@ fn head(chain: Chain) -> ConversationHead {
         deleted: false,
         encryption: None,
         channel: None,
+        imported: Seq(0),
+        has_threads: false,
     }
 }
 

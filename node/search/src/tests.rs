@@ -213,7 +213,7 @@ async fn edit_in_a_history_of_large_messages_rebuilds_one_segment() {
     fixture.fill_large(140);
     fixture.find("red").await;
     let before = fixture.files();
-    fixture.change(140, MessageOp::Edit("red".to_owned()));
+    fixture.change(140, MessageOp::edit("red"));
     assert_eq!(fixture.find("red").await, [140]);
     let kept = fixture.files().iter().filter(|file| before.contains(file)).count();
     assert_eq!((before.len(), kept), (4, 3));
@@ -222,7 +222,7 @@ async fn edit_in_a_history_of_large_messages_rebuilds_one_segment() {
 #[tokio::test]
 async fn search_reflects_edits_deletions_and_expiry() {
     let fixture = with_indexed(&["red one", "the red fox", "a red hen", "red four"]).await;
-    fixture.change(2, MessageOp::Edit("the blue fox".to_owned()));
+    fixture.change(2, MessageOp::edit("the blue fox"));
     fixture.change(3, MessageOp::Delete);
     assert_eq!((fixture.find("red").await, fixture.find("blue").await), (vec![4, 1], vec![2]));
     let files = fixture.files();
@@ -287,7 +287,7 @@ async fn hidden_messages_are_not_indexed_and_affect_neither_page_nor_mark() {
     // Alice's search makes a segment of both parts, and then she edits the hidden one.
     fixture.fake.install_snapshot();
     assert!(fixture.page("alice", &[fixture.id], ("red", 10), None).await.is_incomplete);
-    fixture.change(82, MessageOp::Edit("red again".to_owned()));
+    fixture.change(82, MessageOp::edit("red again"));
     let files = fixture.files();
     assert_eq!(bobs_page().await, (vec![83], false, false));
     assert_eq!(fixture.files(), files);
@@ -341,7 +341,7 @@ async fn damaged_index_is_rebuilt_from_tables() {
 async fn compaction_removes_erased_words_from_an_index_that_is_never_searched_again() {
     let erasures: [&dyn Fn(&Fixture); 4] = [
         &|fixture| fixture.change(1, MessageOp::Delete),
-        &|fixture| fixture.change(1, MessageOp::Edit("drum".to_owned())),
+        &|fixture| fixture.change(1, MessageOp::edit("drum")),
         &|it| it.apply(&Command::Expire { up_to: Seq(1), cluster_retention: Some(Retention(1)) }),
         &|fixture| fixture.coordinator.local.on_removed(raft::GroupId(1), 0..SLOTS),
     ];

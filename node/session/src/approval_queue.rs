@@ -26,7 +26,7 @@ impl QueuedProposal {
             Command::Send(message) => {
                 message.body.byte_len() + message.body.mentions.len() * chat::limits::ID_BYTES_MAX
             }
-            Command::Change(ChangeMessage { op: MessageOp::Edit(text), .. }) => text.len(),
+            Command::Change(ChangeMessage { op: MessageOp::Edit(edit), .. }) => edit.byte_len(),
             _ => 0,
         };
         Self { ticket, proposal, bytes }

@@ -134,6 +134,8 @@ pub(crate) struct StoredPage {
     pub(crate) statuses: Box<DeliveryStatuses>,
     /// The first seq that the user may see. Earlier messages may have expired.
     pub(crate) visible_from: Seq,
+    /// The messages up to this seq were imported, and are not delivered.
+    pub(crate) imported: Seq,
 }
 
 impl From<Vec<Message>> for StoredPage {
@@ -393,20 +395,21 @@ impl DeliveryTracker {
         should_skip: impl Fn(&Message) -> bool,
         must_wait: impl Fn(&Message) -> bool,
     ) -> Option<DeliveryBatch> {
-        let Some(StoredPage { messages: page, patches, statuses, visible_from }) = page else {
+        let Some(StoredPage { messages: page, patches, statuses, visible_from, imported }) = page
+        else {
             self.untrack(id);
             return None;
         };
         let state = self.conversations.get_mut(&id)?;
         // The user has rejoined, or posts have expired. Only a new head tells the client of the skip.
-        if state.is_channel && visible_from > state.next {
+        if state.is_channel && visible_from.max(imported.next()) > state.next {
             self.request_channel_check(id);
             return None;
         }
         let own = self.own.get(&id);
         let catching_up = self.catch_up_targets.contains_key(&id);
         state.visible_from = state.visible_from.max(visible_from);
-        state.next = state.next.max(visible_from);
+        state.next = state.next.max(visible_from).max(imported.next());
         if page.is_empty() {
             state.last_seq = Seq(state.next.0 - 1);
         }

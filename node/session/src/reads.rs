@@ -66,16 +66,17 @@ impl Query for ReadMessages {
         let Some(head) = shard.head(self.id)? else { return Ok(None) };
         let Some(member) = shard.member(self.id, &self.user)? else { return Ok(None) };
         let visible_from = history::visible_from(&head, &member);
-        let (after, before) = (self.after.max(Seq(visible_from.0 - 1)), Some(head.last_seq.next()));
+        let after = self.after.max(Seq(visible_from.0 - 1)).max(head.imported);
+        let (before, imported) = (Some(head.last_seq.next()), head.imported);
         let range =
             MessageRange { after, before, limit: PAGE_SIZE, direction: Direction::OldestFirst };
         let MessageScan { messages, patches, .. } =
-            MessageScan::read_page(shard, self.id, range, head.last_change, PAGE_BYTES_MAX)?;
+            MessageScan::read_page(shard, self.id, range, head.has_patches(), PAGE_BYTES_MAX)?;
         let statuses = match self.with_status {
             true => Box::new(DeliveryStatuses::read(shard, &messages)?),
             false => Box::default(),
         };
-        Ok(Some(StoredPage { messages, patches, statuses, visible_from }))
+        Ok(Some(StoredPage { messages, patches, statuses, visible_from, imported }))
     }
 }
 

@@ -707,7 +707,10 @@ async fn changes_are_requested_delivered_and_confirmed_in_binary() {
     };
     let delivered = chat::Change::try_from(delivered.changes[0].clone()).expect("a valid change");
     let text = Some("hello".to_owned());
-    assert_eq!(delivered.kind, chat::ChangeKind::Edited { seq: Seq(1), text });
+    assert_eq!(
+        delivered.kind,
+        chat::ChangeKind::Edited { seq: Seq(1), text, metadata: Default::default() }
+    );
     for (change, code) in [(2, "beyond_end"), (1, "")] {
         let confirm = frames::ConfirmChanges { tag: 6, conversation: id.clone(), change };
         bob_conn.request(ClientFrame::ConfirmChanges(confirm)).await;

@@ -40,6 +40,7 @@ mod size_scan;
 mod snapshot_view;
 mod split;
 mod state_machine;
+mod threads;
 
 pub use applied::{decode_applied, decode_owned_slots, encode_applied, rebase_applied_row};
 pub use event::{Audience, EventBatch, ShardEvent, ShardListener};

@@ -7,6 +7,7 @@
 //! complete, so after a crash or a leader change the next one finds what is left.
 
 mod pass;
+mod shared;
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -27,7 +28,7 @@ use tokio::sync::Semaphore;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-pub use pass::register_queries;
+pub use shared::{erase_reactions, hand_over, register_queries};
 
 /// How often the worker collects its hints.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);

@@ -26,6 +26,7 @@ use shard::read::query::QueryServer;
 
 mod bearer;
 mod channels;
+mod content;
 mod dead_letters;
 mod hints;
 mod host_limit;

@@ -3,19 +3,60 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use crate::admin_users::present;
 use crate::groups::Role;
 use crate::retention::Retention;
-use crate::scalars::{CanonicalId, ChangeId, ConversationId, DateTime, Name};
+use crate::scalars::{CanonicalId, ChangeId, ConversationId, Custom, DateTime, Name};
 
-/// Edits a message.
+/// Edits a message. It changes the fields that it names, and at least one is required. Another field
+/// of a message, such as `replyTo`, is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EditMessageRequest {
     /// The new text. At most 65536 bytes.
-    pub message_text: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_text: Option<String>,
+    /// Replaces the application's data as a whole; null removes it.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Custom>)]
+    pub custom: Option<Option<Custom>>,
+    /// Replaces the mentions. Users who are not members are dropped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 64)]
+    pub mentions: Option<Vec<Name>>,
     /// Idempotency key: requests with the same id are applied once.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub change_id: Option<ChangeId>,
+}
+
+impl EditMessageRequest {
+    /// The fields of a message that a sender sets and that no edit can change.
+    pub const FIXED_FIELDS: [&str; 12] = [
+        "attachment",
+        "attachmentURI",
+        "attachments",
+        "groupId",
+        "messageId",
+        "receiverId",
+        "replyTo",
+        "sealed",
+        "senderId",
+        "system",
+        "threadId",
+        "timestamp",
+    ];
+
+    /// Returns the request for `edit`.
+    pub fn new(edit: chat::MessageEdit, change_id: Option<ChangeId>) -> Self {
+        let (custom, mentions) = edited_fields(&edit.metadata);
+        Self { message_text: edit.text, custom, mentions, change_id }
+    }
+}
+
+/// Returns the values of `custom` and `mentions`.
+fn edited_fields(edit: &chat::MetadataEdit) -> (Option<Option<Custom>>, Option<Vec<Name>>) {
+    let custom = edit.custom.as_ref().map(|new| new.as_ref().map(Custom::from));
+    (custom, edit.mentions.as_ref().map(|all| all.iter().map(Name::from).collect()))
 }
 
 /// Sets the caller's reaction to a message.
@@ -90,7 +131,7 @@ pub struct Change {
     pub change: u64,
     /// What was changed.
     pub kind: ChangeKind,
-    /// Who made the change.
+    /// Who made the change. The group's own id stands for the application's backend.
     pub by: Name,
     /// When the change was applied.
     pub timestamp: DateTime,
@@ -106,6 +147,14 @@ pub struct Change {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 65536, nullable = false)]
     pub message_text: Option<String>,
+    /// For kind `edited`, if it replaced the application's data; null if it removed it.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Custom>)]
+    pub custom: Option<Option<Custom>>,
+    /// For kind `edited`, if it replaced the mentions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(max_items = 64, nullable = false)]
+    pub mentions: Option<Vec<Name>>,
     /// For kind `reacted`; empty if the reaction was removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 64, nullable = false)]
@@ -150,6 +199,8 @@ impl From<&chat::Change> for Change {
             sequence: seq.map(|seq| seq.0),
             canonical_id: seq.map(|seq| chat::CanonicalId { conversation, seq }.into()),
             message_text: None,
+            custom: None,
+            mentions: None,
             reaction: None,
             name: None,
             user_id: None,
@@ -159,8 +210,9 @@ impl From<&chat::Change> for Change {
             retention: None,
         };
         match &change.kind {
-            Kind::Edited { text, .. } => {
-                Self { message_text: text.clone(), ..of(ChangeKind::Edited) }
+            Kind::Edited { text, metadata, .. } => {
+                let (custom, mentions) = edited_fields(metadata);
+                Self { message_text: text.clone(), custom, mentions, ..of(ChangeKind::Edited) }
             }
             Kind::Deleted { .. } => of(ChangeKind::Deleted),
             Kind::Reacted { reaction, .. } => {

@@ -67,8 +67,18 @@ pub struct Conversation {
     /// The latest message that the caller can see.
     #[schema(required)]
     pub last_message: Option<Message>,
-    /// The number of messages that the caller has not read.
+    /// The number of messages from others that the caller has not read, since they joined. At most
+    /// 1,000.
     pub unread: u64,
+    /// True if the count stopped at a limit, so that there may be more.
+    #[serde(default)]
+    pub unread_capped: bool,
+    /// True if the caller has pinned the conversation. It does not affect the order of the list.
+    #[serde(default)]
+    pub pinned: bool,
+    /// True if the caller has archived the conversation.
+    #[serde(default)]
+    pub archived: bool,
     /// True if the caller gets no push notifications for this conversation.
     #[serde(default)]
     pub muted: bool,
@@ -105,6 +115,25 @@ pub struct UnavailableConversation {
     pub group_id: Option<Name>,
     /// True if the caller gets no push notifications for this conversation.
     pub muted: bool,
+    /// True if the caller has pinned the conversation.
+    #[serde(default)]
+    pub pinned: bool,
+    /// True if the caller has archived the conversation.
+    #[serde(default)]
+    pub archived: bool,
+}
+
+/// The caller's unread messages, without those of muted conversations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UnreadTotal {
+    /// The sum of the conversations' `unread`.
+    pub messages: u64,
+    /// The number of conversations that have unread messages.
+    pub conversations: u64,
+    /// Present and true if there may be more: a conversation's count is capped, or its shard is
+    /// unavailable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub capped: bool,
 }
 
 /// Where a page of conversations starts.

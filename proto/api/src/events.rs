@@ -6,7 +6,9 @@ use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 use crate::admin_users::User;
 use crate::conversations::ConversationKind;
+use crate::groups::Role;
 use crate::messages::Message;
+use crate::retention::Retention;
 use crate::scalars::{CanonicalId, ConversationId, Custom, DateTime, Name};
 
 const _: () = assert!(chat::WEBHOOKS_MAX == 16);
@@ -72,15 +74,22 @@ pub enum EventData {
         #[serde(skip_serializing_if = "Option::is_none")]
         user_id: Option<Name>,
     },
-    /// A user who joined or left.
+    /// A user who joined, left or got another role. `role` is absent once they are not a member.
     Member {
         conversation_id: ConversationId,
         user_id: Name,
         #[serde(skip_serializing_if = "Option::is_none")]
         group_id: Option<Name>,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        role: Option<Role>,
     },
     /// A direct conversation.
-    Direct { conversation_id: ConversationId, kind: ConversationKind, members: [Name; 2] },
+    Direct {
+        conversation_id: ConversationId,
+        kind: ConversationKind,
+        members: [Name; 2],
+        retention: Option<Retention>,
+    },
     /// A chat group or a channel.
     Group {
         conversation_id: ConversationId,
@@ -89,6 +98,7 @@ pub enum EventData {
         name: String,
         #[serde(skip_serializing_if = "Option::is_none")]
         custom: Option<Custom>,
+        retention: Option<Retention>,
     },
     /// A conversation that is gone.
     UnknownConversation { conversation_id: ConversationId },
@@ -156,7 +166,7 @@ pub struct Webhook {
     /// Where events are posted.
     pub url: String,
     /// The types of events that are delivered.
-    #[schema(max_items = 12)]
+    #[schema(max_items = 14)]
     pub types: Vec<EventType>,
     /// When the webhook was created.
     pub created_at: DateTime,

@@ -3,11 +3,13 @@
 use serde::Serialize;
 
 use crate::admin_users::User;
+use crate::changes::Change;
 use crate::conversations::ConversationKind;
 use crate::groups::Role;
 use crate::key_backup::KeyBackup;
 use crate::messages::Message;
-use crate::scalars::{AssetId, ConversationId, DateTime, Name};
+use crate::push::PushRegistration;
+use crate::scalars::{AssetId, Base64, CanonicalId, ConversationId, DateTime, DeviceId, Name};
 
 /// One line of an export, with its variant as `type`.
 #[derive(Debug, Serialize)]
@@ -16,6 +18,22 @@ use crate::scalars::{AssetId, ConversationId, DateTime, Name};
 pub enum ExportLine {
     /// The account.
     Profile(Box<User>),
+    /// The user's settings, and when they were last online.
+    Settings { hide_read: bool, hide_presence: bool, last_seen: Option<DateTime> },
+    /// The avatar's image.
+    Avatar { data: Base64 },
+    /// A signed-in device.
+    Device { device_id: DeviceId, device_name: String, created_at: DateTime, last_seen: DateTime },
+    /// A push registration, without its keys. `address` is its URL or device token.
+    Push {
+        #[serde(flatten)]
+        registration: PushRegistration,
+        address: String,
+    },
+    /// A user whom this one has blocked.
+    Block { user_id: Name },
+    /// An open report that the user has made, without its copy of another user's message.
+    Report { id: String, canonical_id: CanonicalId, reason: String, created_at: DateTime },
     /// A direct conversation with `user_id`.
     #[serde(rename = "membership")]
     Direct {
@@ -23,6 +41,8 @@ pub enum ExportLine {
         kind: ConversationKind,
         user_id: Name,
         role: Option<Role>,
+        #[serde(flatten)]
+        state: MembershipState,
     },
     /// A chat group or a channel. `name` and `role` are null once the user has left.
     #[serde(rename = "membership")]
@@ -32,9 +52,15 @@ pub enum ExportLine {
         group_id: Name,
         name: Option<String>,
         role: Option<Role>,
+        #[serde(flatten)]
+        state: MembershipState,
     },
     /// A message that the user sent to the conversation of the last `membership`.
     Message(Box<Message>),
+    /// A reaction of the user in that conversation. It may have been replaced by a later one.
+    Reaction { canonical_id: CanonicalId, reaction: String, timestamp: DateTime },
+    /// An edit of one of their messages there.
+    Edit(Box<Change>),
     /// An upload. `size` is in bytes, and `sha256` in hex.
     File {
         asset_id: AssetId,
@@ -49,4 +75,14 @@ pub enum ExportLine {
     KeyBackup(KeyBackup),
     /// The export is complete.
     End,
+}
+
+/// A user's flags and read position in a conversation.
+#[derive(Debug, Default, Serialize)]
+#[expect(missing_docs, reason = "the fields are named as in the list of conversations")]
+pub struct MembershipState {
+    pub muted: bool,
+    pub pinned: bool,
+    pub archived: bool,
+    pub read: u64,
 }

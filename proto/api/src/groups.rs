@@ -143,13 +143,47 @@ pub struct Group {
     pub members: Vec<Member>,
     /// The number of all members.
     pub member_count: usize,
-    /// The caller's role.
-    pub role: Role,
+    /// The caller's role; absent under `/v1/admin`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub role: Option<Role>,
     /// When the group was created.
     pub created_at: DateTime,
     /// Null if messages are kept forever.
     #[schema(required)]
     pub retention: Option<Retention>,
+}
+
+/// A group in the list of all groups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct GroupSummary {
+    /// The group.
+    pub group_id: Name,
+    /// The group's conversation.
+    pub conversation_id: ConversationId,
+    /// Group or channel.
+    pub kind: GroupKind,
+    /// The display name.
+    #[schema(max_length = 256)]
+    pub name: String,
+    /// The number of all members.
+    pub member_count: usize,
+    /// When the group was created.
+    pub created_at: DateTime,
+    /// When its last message was sent, or else when it was created.
+    pub last_activity: DateTime,
+}
+
+/// A page of groups.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GroupPage {
+    /// In ascending byte order of their ids.
+    #[schema(max_items = 1000)]
+    pub groups: Vec<GroupSummary>,
+    /// The `after` of the next page; null on the last page.
+    #[schema(required)]
+    pub next: Option<Name>,
 }
 
 /// A member of a group.

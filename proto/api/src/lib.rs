@@ -26,6 +26,7 @@ pub mod export;
 pub mod frames;
 pub mod groups;
 pub mod hooks;
+pub mod import;
 pub mod key_backup;
 pub mod messages;
 pub mod moderation;

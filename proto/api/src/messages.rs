@@ -80,6 +80,11 @@ pub struct Message {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub thread_id: Option<CanonicalId>,
+    /// The number of messages in the thread that this one starts, without deleted ones; absent if
+    /// there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub reply_count: Option<u64>,
     /// The members mentioned.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_items = 64, nullable = false)]
@@ -135,6 +140,9 @@ impl Message {
         let server_timestamp = DateTime::from(message.at);
         let id_of = |seq| chat::CanonicalId { conversation, seq }.into();
         let edited = patch.filter(|patch| !patch.edits.is_empty());
+        let metadata = patch.map(|patch| &patch.metadata);
+        let custom = metadata.and_then(|it| it.custom.as_ref()).unwrap_or(&body.custom);
+        let mentions = metadata.and_then(|it| it.mentions.as_ref()).unwrap_or(&body.mentions);
         let reactions = patch.map(|patch| &patch.reactions).filter(|all| !all.is_empty());
         let reaction = |(user, reaction): (&chat::UserId, &chat::Reaction)| Reaction {
             user_id: user.into(),
@@ -154,7 +162,7 @@ impl Message {
             attachment_uri: body.attachment_uris.clone(),
             attachments: body.attachments.iter().map(Attachment::from).collect(),
             message_text: patch.and_then(|patch| patch.text.as_ref()).unwrap_or(&body.text).clone(),
-            custom: body.custom.as_ref().map(Custom::from),
+            custom: custom.as_ref().map(Custom::from),
             system: body.system.then_some(true),
             sealed: body.encrypted.as_deref().map(EncryptedContent::from),
             received_server: true,
@@ -166,8 +174,8 @@ impl Message {
             order_number: message.order.0,
             reply_to: body.reply_to.map(id_of),
             thread_id: body.thread.map(id_of),
-            mentions: (!body.mentions.is_empty())
-                .then(|| body.mentions.iter().map(Name::from).collect()),
+            reply_count: patch.map(|patch| patch.replies).filter(|count| *count > 0),
+            mentions: (!mentions.is_empty()).then(|| mentions.iter().map(Name::from).collect()),
             edited: edited.map(|_| true),
             edited_at: edited.map(|patch| patch.edited_at.into()),
             deleted: patch.is_some_and(|patch| patch.deleted.is_some()).then_some(true),
@@ -221,6 +229,15 @@ pub struct HistoryCursorQuery {
     /// Return this message and those on both sides of it.
     #[serde(default, deserialize_with = "crate::query::cursor")]
     pub around_id: Option<String>,
+}
+
+/// Where a page of a thread starts.
+#[derive(Debug, Clone, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ThreadCursorQuery {
+    /// Return the messages after this `messageId` or `canonicalId`.
+    #[serde(default, deserialize_with = "crate::query::cursor")]
+    pub after_id: Option<String>,
 }
 
 /// A page of a conversation's messages.

@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use crate::scalars::{CanonicalId, DateTime, Name};
+use crate::assets::Attachment;
+use crate::messages::Reaction;
+use crate::scalars::{CanonicalId, Custom, DateTime, Name};
 
 /// A blocked or banned user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -87,6 +89,22 @@ pub struct Report {
     pub unverified: bool,
     /// The file name of each attachment, or its URI if it has none.
     pub attachments: Vec<String>,
+    /// The sender's display name.
+    pub sender_name: String,
+    /// The URI of each attachment.
+    #[serde(rename = "attachmentURI")]
+    pub attachment_uri: Vec<String>,
+    /// The uploaded files among them. Each `uri` is a download for moderators, which works until the
+    /// report is deleted. Those of an encrypted message are ciphertext.
+    pub files: Vec<Attachment>,
+    /// The application's data of the message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub custom: Option<Custom>,
+    /// The members whom it mentions.
+    pub mentions: Vec<Name>,
+    /// Its reactions.
+    pub reactions: Vec<Reaction>,
     /// When the message was reported.
     pub created_at: DateTime,
 }
@@ -94,6 +112,12 @@ pub struct Report {
 impl Report {
     /// Describes the stored report `number`, which was created at `at`.
     pub fn new(number: u64, report: chat::Report, at: chat::Timestamp) -> Self {
+        let context = report.context;
+        let file = |file: &chat::Attachment| Attachment {
+            uri: format!("/v1/admin/reports/{number}/files/{}", file.asset),
+            ..file.into()
+        };
+        let reaction = |(user, reaction)| Reaction { user_id: Name::from(&user), reaction };
         Self {
             id: number.to_string(),
             reporter_id: (&report.reporter).into(),
@@ -103,6 +127,12 @@ impl Report {
             message_text: report.text,
             unverified: report.unverified,
             attachments: report.attachments,
+            sender_name: context.sender_name,
+            attachment_uri: context.attachment_uris,
+            files: context.files.iter().map(file).collect(),
+            custom: context.custom.as_ref().map(Into::into),
+            mentions: context.mentions.iter().map(Into::into).collect(),
+            reactions: context.reactions.into_iter().map(reaction).collect(),
             created_at: at.into(),
         }
     }

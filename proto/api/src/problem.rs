@@ -29,6 +29,10 @@ pub struct Problem {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub expected: Option<u64>,
+    /// The number of the line that an import refused, from 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub line: Option<u64>,
     /// The field or parameter that is invalid.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(max_length = 256, nullable = false)]

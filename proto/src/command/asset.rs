@@ -38,6 +38,9 @@ pub fn encode_asset_command(asset: AssetId, command: &AssetCommand) -> Bytes {
             AssetCommand::AddHolder { holder } => {
                 Wire::AddHolder(log::AddHolder { holder: holder.0 })
             }
+            AssetCommand::SetHold { report, is_held } => {
+                Wire::SetHold(log::SetHold { report: *report, is_held: *is_held })
+            }
             AssetCommand::DeleteByOwner { by } => {
                 Wire::DeleteByOwner(log::DeleteAssetByOwner { by: by.as_str().to_owned() })
             }
@@ -129,6 +132,9 @@ pub(super) fn from_wire(command: log::AssetCommand) -> Result<Command, DecodeErr
             below: GrantEpoch(revoke.below),
         }),
         Wire::AddHolder(add) => to_asset(AssetCommand::AddHolder { holder: Holder(add.holder) }),
+        Wire::SetHold(log::SetHold { report, is_held }) => {
+            to_asset(AssetCommand::SetHold { report, is_held })
+        }
         Wire::Delete(delete) => {
             to_asset(AssetCommand::Delete { created_before: Timestamp(delete.created_before_ms) })
         }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use chat::{
     ChangeMessage, ChangeNumber, CleanupCommand, Command, ConversationId, Fingerprint, GrantEpoch,
-    HistoryVisibility, InvitationId, MessageOp, SendMessage, Seq, UserId,
+    HistoryVisibility, InvitationId, MessageEdit, MessageOp, SendMessage, Seq, Timestamp, UserId,
 };
 use prost::Message as _;
 
@@ -20,7 +20,8 @@ use crate::{DecodeError, change, convert, frames, row, wire};
 #[allow(clippy::too_many_lines, reason = "one match arm per variant")]
 pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Bytes {
     let wire = match command {
-        Command::Send(send) => return encode_send(id, send),
+        Command::Send(send) => return encode_send(id, send, None),
+        Command::Import { message, sent_at } => return encode_send(id, message, Some(*sent_at)),
         Command::CreateGroup { group, name, owner, members, history, passive, custom, channel } => {
             Wire::CreateGroup(log::CreateGroup {
                 group: group.as_str().to_owned(),
@@ -109,23 +110,31 @@ pub fn encode_conversation_command(id: ConversationId, command: &Command) -> Byt
     log::Command { command: Some(command) }.encode_to_vec().into()
 }
 
-fn encode_send(id: ConversationId, send: &SendMessage) -> Bytes {
+/// Encodes a send, or with `imported_at` an import.
+fn encode_send(id: ConversationId, send: &SendMessage, imported_at: Option<Timestamp>) -> Bytes {
+    let write_send = |out: &mut Vec<u8>| {
+        wire::string(out, 1, send.sender.as_str());
+        wire::fixed64(out, 2, send.device.0);
+        wire::string(out, 3, send.receiver.as_ref().map_or("", UserId::as_str));
+        wire::uint64(out, 4, send.order.map_or(0, |order| order.0));
+        wire::string(out, 5, send.message_id.as_str());
+        wire::nested(out, 6, |out| wire::body(out, &send.body));
+        wire::uint64(out, 7, send.grant_epoch.0);
+        if let Some(predecessor) = send.predecessor {
+            wire::uint64_always(out, 10, predecessor.0);
+        }
+        wire::bytes(out, 15, convert::salt_bytes(&send.body.salt));
+    };
     let mut out = Vec::with_capacity(wire::body_capacity(&send.body));
     wire::nested(&mut out, 1, |out| {
         wire::bytes(out, 1, id.as_bytes());
-        wire::nested(out, 5, |out| {
-            wire::string(out, 1, send.sender.as_str());
-            wire::fixed64(out, 2, send.device.0);
-            wire::string(out, 3, send.receiver.as_ref().map_or("", UserId::as_str));
-            wire::uint64(out, 4, send.order.map_or(0, |order| order.0));
-            wire::string(out, 5, send.message_id.as_str());
-            wire::nested(out, 6, |out| wire::body(out, &send.body));
-            wire::uint64(out, 7, send.grant_epoch.0);
-            if let Some(predecessor) = send.predecessor {
-                wire::uint64_always(out, 10, predecessor.0);
-            }
-            wire::bytes(out, 15, convert::salt_bytes(&send.body.salt));
-        });
+        match imported_at {
+            None => wire::nested(out, 5, write_send),
+            Some(at) => wire::nested(out, 7, |out| {
+                wire::nested(out, 1, write_send);
+                wire::uint64(out, 2, at.0);
+            }),
+        }
     });
     out.into()
 }
@@ -138,7 +147,14 @@ fn change_message_to_wire(change: &ChangeMessage) -> log::ChangeMessage {
         change_id: change.change_id.as_str().to_owned(),
         seq: change.seq.0,
         op: Some(match &change.op {
-            MessageOp::Edit(text) => Wire::Edit(text.clone()),
+            MessageOp::Edit(edit) => {
+                match (edit.text.clone(), change::metadata_to_wire(&edit.metadata)) {
+                    (Some(text), None) => Wire::Edit(text),
+                    (text, metadata) => {
+                        Wire::EditMetadata(frames::Edited { seq: 0, text, metadata })
+                    }
+                }
+            }
             MessageOp::Delete => Wire::Delete(frames::Empty {}),
             MessageOp::React(reaction) => Wire::React(reaction.clone()),
         }),
@@ -250,6 +266,12 @@ pub(super) fn from_wire(
             Command::DeleteGroup { by: convert::user("delete_group.by", &delete.by)? }
         }
         Wire::SendMessage(send) => Command::Send(send_from_wire(send)?),
+        Wire::ImportMessage(import) => Command::Import {
+            message: send_from_wire(
+                import.message.ok_or_else(|| DecodeError::missing("import.message"))?,
+            )?,
+            sent_at: Timestamp(import.sent_at_ms),
+        },
         Wire::Confirm(confirm) => Command::Confirm {
             user: convert::user("confirm.user", &confirm.user)?,
             device: convert::device("confirm.device", confirm.device)?,
@@ -327,7 +349,11 @@ fn change_message_from_wire(change: log::ChangeMessage) -> Result<ChangeMessage,
         change_id: convert::message_id("change_message.change_id", &change.change_id)?,
         seq: Seq(change.seq),
         op: match change.op.ok_or_else(|| DecodeError::missing("change_message.op"))? {
-            Wire::Edit(text) => MessageOp::Edit(text),
+            Wire::Edit(text) => MessageOp::edit(text),
+            Wire::EditMetadata(frames::Edited { text, metadata, .. }) => {
+                let metadata = change::metadata_from_wire("change_message.metadata", metadata)?;
+                MessageOp::Edit(MessageEdit { text, metadata })
+            }
             Wire::Delete(_) => MessageOp::Delete,
             Wire::React(reaction) => MessageOp::React(reaction),
         },

@@ -116,7 +116,8 @@ fn cleanup_command() -> impl Strategy<Value = chat::CleanupCommand> {
 
 fn message_op() -> impl Strategy<Value = MessageOp> {
     prop_oneof![
-        text(40).prop_map(MessageOp::Edit),
+        (proptest::option::of(text(40)), crate::arbitrary::metadata())
+            .prop_map(|(text, metadata)| MessageOp::Edit(chat::MessageEdit { text, metadata })),
         Just(MessageOp::Delete),
         text(8).prop_map(MessageOp::React),
     ]
@@ -281,6 +282,13 @@ fn moderation_command() -> impl Strategy<Value = Command> {
             text: "text".to_owned(),
             unverified: flag,
             attachments: vec!["file".to_owned()],
+            context: chat::ReportContext {
+                sender_name: "name".to_owned(),
+                attachment_uris: vec!["https://files.example/1".to_owned()],
+                mentions: [by.clone()].into(),
+                reactions: [(user.clone(), "+1".to_owned())].into(),
+                ..chat::ReportContext::default()
+            },
         };
         let chat = |command| Command::Conversation { id, command };
         let own = |command| Command::User { user: by.clone(), command };
@@ -291,10 +299,16 @@ fn moderation_command() -> impl Strategy<Value = Command> {
             chat(Chat::SetBlock { by: by.clone(), user: user.clone(), blocked: flag }),
             chat(Chat::DeleteGroup { by: by.clone() }),
             own(UserCommand::CreateSuspended),
+            own(UserCommand::RecordParticipation { conversation: id }),
+            own(UserCommand::SetListFlag {
+                conversation: id,
+                flag: chat::ListFlag::Archived,
+                on: flag,
+            }),
             own(UserCommand::Rewind { conversation: id, last_seq: seq }),
             own(UserCommand::SetMuted { conversation: id, muted: flag, last_seq: seq }),
             own(UserCommand::ListBlock { other: user, entry }),
-            Command::Report(ReportCommand::Create(report)),
+            Command::Report(ReportCommand::Create(Box::new(report))),
             Command::Report(ReportCommand::Delete(seq.0)),
         ])
     })
@@ -412,7 +426,7 @@ fn only_commands_that_add_data_need_disk_space() {
         Command::Conversation { id, command: Chat::Change(change) }
     };
     let for_user = |command| Command::User { user: user(), command };
-    assert!(change(MessageOp::Edit("more".to_owned())).needs_disk_space());
+    assert!(change(MessageOp::edit("more")).needs_disk_space());
     assert!(!change(MessageOp::Delete).needs_disk_space());
     let origin = chat::AccountOrigin::Password;
     assert!(

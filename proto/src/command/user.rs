@@ -94,6 +94,16 @@ fn to_wire(command: &UserCommand) -> Wire {
             muted: *muted,
             last_seq: last_seq.0,
         }),
+        UserCommand::SetListFlag { conversation, flag, on } => {
+            Wire::SetListFlag(log::SetListFlag {
+                conversation: convert::conversation_bytes(*conversation),
+                is_archive: *flag == chat::ListFlag::Archived,
+                on: *on,
+            })
+        }
+        UserCommand::RecordParticipation { conversation } => {
+            Wire::RecordParticipation(convert::conversation_bytes(*conversation))
+        }
         UserCommand::Rewind { conversation, last_seq } => Wire::Rewind(log::DeviceStart {
             conversation: convert::conversation_bytes(*conversation),
             seq: last_seq.0,
@@ -191,6 +201,14 @@ pub(super) fn from_wire(command: log::UserCommand) -> Result<(UserId, UserComman
             conversation: convert::conversation("set_muted.conversation", &set.conversation)?,
             muted: set.muted,
             last_seq: Seq(set.last_seq),
+        },
+        Wire::SetListFlag(set) => UserCommand::SetListFlag {
+            conversation: convert::conversation("set_list_flag.conversation", &set.conversation)?,
+            flag: if set.is_archive { chat::ListFlag::Archived } else { chat::ListFlag::Pinned },
+            on: set.on,
+        },
+        Wire::RecordParticipation(id) => UserCommand::RecordParticipation {
+            conversation: convert::conversation("record_participation", &id)?,
         },
         Wire::Rewind(start) => UserCommand::Rewind {
             conversation: convert::conversation("rewind.conversation", &start.conversation)?,

@@ -30,7 +30,7 @@ impl TryFrom<frames::ChangeMessage> for ChangeRequest {
             seq: Seq(change.seq),
             change_id: convert::message_id("change_id", &change.change_id)?,
             op: match change.op.ok_or_else(|| DecodeError::missing("op"))? {
-                Wire::Edit(text) => MessageOp::Edit(text),
+                Wire::Edit(text) => MessageOp::edit(text),
                 Wire::Delete(_) => MessageOp::Delete,
                 Wire::React(reaction) => MessageOp::React(reaction),
             },

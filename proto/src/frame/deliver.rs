@@ -58,10 +58,10 @@ impl frames::Message {
         to: Destination<'_>,
         patch: Option<&MessagePatch>,
     ) -> frames::Message {
-        let mut body = frames::MessageBody::from(message.body.clone());
+        let mut body = message.body.clone();
         let mut salt = convert::salt_bytes(&message.body.salt);
-        if let Some(text) = patch.and_then(|patch| patch.text.as_ref()) {
-            body.text.clone_from(text);
+        if let Some(edited) = patch.filter(|patch| patch.text.is_some()) {
+            edited.apply_to(&mut body);
             // With the salt, a reader could search for the text that the edit replaced.
             salt = &[];
         }
@@ -79,7 +79,7 @@ impl frames::Message {
             order: message.order.0,
             message_id: message.message_id.as_str().to_owned(),
             at_ms: message.at.0,
-            body: Some(body),
+            body: Some(body.into()),
             chain: Bytes::copy_from_slice(&message.chain.0),
             state: patch.map(|patch| frames::MessageState::from_patch(message, patch)),
             salt: Bytes::copy_from_slice(salt),

@@ -108,6 +108,12 @@ pub fn users_from(slot: u16, from: &str) -> Range<Bytes> {
     users().bytes(from.as_bytes()).finish()..users().prefix_range().end
 }
 
+/// Returns the key range of the names of those groups in `slot` whose id is `from` or sorts after it.
+pub fn groups_from(slot: u16, from: &str) -> Range<Bytes> {
+    let groups = || KeyBuilder::new(Kind::GroupName).in_slot(slot);
+    groups().bytes(from.as_bytes()).finish()..groups().prefix_range().end
+}
+
 /// Returns the key range of a user's push registrations with their notifications, marks and dead
 /// letters.
 pub fn push_range(user: &UserId) -> Range<Bytes> {

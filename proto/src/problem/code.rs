@@ -175,6 +175,8 @@ codes! {
     TargetNotAllowed = "target_not_allowed", 422, false, "The push target is not allowed";
     /// The application's before-send hook rejected the request.
     MessageRejected = "message_rejected", 422, false, "The message was rejected";
+    /// A line of an import cannot be stored; `line` is its number, from 1. Those before it were stored.
+    InvalidLine = "invalid_line", 422, false, "A line cannot be imported";
     /// An upload chunk does not match its checksum and was discarded.
     ChecksumMismatch = "checksum_mismatch", 460, false, "The checksum does not match";
     /// The page limit is outside the range 1 to 100.

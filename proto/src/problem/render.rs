@@ -26,6 +26,9 @@ impl Problem {
         }
         if let Some(expected) = self.expected {
             body["expected"] = expected.into();
+            if self.code == ProblemCode::InvalidLine {
+                body["line"] = expected.into();
+            }
         }
         if let Some(field) = &self.field {
             body["field"] = json!(field);

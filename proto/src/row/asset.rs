@@ -20,6 +20,8 @@ pub fn encode_asset(asset: &Asset) -> Bytes {
         created_at_ms: asset.created_at.0,
         holders: asset.holders.iter().map(|holder| holder.0).collect(),
         grants: asset.grants.keys().map(|id| convert::conversation_bytes(*id)).collect(),
+        holds: asset.holds.iter().copied().collect(),
+        withdrawn: asset.withdrawn,
         // Omit all-zero grant epochs, so that the row is the same as in releases without grant epochs.
         grant_epochs: if has_grant_epoch { grant_epochs.collect() } else { Vec::new() },
     };
@@ -53,6 +55,8 @@ pub fn decode_asset(bytes: &[u8]) -> Result<Asset, DecodeError> {
         created_at: Timestamp(row.created_at_ms),
         holders: row.holders.into_iter().map(Holder).collect(),
         grants: grants.collect::<Result<_, _>>()?,
+        holds: row.holds.into_iter().collect(),
+        withdrawn: row.withdrawn,
         name: row.name,
         media_type: row.media_type,
     })

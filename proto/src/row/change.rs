@@ -49,6 +49,8 @@ pub fn encode_patch(patch: &MessagePatch) -> Bytes {
         edited_at_ms: patch.edited_at.0,
         deleted: patch.deleted.unwrap_or_default().0,
         reactions: change::reactions_to_wire(patch),
+        metadata: change::metadata_to_wire(&patch.metadata),
+        replies: patch.replies,
     };
     row.encode_to_vec().into()
 }
@@ -65,6 +67,8 @@ pub fn decode_patch(bytes: &[u8]) -> Result<MessagePatch, DecodeError> {
     };
     Ok(MessagePatch {
         text: row.text,
+        metadata: change::metadata_from_wire("patch.metadata", row.metadata)?,
+        replies: row.replies,
         edits: row.edits.into_iter().map(ChangeNumber).collect(),
         edit_bytes: row.edit_bytes,
         edited_at: Timestamp(row.edited_at_ms),

@@ -59,6 +59,8 @@ pub fn encode_head(head: &ConversationHead) -> Bytes {
             wire::uint64(out, 2, channel.membership_epoch.0);
         });
     }
+    wire::uint64(&mut out, 41, head.imported.0);
+    wire::boolean(&mut out, 42, head.has_threads);
     wire::boolean(&mut out, 80, head.deleted);
     wire::shrink_to_bytes(out)
 }
@@ -104,6 +106,8 @@ pub fn decode_head(bytes: &[u8]) -> Result<ConversationHead, DecodeError> {
             .collect(),
         expired: Seq(row.expired_up_to),
         deleted: row.deleted,
+        imported: Seq(row.imported_up_to),
+        has_threads: row.has_threads,
         encryption: row.encryption.map(|row| EncryptionState {
             epoch: Epoch(row.epoch),
             oldest: Epoch(row.oldest_epoch),

@@ -68,12 +68,12 @@ fn event_from_wire(event: &rows::FeedEvent) -> Result<FeedEvent, DecodeError> {
         }
         EventType::ReportCreated => EventSubject::Report(event.report, message()?, user()?),
         EventType::ReactionChanged => EventSubject::Reaction(message()?, user()?),
-        EventType::MemberAdded | EventType::MemberRemoved => {
+        EventType::MemberAdded | EventType::MemberUpdated | EventType::MemberRemoved => {
             EventSubject::Member(conversation()?, user()?)
         }
-        EventType::ConversationCreated | EventType::ConversationDeleted => {
-            EventSubject::Conversation(conversation()?)
-        }
+        EventType::ConversationCreated
+        | EventType::ConversationUpdated
+        | EventType::ConversationDeleted => EventSubject::Conversation(conversation()?),
         EventType::UserCreated | EventType::UserUpdated | EventType::UserDeleted => {
             EventSubject::User(user()?)
         }

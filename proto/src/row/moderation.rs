@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use chat::{
-    BlockListEntry, Blocks, CanonicalId, ChangeNumber, Departure, InvitationId, OpenReports,
-    Report, Seq, Timestamp, UserId,
+    BlockListEntry, Blocks, Body, CanonicalId, ChangeNumber, Departure, InvitationId, OpenReports,
+    Report, ReportContext, Seq, Timestamp, UserId,
 };
 use prost::Message as _;
 
-use crate::{DecodeError, convert, rows};
+use crate::{DecodeError, convert, frames, rows};
 
 /// Encodes the blocks between two users.
 pub fn encode_blocks(&Blocks { by_low, by_high, changed_at }: &Blocks) -> Bytes {
@@ -106,7 +106,18 @@ pub fn decode_revoked_invitations(bytes: &[u8]) -> Result<BTreeSet<InvitationId>
 }
 
 pub(crate) fn report_to_wire(report: &Report) -> rows::Report {
+    let ReportContext { sender_name, attachment_uris, files, custom, mentions, reactions } =
+        report.context.clone();
+    let body = Body { attachment_uris, attachments: files, custom, mentions, ..Body::default() };
+    let reaction = |(user, text): (UserId, String)| frames::Reaction {
+        user: user.to_string(),
+        text,
+        change: 0,
+    };
     rows::Report {
+        sender_name,
+        body: (body != Body::default()).then(|| body.into()),
+        reactions: reactions.into_iter().map(reaction).collect(),
         reporter: report.reporter.to_string(),
         conversation: convert::conversation_bytes(report.message.conversation),
         seq: report.message.seq.0,
@@ -120,7 +131,19 @@ pub(crate) fn report_to_wire(report: &Report) -> rows::Report {
 
 pub(crate) fn report_from_wire(wire: rows::Report) -> Result<Report, DecodeError> {
     let conversation = convert::conversation("report.conversation", &wire.conversation)?;
+    let body = convert::salted_body("report.body", Some(wire.body.unwrap_or_default()), &[])?;
+    let reaction =
+        |it: frames::Reaction| Ok((convert::user("report.reactions", &it.user)?, it.text));
+    let context = ReportContext {
+        sender_name: wire.sender_name,
+        attachment_uris: body.attachment_uris,
+        files: body.attachments,
+        custom: body.custom,
+        mentions: body.mentions,
+        reactions: wire.reactions.into_iter().map(reaction).collect::<Result<_, DecodeError>>()?,
+    };
     Ok(Report {
+        context,
         reporter: convert::user("report.reporter", &wire.reporter)?,
         message: CanonicalId { conversation, seq: Seq(wire.seq) },
         reason: wire.reason,

@@ -53,6 +53,8 @@ fn head() -> impl Strategy<Value = ConversationHead> {
                     }],
                     expired: extra.1,
                     deleted: last_seq.0 % 2 == 1,
+                    imported: chat::Seq(last_seq.0 / 2),
+                    has_threads: last_seq.0 % 3 == 1,
                     encryption: extra.2,
                     channel: (last_change.0 % 2 == 1).then_some(chat::ChannelHead {
                         member_count: last_seq.0,
@@ -169,7 +171,7 @@ proptest! {
         };
         prop_assert_eq!(decode_account(&encode_account(&account)), Ok(account));
         prop_assert_eq!(decode_device(&encode_device(&device)), Ok(device));
-        let entry = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0), muted: joined.0 % 2 == 1 };
+        let entry = ConversationListEntry { to, at: created_at, joined: ChangeNumber(joined.0), muted: joined.0 % 2 == 1, pinned: joined.0 % 3 == 1, archived: joined.0 % 5 == 1 };
         prop_assert_eq!(decode_list_entry(&encode_list_entry(&entry)), Ok(entry));
     }
 

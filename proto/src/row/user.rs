@@ -226,7 +226,8 @@ pub fn decode_device(bytes: &[u8]) -> Result<Device, DecodeError> {
 pub fn encode_list_entry(entry: &ConversationListEntry) -> Bytes {
     let (peer, group) = convert::list_target_fields(&entry.to);
     let (linked_at_ms, joined) = (entry.at.0, entry.joined.0);
-    rows::ConversationListEntry { peer, group, linked_at_ms, joined, muted: entry.muted }
+    let ConversationListEntry { muted, pinned, archived, .. } = *entry;
+    rows::ConversationListEntry { peer, group, linked_at_ms, joined, muted, pinned, archived }
         .encode_to_vec()
         .into()
 }
@@ -244,6 +245,8 @@ pub fn decode_list_entry(bytes: &[u8]) -> Result<ConversationListEntry, DecodeEr
         at: Timestamp(row.linked_at_ms),
         joined: ChangeNumber(row.joined),
         muted: row.muted,
+        pinned: row.pinned,
+        archived: row.archived,
     })
 }
 

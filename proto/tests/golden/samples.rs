@@ -129,8 +129,11 @@ fn encrypted_bodies() -> [(&'static str, Body); 3] {
 fn changes() -> Vec<(&'static str, ChangeKind)> {
     let seq = Seq(300);
     vec![
-        ("edited", ChangeKind::Edited { seq, text: Some("Hello!".into()) }),
-        ("edited_emptied", ChangeKind::Edited { seq, text: None }),
+        (
+            "edited",
+            ChangeKind::Edited { seq, text: Some("Hello!".into()), metadata: Default::default() },
+        ),
+        ("edited_emptied", ChangeKind::Edited { seq, text: None, metadata: Default::default() }),
         ("deleted", ChangeKind::Deleted { seq }),
         ("reacted", ChangeKind::Reacted { seq, reaction: "\u{1F44B}".into() }),
         ("renamed", ChangeKind::Renamed { name: "The crew".into() }),
@@ -157,6 +160,8 @@ fn patch() -> MessagePatch {
         |text: &str, change| Reaction { text: text.into(), change: ChangeNumber(change) };
     MessagePatch {
         edit_bytes: 0,
+        metadata: Default::default(),
+        replies: 0,
         text: Some("Hello!".into()),
         edits: vec![ChangeNumber(3), ChangeNumber(200)],
         edited_at: Timestamp(1_700_000_000_000),

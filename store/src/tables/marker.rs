@@ -12,7 +12,7 @@ use super::Engine;
 use crate::{FileLock, StoreError};
 
 /// The data format version: it covers the rows and the commands in the journal that produce them.
-const FORMAT_VERSION: u32 = 8;
+const FORMAT_VERSION: u32 = 9;
 const MARKER_FILE: &str = "tables";
 const MARKER_TEMP_FILE: &str = "tables.new";
 const LOCK_FILE: &str = "lock";

@@ -23,6 +23,7 @@ use tokio::{
 };
 
 use super::{Limits, ListenerState, TaskGuard, count_refusal, web_transport};
+use crate::connection::SERVER_GRACE_TIMEOUTS;
 use crate::{
     BrowserIdentity, CloseReason, Encoding, FrameReader, FrameWriter, FramedConnection,
     ServerIdentity, TlsError, TransportKind,
@@ -53,10 +54,11 @@ const SEND_WINDOW_BYTES: u64 = 256 << 10;
 const DATAGRAM_BYTES: usize = 2 << 10;
 
 /// Returns the QUIC settings used by both client and server: idle timeout, keep-alive interval and
-/// flow control limits.
+/// flow control limits. Silence is detected much sooner, by the connection's reader.
 pub(crate) fn transport_config(keepalive_timeout: Duration) -> TransportConfig {
     let mut config = TransportConfig::default();
-    let idle = keepalive_timeout.try_into().expect("seconds fit into a QUIC idle timeout");
+    let idle = keepalive_timeout * (1 + SERVER_GRACE_TIMEOUTS);
+    let idle = idle.try_into().expect("seconds fit into a QUIC idle timeout");
     config
         .max_idle_timeout(Some(idle))
         .keep_alive_interval(Some(keepalive_timeout * 2 / 5))

@@ -18,12 +18,13 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quinn::{Connection, ConnectionError, ReadError, RecvStream, SendStream, VarInt, WriteError};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio_util::task::AbortOnDropHandle;
 
 use self::session::{CloseSender, CloseWatcher, WebTransportSession};
 use super::{
-    CLOSE_TIMEOUT, CloseReason, FRAME_BYTES_MAX, TransportError, WRITE_BATCH_BYTES,
-    stop::StopSignal,
+    CLOSE_TIMEOUT, CloseReason, FRAME_BYTES_MAX, KEEPALIVE_TIMEOUT, TransportError,
+    WRITE_BATCH_BYTES, stop::StopSignal,
 };
 use crate::memory_budget::MemoryReservation;
 
@@ -51,6 +52,8 @@ pub(crate) struct Reader {
     pub(super) stop: StopSignal,
     /// The memory reserved for `partial`.
     reservation: MemoryReservation,
+    /// The task of [`Self::on_silence`].
+    silence_watch: Option<AbortOnDropHandle<()>>,
 }
 
 /// The sending half.
@@ -87,6 +90,7 @@ pub(crate) fn new_halves(
         close_watcher,
         stop,
         reservation: MemoryReservation::default(),
+        silence_watch: None,
     };
     let (pending, reservation) = (VecDeque::new(), MemoryReservation::default());
     (
@@ -107,6 +111,13 @@ impl Reader {
     /// Charges this reader's buffer to a memory budget.
     pub(crate) fn set_reservation(&mut self, reservation: MemoryReservation) {
         self.reservation = reservation;
+    }
+
+    /// Calls `listener` with true within [`KEEPALIVE_TIMEOUT`] after the last packet, and with false
+    /// soon after the next one.
+    pub(crate) fn on_silence(&mut self, listener: impl Fn(bool) + Send + 'static) {
+        let watch = watch_silence(self.connection.clone(), listener);
+        self.silence_watch = Some(AbortOnDropHandle::new(tokio::spawn(watch)));
     }
 
     /// Counts received data, and the window updates that the peer sends as it reads. It would send
@@ -187,6 +198,21 @@ impl Reader {
             result = session => result.map(|()| None),
             error = self.connection.closed() => read_result_on_close(error),
             () = sleep_until(deadline) => Ok(None),
+        }
+    }
+}
+
+/// Counts checks instead of time, so that a process that was suspended does not blame its peer.
+async fn watch_silence(connection: Connection, listener: impl Fn(bool)) {
+    const QUIET_CHECKS: u32 = 4;
+    let (mut received, mut quiet_checks) = (0, 0);
+    loop {
+        sleep(KEEPALIVE_TIMEOUT / (QUIET_CHECKS + 1)).await;
+        let was_silent = quiet_checks >= QUIET_CHECKS;
+        let before = std::mem::replace(&mut received, connection.stats().udp_rx.datagrams);
+        quiet_checks = if received == before { quiet_checks + 1 } else { 0 };
+        if was_silent != (quiet_checks >= QUIET_CHECKS) {
+            listener(!was_silent);
         }
     }
 }

@@ -57,8 +57,10 @@ pub(super) fn framed_connection(
     session: Option<WebTransportSession>,
 ) -> FramedConnection {
     let kind = if session.is_some() { TransportKind::WebTransport } else { TransportKind::Quic };
-    let (reader, writer) =
-        quic::new_halves(connection, stream, session, WRITE_TIMEOUT, StopSignal::never());
+    let (mut reader, writer) =
+        quic::new_halves(connection.clone(), stream, session, WRITE_TIMEOUT, StopSignal::never());
+    // A client does not wait for the idle timeout, because it can use another node.
+    reader.on_silence(move |_| connection.close(crate::CloseReason::TimedOut.code().into(), &[]));
     FramedConnection {
         reader: FrameReader::new(ReaderKind::Quic(Box::new(reader))),
         writer: FrameWriter::new(WriterKind::Quic(writer)),

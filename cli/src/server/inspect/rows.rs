@@ -63,6 +63,8 @@ fn key_kind(key: &Key) -> &'static str {
         Key::Change(..) => "change",
         Key::MessagePatch(..) => "message-patch",
         Key::ChangeRef(..) => "change-ref",
+        Key::Reply(..) => "reply",
+        Key::GroupName(_) => "group-name",
         Key::Asset(_) => "asset",
         Key::Usage(..) => "usage",
         Key::UsageReport(..) => "usage-report",

@@ -22,12 +22,15 @@ pub(super) struct RelationOp {
 }
 
 impl RelationOp {
-    /// Returns `None` for a deletion, which the cluster performs in any conversation.
+    /// Returns `None` for a deletion, which the cluster performs in any conversation, and for an edit
+    /// of more than the text, which it refuses in an encrypted one.
     pub(super) fn new(op: &MessageOp) -> Option<RelationOp> {
         let (kind, text) = match op {
-            MessageOp::Edit(text) => (RelationKind::Edit, text),
+            MessageOp::Edit(edit) if edit.metadata.is_empty() => {
+                (RelationKind::Edit, edit.text.as_ref()?)
+            }
             MessageOp::React(reaction) => (RelationKind::Reaction, reaction),
-            MessageOp::Delete => return None,
+            MessageOp::Edit(_) | MessageOp::Delete => return None,
         };
         Some(RelationOp { kind, text: text.clone() })
     }

@@ -112,6 +112,11 @@ pub(super) fn apply_change(message: &mut frames::Message, change: &frames::Chang
             // that.
             if let (Some(text), Some(body)) = (&edited.text, &mut message.body) {
                 body.text.clone_from(text);
+                let metadata = edited.metadata.clone().unwrap_or_default();
+                body.custom = metadata.custom.unwrap_or_else(|| std::mem::take(&mut body.custom));
+                if metadata.sets_mentions {
+                    body.mentions = metadata.mentions;
+                }
             }
             message.salt.clear();
         }

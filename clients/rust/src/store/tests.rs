@@ -231,7 +231,11 @@ fn decrypted_content_survives_redelivery_and_plaintext_edits() {
         let text = Some("forged".to_owned());
         commit_durably(
             store,
-            &[change_record(1, "ben", Kind::Edited(frames::Edited { seq: 1, text }))],
+            &[change_record(
+                1,
+                "ben",
+                Kind::Edited(frames::Edited { seq: 1, text, metadata: None }),
+            )],
         );
         assert_eq!(read(store), expected);
         commit_durably(store, &[change_record(2, "ben", Kind::Deleted(1))]);
@@ -265,7 +269,9 @@ fn secrets_can_be_written_overwritten_and_deleted() {
 fn changes_apply_once_and_are_not_undone_by_stale_copies() {
     for_each_store(|store| {
         commit_durably(store, &[message_record(1), message_record(2), message_record(3)]);
-        let edited = |text: &str| Kind::Edited(frames::Edited { seq: 1, text: Some(text.into()) });
+        let edited = |text: &str| {
+            Kind::Edited(frames::Edited { seq: 1, text: Some(text.into()), metadata: None })
+        };
         commit_durably(
             store,
             &[change_record(1, "ben", edited("one")), change_record(2, "ben", edited("two"))],

@@ -1,4 +1,4 @@
-//! Endpoints that delete a user, or a message on a moderator's behalf. What a user's deletion leaves
+//! Endpoints that delete a user, or a message or reaction on a moderator's behalf. What a user's deletion leaves
 //! in other shards is removed by `cleanup`.
 
 use std::sync::Arc;
@@ -9,16 +9,19 @@ use api_types::erasure::{DeleteAccountRequest, DeleteUserQuery, DeletedMessage, 
 use api_types::scalars;
 use axum::Json;
 use axum::extract::State;
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use chat::{AccountState, CanonicalId, CleanupCommand, Command, Outcome, UserCommand, UserId};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
+use session::send::Permission;
+use shard::read::history::Consistency;
 use tokio::time::{Instant, sleep};
+use workers::cleanup::erase_reactions;
 
 use crate::ApiState;
 use crate::caller::{Backend, Caller, ClientIp};
-use crate::extract::{ApiJson, ApiQuery, PathParam, invalid_field, parse_user_id};
+use crate::extract::{ApiJson, ApiQuery, PathParam, PathParams, invalid_field, parse_user_id};
 use crate::problems::{self, ApiError};
 use crate::proposals::require_accepted;
 use crate::user::accounts::parse_password;
@@ -126,17 +129,7 @@ pub(crate) async fn delete_message(
     backend: Backend,
     PathParam(id): PathParam,
 ) -> Result<Json<DeletedMessage>, ApiError> {
-    let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
-    let CanonicalId { conversation, seq } = id;
-    state
-        .router
-        .read_barrier(conversation.slot())
-        .await
-        .map_err(|error| problems::from_route(&error))?;
-    let head = state.shards.head(conversation).await?;
-    if !head.is_some_and(|head| (1..=head.last_seq.0).contains(&seq.0)) {
-        return Err(Problem::from_code(ProblemCode::NoSuchMessage).into());
-    }
+    let id @ CanonicalId { conversation, seq } = state.existing_message(&id).await?;
     state.audit(&backend, format!("delete message {id}")).await?;
     let command = Command::Cleanup(CleanupCommand::DeleteMessage { seq });
     let outcome = state.propose_to_conversation(conversation, &command).await?.outcome;
@@ -152,7 +145,87 @@ pub(crate) async fn delete_message(
     }))
 }
 
+/// Remove any reaction.
+///
+/// Members see it as if its author had removed it. Its text is erased, with that of the same user's
+/// earlier reactions to the message.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/messages/{id}/reactions/{user}",
+    operation_id = "moderateReaction",
+    tag = "Moderation",
+    params(
+        ("id" = scalars::CanonicalId, Path, description = "The message's canonical id."),
+        ("user" = scalars::Name, Path, description = "The user who reacted."),
+    ),
+    responses((status = 204, description = "The user has no reaction to the message.")),
+    extensions(("x-problem-codes" = json!(["no_such_message"]))),
+)]
+pub(crate) async fn remove_reaction(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParams(id, user): PathParams,
+) -> Result<StatusCode, ApiError> {
+    let (user, id) = (parse_user_id("userId", &user)?, state.existing_message(&id).await?);
+    state.audit(&backend, format!("remove the reaction of {user} to message {id}")).await?;
+    erase_reactions(&state.shards, &user, (id.conversation, Some(id.seq))).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Remove another user's reaction.
+///
+/// For a group's owners and admins, also if that user is no longer a member. Members see it as if its
+/// author had removed it, and its text is erased.
+#[utoipa::path(
+    delete,
+    path = "/v1/messages/{id}/reactions/{user}",
+    operation_id = "removeReaction",
+    tag = "Moderation",
+    params(
+        ("id" = scalars::CanonicalId, Path, description = "The message's canonical id."),
+        ("user" = scalars::Name, Path, description = "The user who reacted."),
+    ),
+    responses((status = 204, description = "The user has no reaction to the message.")),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "no_such_message",
+        "not_a_member",
+        "not_allowed",
+    ]))),
+)]
+pub(crate) async fn remove_reaction_in_group(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParams(id, user): PathParams,
+) -> Result<StatusCode, ApiError> {
+    let user = parse_user_id("userId", &user)?;
+    let CanonicalId { conversation, seq } =
+        id.parse().map_err(|it| invalid_field("canonicalId", it))?;
+    // This read is linearizable, so the role that is checked after it is current too.
+    let visible = state
+        .history
+        .visible_history(&caller.user, conversation, Consistency::Linearizable)
+        .await?;
+    state.pipeline.authorize(conversation, &caller.user, Permission::Manage).await?;
+    if !visible.is_some_and(|visible| visible.contains(seq)) {
+        return Err(Problem::from_code(ProblemCode::NoSuchMessage).into());
+    }
+    erase_reactions(&state.shards, &user, (conversation, Some(seq))).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 impl ApiState {
+    /// Parses the id of a message that exists, as of a linearizable read.
+    async fn existing_message(&self, id: &str) -> Result<CanonicalId, Problem> {
+        let id: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
+        let barrier = self.router.read_barrier(id.conversation.slot()).await;
+        barrier.map_err(|error| problems::from_route(&error))?;
+        match self.shards.head(id.conversation).await? {
+            Some(head) if (1..=head.last_seq.0).contains(&id.seq.0) => Ok(id),
+            _ => Err(Problem::from_code(ProblemCode::NoSuchMessage)),
+        }
+    }
+
     /// Deletes `user`, whose account was `before`, and waits briefly for the work that this starts.
     async fn delete_account(
         &self,

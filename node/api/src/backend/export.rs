@@ -1,13 +1,14 @@
 //! Streams everything that is stored about one user as JSON lines. It holds one page of messages at
 //! a time, and reads no further until the client has taken it.
 
+use std::collections::BTreeMap;
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
 use api_types::admin_users::User;
 use api_types::conversations::ConversationKind as Kind;
-use api_types::export::ExportLine;
+use api_types::export::{ExportLine, MembershipState};
 use api_types::groups::Role;
 use api_types::messages::Message;
 use api_types::scalars;
@@ -15,14 +16,21 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use chat::{Asset, AssetId, ConversationId, ConversationKind, ConversationView, UserId};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chat::{
+    Asset, AssetId, CanonicalId, Change, ChangeKind, ChangeNumber, ConversationId,
+    ConversationKind, ConversationListEntry, ConversationView, Timestamp, UserId,
+};
 use futures::channel::mpsc;
 use futures::{SinkExt as _, StreamExt as _, TryStreamExt as _, stream};
+use proto::row::{Account, Settings};
 use proto::{Destination, Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::batch::{KeyRead, read_keys};
+use shard::read::history::scan::read_change_page;
 use shard::read::history::{self, DeliveryStatuses, Participation, SentMessages};
-use shard::read::query::Recency;
+use shard::read::query::{LocalShard, Query, QueryError, Recency};
 use shard::state::ShardReader;
 use store::StoreError;
 
@@ -31,15 +39,18 @@ use crate::caller::Backend;
 use crate::extract::{PathParam, parse_user_id};
 use crate::problems::ApiError;
 use crate::user::key_backup::read_backup;
+use crate::user::push_registrations::registration_response;
+use crate::user::sessions;
 
 /// Records of uploads that are read at once.
 const FILES_PER_PAGE: usize = 128;
+const CHANGES_PER_PAGE: usize = 256;
 
 /// Export a user's data.
 ///
-/// Each line is a JSON object with a `type`: first `profile`; then a `membership` for each
-/// conversation that the user is or was in, followed by a `message` for each of their own messages
-/// there; then a `file` for each upload; then a `keyBackup`, without its encrypted entries, if the
+/// Each line is a JSON object with a `type`: first `profile` and `settings`; then `avatar`,
+/// `device`, `push`, `block` and `report` lines; then a `membership` for each conversation that the
+/// user is or was in, followed by their own `message`, `edit` and `reaction` lines there; then a `file` for each upload; then a `keyBackup`, without its encrypted entries, if the
 /// user has one; and last `end`. An export without that line has failed.
 #[utoipa::path(
     get,
@@ -60,11 +71,10 @@ pub(crate) async fn export_user(
     let user = parse_user_id("userId", &user)?;
     let account = state.require_account(&user).await?;
     state.audit(&backend, format!("export user {user}")).await?;
-    let profile = ExportLine::Profile(Box::new(User::new(&user, account)));
     let (chunks, received) = mpsc::channel(0);
     let writer = stream::once(async move {
         let mut export = Export { state, user, chunks };
-        let problem = export.write_all(&profile).await.err()?;
+        let problem = export.write_all(account).await.err()?;
         tracing::warn!(user = %export.user, code = %problem.code, "aborting the export of a user's data");
         Some(Err(std::io::Error::other(problem.detail)))
     });
@@ -79,13 +89,17 @@ struct Export {
 }
 
 impl Export {
-    async fn write_all(&mut self, profile: &ExportLine) -> Result<(), Problem> {
-        self.write(line(profile)).await?;
+    async fn write_all(&mut self, account: Account) -> Result<(), Problem> {
         let (state, user) = (Arc::clone(&self.state), self.user.clone());
+        Box::pin(self.write_account(account)).await?;
+        let list = BTreeMap::from_iter(state.shards.list_entries(&user).await?);
         let mut ids = pin!(history::conversations_ever_joined(&state.shards, &user));
         while let Some(id) = ids.try_next().await? {
             if let Some(participation) = Participation::read(&state.shards, id, &user).await? {
-                self.write_conversation(id, participation).await?;
+                self.write(line(&membership(id, (&participation.view, list.get(&id)), &user)))
+                    .await?;
+                self.write_messages(id, participation).await?;
+                self.write_changes(id).await?;
             }
         }
         let uploads = state.assets.uploads_of(&user).await?;
@@ -96,6 +110,72 @@ impl Export {
             self.write(line(&ExportLine::KeyBackup(backup.into()))).await?;
         }
         self.write(line(&ExportLine::End)).await
+    }
+
+    /// Writes what belongs to no conversation.
+    async fn write_account(&mut self, account: Account) -> Result<(), Problem> {
+        let (shards, user) = (&self.state.shards, &self.user);
+        let Settings { hide_read, hide_presence } = shards.settings(user).await?;
+        let last_seen = (account.last_seen > Timestamp(0)).then(|| account.last_seen.into());
+        let mut lines = vec![
+            ExportLine::Profile(Box::new(User::new(user, account.clone()))),
+            ExportLine::Settings { hide_read, hide_presence, last_seen },
+        ];
+        let avatar =
+            shards.avatar(user).await?.map(|image| scalars::Base64(STANDARD.encode(image)));
+        lines.extend(avatar.map(|data| ExportLine::Avatar { data }));
+        lines.extend(shards.devices(user).await?.into_iter().map(|(id, device)| {
+            ExportLine::Device {
+                device_id: id.into(),
+                created_at: device.created_at.into(),
+                last_seen: sessions::last_seen(&account.devices_last_seen, id, &device).into(),
+                device_name: device.name,
+            }
+        }));
+        lines.extend(shards.push_registrations(user).await?.iter().map(|(id, push)| {
+            let address = push.target.address().to_owned();
+            ExportLine::Push { registration: registration_response(*id, push), address }
+        }));
+        let blocked = shards.blocked_users(user).await?;
+        lines.extend(blocked.iter().map(|other| ExportLine::Block { user_id: other.into() }));
+        let reports =
+            shards.query_with(Recency::Linearizable, ReadOwnReports(user.clone())).await?;
+        lines.extend(reports.into_iter().map(|(number, message, reason, at)| ExportLine::Report {
+            id: number.to_string(),
+            canonical_id: message.into(),
+            reason,
+            created_at: at.into(),
+        }));
+        self.write(lines.iter().map(line).collect()).await
+    }
+
+    /// Writes the user's edits and reactions that have not been erased.
+    async fn write_changes(&mut self, id: ConversationId) -> Result<(), Problem> {
+        let mut next = Some(ChangeNumber(0));
+        while let Some(after) = next {
+            tokio::task::yield_now().await;
+            let (changes, last) = self
+                .state
+                .shards
+                .query(ReadOwnChanges { id, user: self.user.clone(), after })
+                .await?;
+            let lines = changes.iter().filter_map(|change| match &change.kind {
+                ChangeKind::Edited { text: Some(_), .. } => {
+                    Some(ExportLine::Edit(Box::new(change.into())))
+                }
+                ChangeKind::Reacted { seq, reaction } if !reaction.is_empty() => {
+                    Some(ExportLine::Reaction {
+                        canonical_id: CanonicalId { conversation: id, seq: *seq }.into(),
+                        reaction: reaction.clone(),
+                        timestamp: change.at.into(),
+                    })
+                }
+                _ => None,
+            });
+            self.write(lines.map(|it| line(&it)).collect()).await?;
+            next = last;
+        }
+        Ok(())
     }
 
     async fn write_files(&mut self, ids: &[AssetId]) -> Result<(), Problem> {
@@ -116,12 +196,11 @@ impl Export {
         Ok(())
     }
 
-    async fn write_conversation(
+    async fn write_messages(
         &mut self,
         id: ConversationId,
         participation: Participation,
     ) -> Result<(), Problem> {
-        self.write(line(&membership(id, &participation.view, &self.user))).await?;
         let mut messages = SentMessages::new(id, &participation, &self.user);
         let kind = participation.view.head.kind.clone();
         let statuses = DeliveryStatuses::new(Some(participation.view));
@@ -139,8 +218,60 @@ impl Export {
     }
 
     async fn write(&mut self, chunk: String) -> Result<(), Problem> {
+        if chunk.is_empty() {
+            return Ok(());
+        }
         // The response body owns both ends of the channel, so they are dropped together.
         self.chunks.send(chunk).await.map_err(|_| Problem::from_code(ProblemCode::Internal))
+    }
+}
+
+/// Reads the changes that `user` made in one page of a conversation's change log.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadOwnChanges {
+    id: ConversationId,
+    user: UserId,
+    after: ChangeNumber,
+}
+
+impl Query for ReadOwnChanges {
+    const NAME: &'static str = "exported_changes";
+    const IS_BACKGROUND: bool = true;
+    /// With the page's last change, unless it is empty.
+    type Output = (Vec<Change>, Option<ChangeNumber>);
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let mut page = read_change_page(shard, self.id, self.after, CHANGES_PER_PAGE)?;
+        let last = page.last().map(|last| last.number);
+        page.retain(|change| change.by == self.user);
+        Ok((page, last))
+    }
+}
+
+/// Reads the number, message, reason and time of each open report of a user.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ReadOwnReports(UserId);
+
+impl Query for ReadOwnReports {
+    const NAME: &'static str = "exported_reports";
+    const IS_BACKGROUND: bool = true;
+    type Output = Vec<(u64, CanonicalId, String, Timestamp)>;
+
+    fn slot(&self) -> u16 {
+        chat::REPORTS_SLOT
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let mut own = Vec::new();
+        for number in shard.open_reports(&self.0)?.into_values() {
+            let found = shard.reports(number - 1, 1)?.pop().filter(|(its, ..)| *its == number);
+            own.extend(found.map(|(_, report, at)| (number, report.message, report.reason, at)));
+        }
+        Ok(own)
     }
 }
 
@@ -164,13 +295,20 @@ impl KeyRead for ReadAssets {
     }
 }
 
-fn membership(id: ConversationId, view: &ConversationView, user: &UserId) -> ExportLine {
+fn membership(
+    id: ConversationId,
+    (view, entry): (&ConversationView, Option<&ConversationListEntry>),
+    user: &UserId,
+) -> ExportLine {
+    let (muted, pinned, archived) =
+        entry.map(|it| (it.muted, it.pinned, it.archived)).unwrap_or_default();
+    let state = MembershipState { muted, pinned, archived, read: view.user_progress(user).read.0 };
     let role = view.members.get(user).map(|(member, _)| Role::from(member.role));
     let conversation_id = id.into();
     match &view.head.kind {
         ConversationKind::Direct { low, high } => {
             let user_id = if user == low { high } else { low }.into();
-            ExportLine::Direct { conversation_id, kind: Kind::Direct, user_id, role }
+            ExportLine::Direct { conversation_id, kind: Kind::Direct, user_id, role, state }
         }
         ConversationKind::Group { group, name, .. } => ExportLine::Group {
             conversation_id,
@@ -179,6 +317,7 @@ fn membership(id: ConversationId, view: &ConversationView, user: &UserId) -> Exp
             // The name may have been changed since the user left.
             name: role.is_some().then(|| name.clone()),
             role,
+            state,
         },
     }
 }

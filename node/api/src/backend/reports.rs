@@ -5,13 +5,15 @@ use std::sync::Arc;
 use api_types::moderation::{self as api, AfterQuery, CreateReportRequest, ReportId, ReportPage};
 use api_types::reads::LimitQuery;
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::response::Response;
 use chat::limits::{REPORT_REASON_BYTES_MAX, TEXT_BYTES_MAX};
 use chat::{
-    AssetId, Body, CanonicalId, Message, Outcome, REPORTS_SLOT, Refusal, Report, ReportCommand,
-    Timestamp, UserId,
+    AssetId, Attachment, Body, CanonicalId, Message, MessagePatch, Outcome, REPORTS_SLOT, Refusal,
+    Report, ReportCommand, ReportContext, Timestamp, UserId,
 };
+use futures::future::try_join_all;
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::scan::{PAGE_BYTES_MAX, PageSize, escape_bytes};
@@ -22,7 +24,8 @@ use shard::routing::rpc::encoded_len;
 
 use crate::ApiState;
 use crate::caller::{Backend, Caller};
-use crate::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
+use crate::extract::{ApiJson, ApiQuery, PathParam, PathParams, invalid_field};
+use crate::files::assets::send_asset;
 use crate::problems::ApiError;
 use crate::user::messages::parse_limit;
 
@@ -31,7 +34,7 @@ type StoredReport = (u64, Report, Timestamp);
 
 /// Report a message.
 ///
-/// The application's moderators get a copy of the message as it reads now.
+/// The application's moderators get a copy of the message as it reads now, with its files and reactions.
 #[utoipa::path(
     post,
     path = "/v1/reports",
@@ -68,12 +71,15 @@ pub(crate) async fn create(
     // A retry must succeed even if the message has since been deleted.
     let open = FindOpenReport { reporter: caller.user.clone(), message };
     if let Some(number) = state.shards.query_with(Recency::Linearizable, open).await? {
+        state.hold_files(number).await?;
         return respond(false, number);
     }
     let report = state.build_report(caller.user, message, (request.reason, claimed)).await?;
-    let proposed = state.propose_to_reports(ReportCommand::Create(report)).await?;
+    let proposed = state.propose_to_reports(ReportCommand::Create(Box::new(report))).await?;
     let is_new = proposed.retried || matches!(proposed.outcome, Outcome::Accepted(_));
-    respond(is_new, commit_info(&proposed.outcome)?.order.0)
+    let number = commit_info(&proposed.outcome)?.order.0;
+    state.hold_files(number).await.map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))?;
+    respond(is_new, number)
 }
 
 /// List reports.
@@ -102,9 +108,38 @@ pub(crate) async fn list(
     Ok(Json(ReportPage { reports: reports.collect(), next }))
 }
 
+/// Download a reported file.
+///
+/// It is kept until the report is deleted, even if its message or the file itself has been deleted.
+#[utoipa::path(
+    get,
+    path = "/v1/admin/reports/{id}/files/{asset}",
+    operation_id = "downloadReportedFile",
+    tag = "Moderation",
+    params(
+        ("id" = String, Path, description = "The report's id."),
+        ("asset" = String, Path, description = "The file's id."),
+    ),
+    responses((status = 200, description = "The file.", content_type = "*/*")),
+    extensions(("x-problem-codes" = json!(["not_found"]))),
+)]
+pub(crate) async fn download(
+    State(state): State<Arc<ApiState>>,
+    _: Backend,
+    PathParams(id, asset): PathParams,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let not_found = || Problem::new(ProblemCode::NotFound, "no open report has this file");
+    let report = state.read_report(parse_number(&id)?).await?.ok_or_else(not_found)?;
+    let id = asset.parse().ok().filter(|id| report.context.files.iter().any(|it| it.asset == *id));
+    let id = id.ok_or_else(not_found)?;
+    let asset = state.assets.current_record(id).await?.ok_or_else(not_found)?;
+    send_asset(&state, &report.reporter, (id, asset), request).await
+}
+
 /// Delete a report.
 ///
-/// Erases its copy of the message. The message itself is not affected.
+/// Erases its copy of the message, and the files that only it has kept. The message itself is not affected.
 #[utoipa::path(
     delete,
     path = "/v1/admin/reports/{id}",
@@ -118,10 +153,22 @@ pub(crate) async fn delete(
     backend: Backend,
     PathParam(id): PathParam,
 ) -> Result<StatusCode, ApiError> {
-    let number: u64 = id.parse().map_err(|_| invalid_field("id", "must be the id of a report"))?;
+    let number = parse_number(&id)?;
     state.audit(&backend, format!("delete report {number}")).await?;
+    let files = state.read_report(number).await?.map(|it| it.context.files).unwrap_or_default();
+    // Before, because a retry would not know the files any more; and after, because the request that
+    // created the report may have held them meanwhile.
+    state.set_holds(&files, number, false).await?;
     commit_info(&state.propose_to_reports(ReportCommand::Delete(number)).await?.outcome)?;
+    state
+        .set_holds(&files, number, false)
+        .await
+        .map_err(|_| Problem::from_code(ProblemCode::UnknownOutcome))?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn parse_number(id: &str) -> Result<u64, Problem> {
+    id.parse().map_err(|_| invalid_field("id", "must be the id of a report"))
 }
 
 fn check_length(field: &str, text: &str, limit: usize) -> Result<(), Problem> {
@@ -152,6 +199,34 @@ impl ApiState {
         self.shards.query_with(Recency::Linearizable, ReadReports { after, limit }).await
     }
 
+    async fn read_report(&self, number: u64) -> Result<Option<Report>, Problem> {
+        let (mut found, _) = self.read_reports(number.saturating_sub(1), 1).await?;
+        Ok(found.pop().filter(|(its, ..)| *its == number).map(|(_, report, _)| report))
+    }
+
+    /// Makes an open report keep its files. They are in other shards, so this follows its creation.
+    async fn hold_files(&self, number: u64) -> Result<(), Problem> {
+        let files = self.read_report(number).await?.map(|it| it.context.files).unwrap_or_default();
+        self.set_holds(&files, number, true).await?;
+        if !files.is_empty() && self.read_report(number).await?.is_none() {
+            self.set_holds(&files, number, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn set_holds(
+        &self,
+        files: &[Attachment],
+        report: u64,
+        is_held: bool,
+    ) -> Result<(), Problem> {
+        let mut proposals = Vec::new();
+        for file in files {
+            proposals.push(self.assets.set_hold(file.asset, report, is_held));
+        }
+        try_join_all(proposals).await.map(drop)
+    }
+
     async fn propose_to_reports(&self, command: ReportCommand) -> Result<ProposalResult, Problem> {
         propose(&self.router, REPORTS_SLOT, proto::Command::Report(command).encode()).await
     }
@@ -165,15 +240,42 @@ impl ApiState {
         (reason, claimed): (String, String),
     ) -> Result<Report, Problem> {
         let query = ReadReportedMessage { reporter: reporter.clone(), id };
-        let (message, edited) = self.shards.query_with(Recency::Linearizable, query).await?;
-        let unverified = message.body.encrypted.is_some();
+        let (Message { sender, mut body, .. }, patch) =
+            self.shards.query_with(Recency::Linearizable, query).await?;
+        patch.apply_to(&mut body);
+        let (unverified, attachments) = (body.encrypted.is_some(), attachment_names(&body));
+        if unverified {
+            // Only the ciphertext describes the files.
+            let (name, media_type) = (String::new(), "application/octet-stream".to_owned());
+            let unknown = |asset| Attachment {
+                asset,
+                name: name.clone(),
+                media_type: media_type.clone(),
+                size: 0,
+            };
+            body.attachments = body.assets().map(unknown).collect();
+        }
+        let context = ReportContext {
+            sender_name: self
+                .shards
+                .user(&sender)
+                .await?
+                .map(|it| it.display_name)
+                .unwrap_or_default(),
+            attachment_uris: body.attachment_uris,
+            files: body.attachments,
+            custom: body.custom,
+            mentions: body.mentions,
+            reactions: patch.reactions.into_iter().map(|(user, it)| (user, it.text)).collect(),
+        };
         Ok(Report {
             reporter,
             message: id,
             reason,
-            attachments: attachment_names(&message.body),
-            sender: message.sender,
-            text: if unverified { claimed } else { edited.unwrap_or(message.body.text) },
+            attachments,
+            context,
+            sender,
+            text: if unverified { claimed } else { body.text },
             unverified,
         })
     }
@@ -237,8 +339,7 @@ pub(crate) struct ReadReportedMessage {
 
 impl Query for ReadReportedMessage {
     const NAME: &'static str = "reported_message";
-    /// The message, and its text if it was edited.
-    type Output = (Message, Option<String>);
+    type Output = (Message, MessagePatch);
 
     fn slot(&self) -> u16 {
         self.id.conversation.slot()
@@ -259,6 +360,6 @@ impl Query for ReadReportedMessage {
             return Err(Problem::from_code(ProblemCode::MessageDeleted).into());
         }
         let mut patches = visible.patches(shard, std::slice::from_ref(&message))?;
-        Ok((message, patches.remove(&seq).and_then(|patch| patch.text)))
+        Ok((message, patches.remove(&seq).unwrap_or_default()))
     }
 }

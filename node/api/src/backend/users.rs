@@ -154,20 +154,24 @@ pub(crate) async fn list(
     _: Backend,
     ApiQuery(query): ApiQuery<UserListQuery>,
 ) -> Result<Json<UserPage>, ApiError> {
-    let mut search = UserSearch::new(query)?;
-    search.visit_all_shards(&state.shards).await?;
-    let UserSearch { found, limit, .. } = search;
-    let ids: Vec<UserId> = found.iter().take(limit).cloned().collect();
+    let (ids, next) = IdSearch::new(IdKind::User, query)?.find_page(&state.shards).await?;
     let accounts = read_keys(&state.shards, Recency::Monotonic, &ReadAccounts, &ids).await?;
     let users = ids.iter().zip(accounts).filter_map(|(id, account)| Some(User::new(id, account?)));
-    let next = ids.last().filter(|_| found.len() > limit).map(Into::into);
     Ok(Json(UserPage { users: users.collect(), next }))
 }
 
-/// Finds the least user ids that match a query. Ids are sorted only within a slot, so every slot
+/// Whose ids a search finds.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum IdKind {
+    User,
+    Group,
+}
+
+/// Finds the least ids that match a query. Ids are sorted only within a slot, so every slot
 /// must be visited. As a query, it runs one step of the search.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct UserSearch {
+pub(crate) struct IdSearch {
+    kind: IdKind,
     prefix: String,
     /// The least text that a matching id can be.
     from: String,
@@ -178,7 +182,7 @@ pub(crate) struct UserSearch {
     slots: Range<u16>,
 }
 
-impl Query for UserSearch {
+impl Query for IdSearch {
     const NAME: &'static str = "user_search";
     const IS_BACKGROUND: bool = true;
     /// The ids found so far, and the first slot that was not visited.
@@ -198,8 +202,8 @@ impl Query for UserSearch {
     }
 }
 
-impl UserSearch {
-    fn new(query: UserListQuery) -> Result<Self, Problem> {
+impl IdSearch {
+    pub(super) fn new(kind: IdKind, query: UserListQuery) -> Result<Self, Problem> {
         let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
         if !(1..=LIMIT_MAX).contains(&limit) {
             let detail = format!("limit must be from 1 to {LIMIT_MAX}");
@@ -213,7 +217,18 @@ impl UserSearch {
         }
         let after = query.after.map(|after| parse_user_id("after", &after)).transpose()?;
         let from = after.as_ref().map(just_after).unwrap_or_default().max(prefix.clone());
-        Ok(Self { prefix, from, limit: limit as usize, found: BTreeSet::new(), slots: 0..0 })
+        Ok(Self { kind, prefix, from, limit: limit as usize, found: BTreeSet::new(), slots: 0..0 })
+    }
+
+    /// Returns the ids of the page, and the cursor of the next one.
+    pub(super) async fn find_page(
+        mut self,
+        shards: &Shards,
+    ) -> Result<(Vec<UserId>, Option<scalars::Name>), Problem> {
+        self.visit_all_shards(shards).await?;
+        let ids: Vec<UserId> = self.found.iter().take(self.limit).cloned().collect();
+        let next = ids.last().filter(|_| self.found.len() > self.limit).map(Into::into);
+        Ok((ids, next))
     }
 
     /// Visits the shards one after another, each after a read barrier. The ids found in one let the
@@ -245,13 +260,17 @@ impl UserSearch {
 
     /// Reads the ids of a slot until one does not belong on the page.
     fn visit(&mut self, replica: &ShardReader, slot: u16) -> Result<(), StoreError> {
-        let mut next = replica.first_user(slot, &self.from)?;
+        let first = match self.kind {
+            IdKind::User => ShardReader::first_user,
+            IdKind::Group => ShardReader::first_group,
+        };
+        let mut next = first(replica, slot, &self.from)?;
         while let Some(id) = next.filter(|id| id.as_str().starts_with(&self.prefix)) {
             self.found.insert(id.clone());
             if self.found.len() > self.limit + 1 && self.found.pop_last().as_ref() == Some(&id) {
                 break;
             }
-            next = replica.first_user(slot, &just_after(&id))?;
+            next = first(replica, slot, &just_after(&id))?;
         }
         Ok(())
     }
@@ -393,7 +412,7 @@ pub(crate) async fn unsuspend(
 }
 
 /// Normalises the display name in `field` and checks its length.
-fn parse_name(field: &str, name: &str) -> Result<String, Problem> {
+pub(super) fn parse_name(field: &str, name: &str) -> Result<String, Problem> {
     let name = display_name::normalize(name);
     match name.len() <= NAME_BYTES_MAX {
         true => Ok(name),
@@ -465,7 +484,7 @@ mod tests {
         }));
         let shards = Shards::with_test_placement(Arc::clone(&placement), state.router.clone());
         let query = UserListQuery { limit: Some(40), ..UserListQuery::default() };
-        let mut search = UserSearch::new(query).expect("a valid query");
+        let mut search = IdSearch::new(IdKind::User, query).expect("a valid query");
         search.visit_all_shards(&shards).await.expect("all shards answer");
         assert_eq!(Vec::from_iter(search.found.clone()), &users[..41]);
 

@@ -15,11 +15,9 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use chat::limits::AVATAR_BYTES_MAX;
-use chat::{UserCommand, UserId, avatar_digest};
+use chat::{UserCommand, avatar_digest};
 use headers::HeaderMapExt as _;
 use proto::{Problem, ProblemCode};
-use serde::{Deserialize, Serialize};
-use shard::read::query::{LocalShard, Query, QueryError};
 
 use super::assets::{is_not_modified, set_user_content_headers, strong_etag};
 use crate::ApiState;
@@ -114,7 +112,7 @@ pub(crate) async fn show(
     request_headers: HeaderMap,
 ) -> Result<Response, ApiError> {
     let (user, _) = state.find_account(&user, &consistency).await?;
-    let image = state.shards.query(ReadAvatar(user)).await?.unwrap_or_default();
+    let image = state.shards.avatar(&user).await?.unwrap_or_default();
     let Some(media_type) = media_type(&image) else {
         return Err(Problem::new(ProblemCode::NotFound, "this user has no avatar").into());
     };
@@ -145,23 +143,6 @@ fn media_type(image: &[u8]) -> Option<&'static str> {
         Some("image/webp")
     } else {
         None
-    }
-}
-
-/// Reads the image of a user's avatar.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct ReadAvatar(UserId);
-
-impl Query for ReadAvatar {
-    const NAME: &'static str = "avatar";
-    type Output = Option<Vec<u8>>;
-
-    fn slot(&self) -> u16 {
-        self.0.slot()
-    }
-
-    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        Ok(shard.avatar(&self.0)?)
     }
 }
 

@@ -99,16 +99,12 @@ async fn long_unread_count_starts_at_the_read_marker() {
         fake.send_in(id, &alice, None, &number.to_string());
     }
     let read = format!("PUT /v1/conversations/{id}/read");
-    assert_eq!(call(&state, &bob, &read, json!({ "sequence": 4 })).await.status, 204);
+    assert_eq!(call(&state, &bob, &read, json!({ "sequence": 14 })).await.status, 204);
     let delete = format!("DELETE /v1/messages/{id}-1000");
     assert_eq!(call(&state, &alice, &delete, Value::Null).await.status, 200);
-    for (reader, unread) in [(&bob, 1005), (&alice, 0)] {
+    for (reader, unread) in [(&bob, 995), (&alice, 0)] {
         let list = call(&state, reader, "GET /v1/conversations", Value::Null).await.body;
         assert_eq!(list["conversations"][0]["unread"], unread, "{list}");
-        // Push notifications count without the user's devices.
-        let view = fake.view(id, &[&reader.user]).expect("in memory").expect("it exists");
-        let counted = shard::read::history::unread_count(&fake, id, &view, &reader.user);
-        assert_eq!(counted.expect("in memory"), unread);
     }
 }
 

@@ -20,7 +20,7 @@ async fn trail_of_many_large_edits_is_complete() {
             device: alice.device,
             change_id: MessageId::parse(&format!("edit-{number}")).expect("valid"),
             seq,
-            op: MessageOp::Edit(format!("{number:02}").repeat(TEXT_BYTES_MAX / 2)),
+            op: MessageOp::edit(format!("{number:02}").repeat(TEXT_BYTES_MAX / 2)),
         };
         fake.apply(conversation, &Command::Change(edit));
     }
@@ -44,8 +44,9 @@ async fn pages_of_many_large_reports_are_complete() {
             text: "x".repeat(TEXT_BYTES_MAX),
             unverified: false,
             attachments: Vec::new(),
+            context: Default::default(),
         };
-        let command = proto::Command::Report(ReportCommand::Create(report)).encode();
+        let command = proto::Command::Report(ReportCommand::Create(report.into())).encode();
         state.router.submit(chat::REPORTS_SLOT, command).await.expect("the shard is available");
     }
     let (mut numbers, mut has_more) = (vec![1], true);

@@ -12,19 +12,22 @@ use auth::tokens::Identity;
 use axum::Json;
 use axum::extract::State;
 use chat::{
-    CanonicalId, ChangeMessage, ChangeNumber, Command, ConversationId, MessageId, MessageOp,
-    Outcome,
+    CanonicalId, ChangeMessage, ChangeNumber, Command, ConversationId, MessageEdit, MessageId,
+    MessageOp, MetadataEdit, Outcome,
 };
 use session::send::Proposal;
 
+use super::groups::parse_custom;
 use super::messages::{parse_consistency, parse_limit};
 use crate::ApiState;
 use crate::caller::Caller;
-use crate::extract::{ApiJson, ApiQuery, PathParam, invalid_field};
+use crate::extract::{ApiJson, ApiQuery, JsonObject, PathParam, invalid_field, parse_user_id};
 use crate::problems::ApiError;
 use crate::proposals::require_accepted;
 
 /// Edit a message.
+///
+/// Only its sender may. Replaces the text, the custom data or the mentions.
 #[utoipa::path(
     patch,
     path = "/v1/messages/{id}",
@@ -49,6 +52,7 @@ use crate::proposals::require_accepted;
         "not_allowed",
         "too_large",
         "too_many_edits",
+        "too_many_mentions",
         "quota_exceeded",
         "message_rejected",
         "encrypted_only",
@@ -60,10 +64,28 @@ pub(crate) async fn edit(
     State(state): State<Arc<ApiState>>,
     Caller(caller): Caller,
     PathParam(id): PathParam,
-    ApiJson(request): ApiJson<EditMessageRequest>,
+    body: JsonObject,
 ) -> Result<Json<AppliedChange>, ApiError> {
-    let op = MessageOp::Edit(request.message_text);
-    state.change_message(&caller, &id, request.change_id, op).await
+    if let Some(field) = EditMessageRequest::FIXED_FIELDS.into_iter().find(|it| body.has(it)) {
+        let reason = "cannot be changed; only messageText, custom and mentions can";
+        return Err(invalid_field(field, reason).into());
+    }
+    let EditMessageRequest { message_text, custom, mentions, change_id } = body.into_type()?;
+    let users =
+        |names: Vec<scalars::Name>| names.iter().map(|it| parse_user_id("mentions", it)).collect();
+    let metadata = MetadataEdit {
+        custom: custom.map(|new| parse_custom(new.as_ref())).transpose()?,
+        mentions: mentions.map(users).transpose()?,
+    };
+    if message_text.is_none() && metadata.is_empty() {
+        return Err(invalid_field(
+            "messageText",
+            "is required, unless custom or mentions is given",
+        )
+        .into());
+    }
+    let op = MessageOp::Edit(MessageEdit { text: message_text, metadata });
+    state.change_message(&caller, &id, change_id, op).await
 }
 
 /// Delete a message for everyone.

@@ -1,4 +1,4 @@
-//! `GET /v1/conversations`: lists a user's conversations, most recently active first.
+//! The inbox: a user's conversations, most recently active first, and their unread total.
 
 use std::sync::Arc;
 
@@ -8,8 +8,10 @@ use axum::Json;
 use axum::extract::State;
 use chat::{ConversationKind, ListTarget, Timestamp, UserId};
 use proto::{Destination, Problem};
-use shard::read::conversation_lists::{ConversationSummary, LastMessage, ListEntry, SortKey};
-use shard::read::history::Consistency;
+use shard::read::conversation_lists::{
+    ConversationSummary, LastMessage, ListEntry, SortKey, UnreadTotal, unread_total,
+};
+use shard::read::history::{Consistency, CountFor};
 use shard::read::query::Recency;
 
 use super::messages::{parse_consistency, parse_limit};
@@ -43,19 +45,49 @@ pub(crate) async fn list(
 ) -> Result<Json<ConversationPage>, ApiError> {
     let limit = parse_limit(&limit)? as usize;
     let after = cursor.after.as_deref().map(parse_cursor).transpose()?;
-    let recency = match parse_consistency(&consistency) {
-        Consistency::Local => Recency::Monotonic,
-        Consistency::Linearizable | Consistency::AtLeast(_) => Recency::Linearizable,
-    };
-    let page = state.lists.page(&caller.user, after, limit, recency).await?;
+    let page = state.lists.page(&caller.user, after, limit, parse_recency(&consistency)).await?;
     let mut conversations = Vec::with_capacity(page.entries.len());
-    for (summary, muted) in page.entries {
-        conversations.push(list_entry(&caller.user, summary, muted));
+    for (summary, entry) in page.entries {
+        conversations.push(list_entry(&caller.user, summary, &entry));
         tokio::task::yield_now().await;
     }
     let next_after = page.next_after.map(|(at, id)| format!("{at}-{id}"));
     let unavailable = page.unavailable.iter().map(unavailable_entry).collect();
     Ok(Json(ConversationPage { conversations, unavailable, next_after }))
+}
+
+/// Count your unread messages.
+///
+/// The number for an app's badge. Muted conversations are left out.
+#[utoipa::path(
+    get,
+    path = "/v1/unread",
+    operation_id = "getUnread",
+    tag = "Conversations",
+    params(ConsistencyQuery),
+    responses((status = 200, description = "The totals.", body = api::UnreadTotal)),
+)]
+pub(crate) async fn unread(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+) -> Result<Json<api::UnreadTotal>, ApiError> {
+    let _scan = state.lists.scan_locks.lock(&caller.user).await;
+    let how = (parse_recency(&consistency), CountFor::Request);
+    let UnreadTotal { messages, conversations } =
+        unread_total(&state.shards, &caller.user, how).await?;
+    Ok(Json(api::UnreadTotal {
+        messages: messages.count,
+        conversations,
+        capped: messages.is_capped,
+    }))
+}
+
+fn parse_recency(query: &ConsistencyQuery) -> Recency {
+    match parse_consistency(query) {
+        Consistency::Local => Recency::Monotonic,
+        Consistency::Linearizable | Consistency::AtLeast(_) => Recency::Linearizable,
+    }
 }
 
 fn unavailable_entry(entry: &ListEntry) -> api::UnavailableConversation {
@@ -68,6 +100,8 @@ fn unavailable_entry(entry: &ListEntry) -> api::UnavailableConversation {
         user_id,
         group_id,
         muted: entry.muted,
+        pinned: entry.pinned,
+        archived: entry.archived,
     }
 }
 
@@ -78,7 +112,7 @@ fn parse_cursor(text: &str) -> Result<SortKey, Problem> {
     Ok((Timestamp(at), id.parse().map_err(|_| invalid_cursor())?))
 }
 
-fn list_entry(user: &UserId, summary: ConversationSummary, muted: bool) -> api::Conversation {
+fn list_entry(user: &UserId, summary: ConversationSummary, entry: &ListEntry) -> api::Conversation {
     let ConversationSummary { id, view, custom, unread, last_message } = summary;
     let (head, progress) = (&view.head, view.user_progress(user));
     let (kind, peer, group_id, name) = match &head.kind {
@@ -112,8 +146,11 @@ fn list_entry(user: &UserId, summary: ConversationSummary, muted: bool) -> api::
         last_change: head.last_change.0,
         last_activity: head.last_at.into(),
         last_message,
-        unread,
-        muted,
+        unread: unread.count,
+        unread_capped: unread.is_capped,
+        pinned: entry.pinned,
+        archived: entry.archived,
+        muted: entry.muted,
         delivered: progress.delivered.0,
         read: progress.read.0,
         unreadable: unreadable

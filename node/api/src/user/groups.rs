@@ -130,31 +130,7 @@ pub(crate) async fn show(
     PathParam(group): PathParam,
 ) -> Result<Json<Group>, ApiError> {
     let group = extract::parse_group_id("group", &group)?;
-    let id = ConversationId::group(&group);
-    let query = ReadGroup { user: caller.user, id };
-    let (Roster { head, members }, role, custom) =
-        state.shards.query_with(Recency::Linearizable, query).await?;
-    let ConversationKind::Group { name, history, .. } = &head.kind else {
-        return Err(Problem::from_code(ProblemCode::NoSuchConversation).into());
-    };
-    let member_count =
-        head.channel.as_ref().map_or(members.len(), |channel| channel.member_count as usize);
-    let members = members
-        .iter()
-        .map(|(user, member)| Member { user_id: user.into(), role: member.role.into() });
-    Ok(Json(Group {
-        group_id: (&group).into(),
-        conversation_id: id.into(),
-        kind: (&head).into(),
-        name: name.clone(),
-        custom: custom.as_ref().map(Into::into),
-        history: (*history).into(),
-        members: members.collect(),
-        member_count,
-        role: role.into(),
-        created_at: head.created_at.into(),
-        retention: head.retention.map(Into::into),
-    }))
+    Ok(Json(state.read_group(&group, Some(caller.user)).await?))
 }
 
 /// Add members to a group.
@@ -243,20 +219,14 @@ pub(crate) async fn update(
 ) -> Result<Json<UpdatedGroup>, ApiError> {
     let group = extract::parse_group_id("group", &group)?;
     let id = ConversationId::group(&group);
-    let UpdateGroupRequest { name, custom } = request;
-    if name.is_none() && custom.is_none() {
-        return Err(invalid_field("name", "or custom is required").into());
-    }
-    let name = name.as_deref().map(display_name::normalize);
-    let data = parse_custom(custom.as_ref())?;
-    let command =
-        Command::UpdateGroup { by: caller.user.clone(), name: name.clone(), custom: data };
+    let (command, updated) = parse_update(&group, caller.user.clone(), request)?;
     state.pipeline.check_management(&caller, id, &command).await?;
     let proposed = state.propose_to_conversation(id, &command).await?;
-    let is_renamed =
-        |conversation: &Roster| name.as_ref().is_some_and(|name| has_name(conversation, name));
+    let is_renamed = |conversation: &Roster| {
+        updated.name.as_ref().is_some_and(|name| has_name(conversation, name))
+    };
     state.check_applied(id, (&caller.user, &[]), &proposed, is_renamed).await?;
-    Ok(Json(UpdatedGroup { group_id: (&group).into(), conversation_id: id.into(), name, custom }))
+    Ok(Json(updated))
 }
 
 /// Set a member's role.
@@ -335,6 +305,9 @@ pub(crate) async fn remove(
     let group = extract::parse_group_id("group", &group)?;
     let member = extract::parse_user_id("user", &member)?;
     let id = ConversationId::group(&group);
+    if member == caller.user {
+        workers::cleanup::hand_over(&state.shards, id, &member).await?;
+    }
     let command = Command::RemoveMember { by: caller.user.clone(), member: member.clone() };
     let proposed = state.propose_to_conversation(id, &command).await?;
     let is_gone = |conversation: &Roster| !conversation.is_member(&member);
@@ -372,7 +345,25 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn parse_custom(custom: Option<&scalars::Custom>) -> Result<Option<CustomData>, Problem> {
+/// Returns the command for a request of `by`, and the response once it is applied.
+pub(crate) fn parse_update(
+    group: &GroupId,
+    by: UserId,
+    UpdateGroupRequest { name, custom }: UpdateGroupRequest,
+) -> Result<(Command, UpdatedGroup), Problem> {
+    if name.is_none() && custom.is_none() {
+        return Err(invalid_field("name", "or custom is required"));
+    }
+    let name = name.as_deref().map(display_name::normalize);
+    let command =
+        Command::UpdateGroup { by, name: name.clone(), custom: parse_custom(custom.as_ref())? };
+    let GroupIds { group_id, conversation_id } = group_ids(group, ConversationId::group(group));
+    Ok((command, UpdatedGroup { group_id, conversation_id, name, custom }))
+}
+
+pub(crate) fn parse_custom(
+    custom: Option<&scalars::Custom>,
+) -> Result<Option<CustomData>, Problem> {
     Ok(custom.map(|custom| CustomData::parse(&custom.0)).transpose()?)
 }
 
@@ -389,8 +380,41 @@ pub(crate) fn group_ids(group: &GroupId, id: ConversationId) -> GroupIds {
 }
 
 impl ApiState {
+    /// Reads a group for its member `user`, or without one for the backend.
+    pub(crate) async fn read_group(
+        &self,
+        group: &GroupId,
+        user: Option<UserId>,
+    ) -> Result<Group, Problem> {
+        let id = ConversationId::group(group);
+        let query = ReadGroup { user, id };
+        let (Roster { head, members }, role, custom) =
+            self.shards.query_with(Recency::Linearizable, query).await?;
+        let ConversationKind::Group { name, history, .. } = &head.kind else {
+            return Err(Problem::from_code(ProblemCode::NoSuchConversation));
+        };
+        let member_count =
+            head.channel.as_ref().map_or(members.len(), |channel| channel.member_count as usize);
+        let members = members
+            .iter()
+            .map(|(user, member)| Member { user_id: user.into(), role: member.role.into() });
+        Ok(Group {
+            group_id: group.into(),
+            conversation_id: id.into(),
+            kind: (&head).into(),
+            name: name.clone(),
+            custom: custom.as_ref().map(Into::into),
+            history: (*history).into(),
+            members: members.collect(),
+            member_count,
+            role: role.map(Into::into),
+            created_at: head.created_at.into(),
+            retention: head.retention.map(Into::into),
+        })
+    }
+
     /// Adds to a `banned` or `left_group` problem which of `users` it is about.
-    async fn name_refused_member(
+    pub(crate) async fn name_refused_member(
         &self,
         problem: Problem,
         id: ConversationId,
@@ -422,7 +446,7 @@ impl ApiState {
 
     /// Parses the `members` field and checks that every user exists, which the group's shard cannot
     /// check.
-    async fn parse_members(
+    pub(crate) async fn parse_members(
         &self,
         names: &[scalars::Name],
         is_channel: bool,
@@ -479,13 +503,13 @@ impl ApiState {
 /// only its owners and admins.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadGroup {
-    user: UserId,
+    user: Option<UserId>,
     id: ConversationId,
 }
 
 impl Query for ReadGroup {
     const NAME: &'static str = "group_detail";
-    type Output = (Roster, Role, Option<CustomData>);
+    type Output = (Roster, Option<Role>, Option<CustomData>);
 
     fn slot(&self) -> u16 {
         self.id.slot()
@@ -497,9 +521,10 @@ impl Query for ReadGroup {
         let custom = shard.group_custom(self.id)?;
         let roster = Roster { head, members: shard.members(self.id)? };
         // Check membership last, so that a removed caller sees nothing written after the removal.
-        let member = shard.member(self.id, &self.user)?;
+        let Some(user) = &self.user else { return Ok((roster, None, custom)) };
+        let member = shard.member(self.id, user)?;
         let member = member.ok_or_else(|| Problem::from(chat::Refusal::NotAMember))?;
-        Ok((roster, member.role, custom))
+        Ok((roster, Some(member.role), custom))
     }
 }
 

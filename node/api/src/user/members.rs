@@ -51,26 +51,41 @@ pub(crate) async fn list(
     ApiQuery(limit): ApiQuery<MemberLimitQuery>,
     ApiQuery(cursor): ApiQuery<AfterQuery>,
 ) -> Result<Json<MemberPage>, ApiError> {
-    let id = ConversationId::group(&extract::parse_group_id("group", &group)?);
-    let limit = limit.limit.unwrap_or(LIMIT_DEFAULT);
-    if !(1..=LIMIT_MAX).contains(&limit) {
-        let detail = format!("limit must be from 1 to {LIMIT_MAX}");
-        return Err(Problem::new(ProblemCode::LimitOutOfRange, detail).with_field("limit").into());
+    Ok(Json(state.member_page(&group, Some(caller.user), &limit, cursor).await?))
+}
+
+impl ApiState {
+    /// Reads a page of members for `user`, or without one for the backend.
+    pub(crate) async fn member_page(
+        &self,
+        group: &str,
+        user: Option<UserId>,
+        limit: &MemberLimitQuery,
+        cursor: AfterQuery,
+    ) -> Result<MemberPage, Problem> {
+        let id = ConversationId::group(&extract::parse_group_id("group", group)?);
+        let limit = limit.limit.unwrap_or(LIMIT_DEFAULT);
+        if !(1..=LIMIT_MAX).contains(&limit) {
+            let detail = format!("limit must be from 1 to {LIMIT_MAX}");
+            return Err(Problem::new(ProblemCode::LimitOutOfRange, detail).with_field("limit"));
+        }
+        let limit = limit as usize;
+        let after =
+            cursor.after.map(|after| extract::parse_user_id("after", &after)).transpose()?;
+        let query = ReadMemberPage { user, id, after, limit: limit + 1 };
+        let found = self.shards.query_with(Recency::Linearizable, query).await?;
+        let next = (found.len() > limit).then(|| found[limit - 1].0.to_string());
+        let members = found.iter().take(limit);
+        let members =
+            members.map(|(user, role)| Member { user_id: user.into(), role: (*role).into() });
+        Ok(MemberPage { members: members.collect(), next })
     }
-    let limit = limit as usize;
-    let after = cursor.after.map(|after| extract::parse_user_id("after", &after)).transpose()?;
-    let query = ReadMemberPage { user: caller.user, id, after, limit: limit + 1 };
-    let found = state.shards.query_with(Recency::Linearizable, query).await?;
-    let next = (found.len() > limit).then(|| found[limit - 1].0.to_string());
-    let members = found.iter().take(limit);
-    let members = members.map(|(user, role)| Member { user_id: user.into(), role: (*role).into() });
-    Ok(Json(MemberPage { members: members.collect(), next }))
 }
 
 /// Reads up to `limit` members whose ids sort after `after`, if `user` may list them.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ReadMemberPage {
-    user: UserId,
+    user: Option<UserId>,
     id: ConversationId,
     after: Option<UserId>,
     limit: usize,
@@ -90,14 +105,15 @@ impl Query for ReadMemberPage {
         let head = head.ok_or_else(|| Problem::from_code(ProblemCode::NoSuchConversation))?;
         let after = self.after.as_ref();
         if head.is_channel() {
+            let check = |user| require_group_admin(shard, user, self.id).map(drop);
             // A caller without access must not cause a read of a page either.
-            require_group_admin(shard, &self.user, self.id)?;
+            self.user.iter().try_for_each(check)?;
             let rows = shard.channel_members(self.id, after, self.limit)?;
-            require_group_admin(shard, &self.user, self.id)?;
+            self.user.iter().try_for_each(check)?;
             return Ok(rows.into_iter().map(|(user, row)| (user, row.member.role)).collect());
         }
         let members = shard.members(self.id)?;
-        if !members.contains_key(&self.user) {
+        if self.user.as_ref().is_some_and(|user| !members.contains_key(user)) {
             return Err(Problem::from_code(ProblemCode::NotAMember).into());
         }
         let page = members.into_iter().filter(|(user, _)| Some(user) > after).take(self.limit);

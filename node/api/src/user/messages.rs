@@ -123,6 +123,21 @@ async fn history_response(
         bytes_max: PAGE_BYTES_MAX,
     };
     let (page, statuses) = state.history.page_with_statuses(user, &query).await?;
+    // A page has the cursor of each direction in which it was requested.
+    let has_after = !matches!(query.position, PagePosition::Before(_));
+    let has_before = !matches!(query.position, PagePosition::After(_));
+    Ok(Json(HistoryPage {
+        next_after_id: has_after.then(|| page.next_after().map(Into::into)),
+        next_before_id: has_before.then(|| page.next_before().map(Into::into)),
+        ..page_response(&page, &statuses)
+    }))
+}
+
+/// Returns the public form of a page, without cursors.
+pub(super) fn page_response(
+    page: &history::HistoryPage,
+    statuses: &DeliveryStatuses,
+) -> HistoryPage {
     let entities = page.kind.iter().flat_map(|kind| {
         page.messages.iter().map(|message| {
             let (patch, status) = (page.patches.get(&message.seq), statuses.status_of(message));
@@ -135,15 +150,12 @@ async fn history_response(
         })
     });
     let payload: Vec<_> = entities.collect();
-    // A page has the cursor of each direction in which it was requested.
-    let has_after = !matches!(query.position, PagePosition::Before(_));
-    let has_before = !matches!(query.position, PagePosition::After(_));
-    Ok(Json(HistoryPage {
+    HistoryPage {
         messages: Vec::from_iter((!payload.is_empty()).then_some(MessageBatch { payload })),
-        next_after_id: has_after.then(|| page.next_after().map(Into::into)),
-        next_before_id: has_before.then(|| page.next_before().map(Into::into)),
+        next_after_id: None,
+        next_before_id: None,
         expired_up_to: (page.expired > Seq(0)).then_some(page.expired.0),
-    }))
+    }
 }
 
 /// Get a message and its delivery status.

@@ -169,7 +169,7 @@ fn created_response(push: PushId, target: &PushTarget) -> CreatedPushRegistratio
 }
 
 /// Renders a registration without its secrets. A webhook's secret is returned only on creation.
-fn registration_response(id: PushId, push: &PushRegistration) -> push::PushRegistration {
+pub(crate) fn registration_response(id: PushId, push: &PushRegistration) -> push::PushRegistration {
     let url = match &push.target {
         PushTarget::Webhook { url, .. } => Some(url.clone()),
         _ => None,

@@ -124,6 +124,8 @@ mod tests {
             created_at: Timestamp(1),
             holders: [].into(),
             grants: [].into(),
+            holds: Default::default(),
+            withdrawn: false,
         };
         let found = async |now_ms| {
             let mut asset_list = AssetListBuilder::new(PreviousBackup::open_newest(&repo, now_ms));

@@ -123,7 +123,7 @@ impl Repairer<'_> {
             let key = keys::list_entry(user, id);
             if has_list && tables.get(&key)?.is_none() {
                 let (to, at) = (ListTarget::Peer(peer.clone()), head.created_at);
-                let entry = ConversationListEntry { to, at, joined: ChangeNumber(0), muted: false };
+                let entry = ConversationListEntry::new(to, at, ChangeNumber(0));
                 put_row(tables, key, row::encode_list_entry(&entry))?;
                 repairs.list_entries += 1;
             }

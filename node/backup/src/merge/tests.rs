@@ -223,6 +223,8 @@ fn asset_is_granted_to_each_conversation_that_references_it() {
         created_at: Timestamp(1),
         holders: [Holder(1)].into(),
         grants: BTreeMap::new(),
+        holds: Default::default(),
+        withdrawn: false,
     };
     put(keys::asset(id), row::encode_asset(&asset));
     put(keys::grant_epoch(after), row::encode_grant_epoch(GrantEpoch(3)));

@@ -226,7 +226,8 @@ impl GroupFacts<'_> {
     fn check_availability(&self) -> Finding {
         let unreachable = self.unreachable_voters();
         let repairing = self.config.shards.get(&self.group).filter(|shard| shard.repair.is_some());
-        if let Some(shard) = repairing.filter(|_| self.voters.is_empty() || !unreachable.is_empty()) {
+        if let Some(shard) = repairing.filter(|_| self.voters.is_empty() || !unreachable.is_empty())
+        {
             let node = name_nodes(&shard.replicas);
             let details = vec![format!("`synod shard repair` is restarting this shard on {node}")];
             let next = format!("wait; if it takes more than a few minutes, read the log of {node}");

@@ -124,7 +124,11 @@ impl ShardSupervisor {
     }
 
     /// Completes the rows, and writes the applied state with which the group starts again.
-    async fn commit_repair(&self, group: GroupId, repair: PendingRepair) -> Result<(), raft::Error> {
+    async fn commit_repair(
+        &self,
+        group: GroupId,
+        repair: PendingRepair,
+    ) -> Result<(), raft::Error> {
         let PendingRepair { slots, source, position } = repair;
         if source != RepairSource::Replica {
             self.raft.discard_log(group, position).await?;
@@ -132,12 +136,19 @@ impl ShardSupervisor {
         let (tables, journal) = (Arc::clone(&self.tables), self.raft.journal().clone());
         let restarted = self.run_blocking(move || {
             match source {
-                RepairSource::Replica => offline::apply_log(&journal, &tables, group, slots.clone())?,
+                RepairSource::Replica => {
+                    offline::apply_log(&journal, &tables, group, slots.clone())?
+                }
                 RepairSource::Empty => offline::delete_replica(&*tables, group, slots.clone())?,
                 RepairSource::Backup => {}
             }
             let keeps_feed = source == RepairSource::Replica;
-            offline::restart_at(&*tables, (group, slots), &raft::repaired_state(position), keeps_feed)
+            offline::restart_at(
+                &*tables,
+                (group, slots),
+                &raft::repaired_state(position),
+                keeps_feed,
+            )
         });
         // The group purges its log when it starts, as after the installation of a snapshot.
         restarted.await?;

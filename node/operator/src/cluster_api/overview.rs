@@ -201,6 +201,7 @@ fn describe_settings(settings: &Settings) -> ClusterSettings {
         set_retention: settings.set_retention.into(),
         start_encryption: settings.start_encryption.into(),
         user_search: settings.user_search,
+        push_content: settings.push_content,
         message_retention: settings.message_retention.as_secs(),
         storage_quota_bytes: settings.storage_quota_bytes,
         rebalance: settings.rebalance,
@@ -265,6 +266,7 @@ fn requested_settings(request: &ChangeSettingsRequest) -> Result<Vec<Setting>, P
         request.message_retention.map(Duration::from_secs).map(Setting::MessageRetention),
         request.storage_quota_bytes.map(Setting::StorageQuotaBytes),
         request.user_search.map(Setting::UserSearch),
+        request.push_content.map(Setting::PushContent),
         request.rebalance.map(Setting::Rebalance),
         request.shard_split_bytes.map(Setting::ShardSplitBytes),
         request.refresh_token_ttl.map(Duration::from_secs).map(Setting::RefreshTokenTtl),
@@ -283,7 +285,12 @@ mod tests {
     use super::*;
 
     /// For each setting, the file and name of a test that fails if the setting has no effect.
-    const SETTING_TESTS: [(&str, &str, &str); 16] = [
+    const SETTING_TESTS: [(&str, &str, &str); 17] = [
+        (
+            "push_content",
+            "cli/tests/inbox.rs",
+            "push_has_content_only_by_a_setting_and_never_for_a_deleted_message",
+        ),
         (
             "user_search",
             "node/api/src/tests/user_search.rs",

@@ -325,9 +325,9 @@ fn position(
         true => head.last_change.next(),
         false => first_missing_change(replica, id, (&head, &member), (&cursor, start))?,
     };
-    // A device starts after its confirmed cursor, and after the messages that existed when it
-    // signed in.
-    let received = cursor.delivered.max(start);
+    // A device starts after its confirmed cursor, after the messages that existed when it signed
+    // in, and after the imported ones.
+    let received = cursor.delivered.max(start).max(head.imported);
     let received =
         if planted::bug(planted::Bug::OfflineMessagesSkipped) { head.last_seq } else { received };
     let position = DevicePosition {

@@ -188,15 +188,17 @@ pub(super) fn describe(
                 ..common(*device, &body.text)
             })
         }
-        Command::Change(ChangeMessage {
-            device,
-            seq,
-            op: op @ (MessageOp::Edit(text) | MessageOp::React(text)),
-            ..
-        }) => {
-            let call =
-                if matches!(op, MessageOp::Edit(_)) { HookCall::Edit } else { HookCall::React };
-            call(HookMessage { canonical_id: Some(canonical_id(*seq)), ..common(*device, text) })
+        Command::Change(ChangeMessage { device, seq, op: MessageOp::Edit(edit), .. }) => {
+            HookCall::Edit(HookMessage {
+                canonical_id: Some(canonical_id(*seq)),
+                mentions: edit.metadata.mentions.iter().flatten().map(Into::into).collect(),
+                custom: edit.metadata.custom.iter().flatten().next().map(Into::into),
+                ..common(*device, edit.text.as_deref().unwrap_or_default())
+            })
+        }
+        Command::Change(ChangeMessage { device, seq, op: MessageOp::React(text), .. }) => {
+            let canonical_id = Some(canonical_id(*seq));
+            HookCall::React(HookMessage { canonical_id, ..common(*device, text) })
         }
         _ => unreachable!("only sends, edits and reactions have an author"),
     }

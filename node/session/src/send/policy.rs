@@ -174,9 +174,8 @@ impl Policies {
         let (user, device, content) = match &proposal.command {
             Command::Send(message) => (&message.sender, message.device, message.body.byte_len()),
             Command::Change(change) => match &change.op {
-                MessageOp::Edit(text) | MessageOp::React(text) => {
-                    (&change.by, change.device, text.len())
-                }
+                MessageOp::Edit(edit) => (&change.by, change.device, edit.byte_len()),
+                MessageOp::React(reaction) => (&change.by, change.device, reaction.len()),
                 MessageOp::Delete => return Ok(()),
             },
             _ => return Ok(()),

@@ -18,8 +18,7 @@ use std::time::Duration;
 
 use chat::limits::CONVERSATIONS_MAX;
 use chat::{
-    ChangeNumber, ConversationId, Device, DeviceId, GroupId, ListTarget, Seq, Timestamp,
-    UserCommand, UserId,
+    ChangeNumber, ConversationId, Device, GroupId, ListTarget, Seq, Timestamp, UserCommand, UserId,
 };
 use futures::future::join_all;
 use lru::LruCache;
@@ -32,7 +31,9 @@ use serde::{Deserialize, Serialize};
 use store::StoreError;
 use tokio::time::Instant;
 
-pub use listing::{ConversationSummary, LastMessage, ListEntry, SortKey};
+pub use listing::{
+    ConversationSummary, LastMessage, ListEntry, SortKey, UnreadTotal, unread_total,
+};
 
 use super::history;
 use super::history::batch::{Batch, KeyRead, read_available, read_keys};
@@ -308,8 +309,8 @@ impl ConversationLists {
     ) -> Result<BTreeMap<ConversationId, Seq>, Problem> {
         let list = self.shards.query(ReadUserList(user.clone())).await?;
         let ids: Vec<ConversationId> = list.entries.iter().map(|entry| entry.id).collect();
-        let (is_only_device, devices) = (!list.has_session, list.devices);
-        let read = ReadInitialCursor { user: user.clone(), is_only_device, devices };
+        let is_only_device = !list.has_session;
+        let read = ReadInitialCursor { user: user.clone(), is_only_device };
         let _scan = self.scan_locks.lock(user).await;
         let found = read_available(&self.shards, Recency::Linearizable, &read, &ids).await?;
         let deferred =
@@ -439,7 +440,6 @@ impl KeyRead for CountList {
 struct ReadInitialCursor {
     user: UserId,
     is_only_device: bool,
-    devices: BTreeSet<DeviceId>,
 }
 
 impl KeyRead for ReadInitialCursor {
@@ -456,7 +456,7 @@ impl KeyRead for ReadInitialCursor {
 
     fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Seq, StoreError> {
         match self.is_only_device {
-            true => history::delivered_up_to(replica, *id, &self.user, &self.devices),
+            true => history::delivered_up_to(replica, *id, &self.user),
             false => Ok(replica.head(*id)?.map_or(Seq(0), |head| head.last_seq)),
         }
     }

@@ -41,8 +41,8 @@ pub(crate) use lookup::{QUORUM_RETRY_INTERVAL, QUORUM_TIMEOUT, resolve_name};
 pub use lookup::{SESSION_STALENESS_MAX, catch_up, find_account};
 pub use send_counters::{SendCounters, device_ids};
 pub use seq_ranges::SeqRanges;
-pub use unread::unread_count;
-pub(crate) use unread::{delivered_up_to, unread_count_with_devices};
+pub(crate) use unread::delivered_up_to;
+pub use unread::{CountFor, UNREAD_MAX, Unread, unread_count};
 pub use user_content::{Participation, SentMessages, conversations_ever_joined};
 
 use crate::problems;
@@ -171,6 +171,7 @@ pub struct VisibleHistory {
     pub(crate) changes_from: ChangeNumber,
     /// Its newest edit, deletion or reaction.
     pub last_change: ChangeNumber,
+    has_patches: bool,
 }
 
 impl VisibleHistory {
@@ -195,7 +196,7 @@ impl VisibleHistory {
         replica: &ShardReader,
         messages: &[Message],
     ) -> Result<BTreeMap<Seq, MessagePatch>, Problem> {
-        let found = load_patches(replica, self.id, self.last_change, messages);
+        let found = load_patches(replica, self.id, self.has_patches, messages);
         found.map_err(|error| problems::from_store(&error))
     }
 }
@@ -222,7 +223,8 @@ pub fn visible_history(
     let visible_from = self::visible_from(&head, &member);
     let expired = (range::permitted_from(&head.kind, &member), head.expired);
     let changes_from = changes_visible_from(&head.kind, &member);
-    let (last_seq, last_change) = (head.last_seq, head.last_change);
+    let (last_seq, last_change, has_patches) =
+        (head.last_seq, head.last_change, head.has_patches());
     let kind = Arc::new(head.kind);
     Ok(Some(VisibleHistory {
         id,
@@ -232,11 +234,12 @@ pub fn visible_history(
         expired,
         changes_from,
         last_change,
+        has_patches,
     }))
 }
 
 /// Returns whether a response to `viewer` may depend on whether `user` is a member of `id`. A
-/// user may know that of themselves. Otherwise only members may, and in a channel only its owners
+/// user may know that of themselves. Otherwise only members and the backend may, and in a channel only its owners
 /// and admins.
 pub fn may_see_membership(
     replica: &ShardReader,
@@ -247,7 +250,9 @@ pub fn may_see_membership(
     if viewer == user {
         return Ok(true);
     }
-    let Some(member) = replica.member(id, viewer)? else { return Ok(false) };
+    let Some(member) = replica.member(id, viewer)? else {
+        return Ok(replica.head(id)?.is_some_and(|head| head.is_backend(viewer)));
+    };
     Ok(member.role >= Role::Admin || replica.head(id)?.is_some_and(|head| !head.is_channel()))
 }
 
@@ -275,27 +280,26 @@ fn view_of_loaded(
 }
 
 /// Loads the patches of `messages`, which belong to one conversation. Skips the lookup if the
-/// conversation has no changes.
+/// conversation has none.
 pub fn patches(
     replica: &ShardReader,
     id: ConversationId,
     head: &ConversationHead,
     messages: &[Message],
 ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
-    load_patches(replica, id, head.last_change, messages)
+    load_patches(replica, id, head.has_patches(), messages)
 }
 
 fn load_patches(
     replica: &ShardReader,
     id: ConversationId,
-    last_change: ChangeNumber,
+    has_patches: bool,
     messages: &[Message],
 ) -> Result<BTreeMap<Seq, MessagePatch>, StoreError> {
     let seqs = messages.iter().map(|message| message.seq);
-    let has_changes =
-        last_change > ChangeNumber(0) && !planted::bug(planted::Bug::HistoryOmitsEdits);
+    let has_patches = has_patches && !planted::bug(planted::Bug::HistoryOmitsEdits);
     match (seqs.clone().min(), seqs.max()) {
-        (Some(from), Some(to)) if has_changes => replica.patches(id, from, to),
+        (Some(from), Some(to)) if has_patches => replica.patches(id, from, to),
         _ => Ok(BTreeMap::new()),
     }
 }

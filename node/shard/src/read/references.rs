@@ -73,7 +73,7 @@ impl Query for ListReferences {
             let parsed = keys::parse(&key).map_err(corrupt_row)?;
             from = match parsed {
                 // Most rows are of these kinds. Skip all of them in the slot.
-                Key::Message(..) | Key::MessageRef(..) | Key::Change(..) => {
+                Key::Message(..) | Key::MessageRef(..) | Key::Change(..) | Key::Reply(..) => {
                     keys::prefix_end(&key[..3])
                 }
                 _ => [&key[..], &[0]].concat().into(),

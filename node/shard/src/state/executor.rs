@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chat::{
     Blocks, ChangeKind, ChangeWriteSet, Command, CommitInfo, Conversation, ConversationId, Event,
-    GroupId as ChatGroup, Outcome, Timestamp, User, UserCommand, UserId,
+    GroupId as ChatGroup, Outcome, Seq, Timestamp, User, UserCommand, UserId,
 };
 use raft::{FatalError, GroupId};
 use store::tables::Tables;
@@ -20,7 +20,7 @@ use super::cache::{CacheWeight, DEFAULT_CACHE_BYTES, RowCache, capacities};
 use super::event::{Audience, ShardEvent};
 use super::pending_batch::PendingBatch;
 use super::prefetch::{self, MaxDedupKey, PrefetchResult};
-use super::{load, reports};
+use super::{load, reports, threads};
 
 /// A cached conversation. A `state` of `None` caches the fact that it does not exist.
 pub(super) struct CachedConversation {
@@ -164,6 +164,9 @@ impl CommandExecutor {
                         .extend(wants_outcomes.then(|| proto::encode_receipt_responses(responses)));
                     continue;
                 }
+                proto::Command::Import { id, after, messages } => {
+                    self.apply_import((id, after), at, messages, pending)?
+                }
                 proto::Command::User { user, command } => {
                     self.apply_user_command(user, at, &command, pending)?
                 }
@@ -223,6 +226,26 @@ impl CommandExecutor {
         Ok(responses)
     }
 
+    /// Applies imported messages until one is not accepted.
+    fn apply_import(
+        &mut self,
+        (id, after): (ConversationId, Seq),
+        at: Timestamp,
+        messages: Vec<Command>,
+        pending: &mut PendingBatch,
+    ) -> Result<Outcome, FatalError> {
+        let state = &load_conversation(&mut self.conversations, &*self.tables, id)?.state;
+        let last = state.as_ref().map_or(Seq(0), |state| state.head.last_seq);
+        let mut outcome = Outcome::Refused(chat::Refusal::BeyondEnd { last });
+        for message in messages.into_iter().filter(|_| last == after) {
+            outcome = self.apply_conversation_command(id, at, message, pending)?;
+            if !matches!(outcome, Outcome::Accepted(_)) {
+                break;
+            }
+        }
+        Ok(outcome)
+    }
+
     fn apply_conversation_command(
         &mut self,
         id: ConversationId,
@@ -237,7 +260,9 @@ impl CommandExecutor {
         let tables = &*self.tables;
         let cached = load_conversation(&mut self.conversations, tables, id)?;
         let PrefetchResult { mut prefetched, dedup_key } = match &command {
-            Command::Send(message) => prefetch::for_send(tables, pending, id, cached, message)?,
+            Command::Send(message) | Command::Import { message, .. } => {
+                prefetch::for_send(tables, pending, id, cached, message)?
+            }
             Command::Change(change) => prefetch::for_change(tables, pending, id, change)?,
             Command::Cleanup(command) => prefetch::for_cleanup(tables, pending, id, command)?,
             Command::Expire { up_to, .. } => {
@@ -273,19 +298,14 @@ impl CommandExecutor {
             cached.audience = None;
         }
         pending.record_conversation(id, &applied.writes, dedup_key);
-        if let Some(recorded) = &applied.writes.change {
-            prefetch::erase_edits(tables, pending, id, &recorded.erased_edits)?;
-            if let (Some(_), Some(original)) = (&recorded.erased_message, &prefetched.target) {
-                pending.erase_content(original);
+        if let Some(Conversation { head, .. }) = &cached.state {
+            record_content(tables, pending, (id, head), &applied.writes, &prefetched)?;
+            if let chat::ConversationKind::Group { group, .. } = &head.kind
+                && (members_before.is_none() || head.deleted && applied.writes.head)
+            {
+                let key = proto::keys::group_name(&group.into());
+                pending.uncached_rows.insert(key, (!head.deleted).then(Bytes::new));
             }
-        }
-        if let Some(number) = applied.writes.erased_reaction {
-            prefetch::erase_edits(tables, pending, id, &[number])?;
-            pending.erased_bytes += 1;
-        }
-        if let Some(expired) = &applied.writes.expired {
-            prefetch::erase_edits(tables, pending, id, &expired.erased_edits)?;
-            prefetched.expiring.iter().for_each(|original| pending.erase_content(original));
         }
         if !planted::bug(planted::Bug::OutboxNotDrained) {
             pending.enqueue_outbox(self.group, &mut self.counters, &applied.outbox);
@@ -297,6 +317,10 @@ impl CommandExecutor {
         }
         if let Some(event) = applied.event {
             push_shard_events(id, cached, event, &mut pending.events);
+        }
+        let head = cached.state.as_ref().map(|state| &state.head);
+        if applied.writes.message.is_some() && head.is_some_and(is_first_unexpired) {
+            pending.events.push(ShardEvent::FirstUnexpiredMessage(id));
         }
         Ok(applied.outcome)
     }
@@ -378,6 +402,39 @@ impl CommandExecutor {
     }
 }
 
+/// Updates the rows that copy or index the content of messages which a command stored or erased.
+fn record_content(
+    tables: &dyn Tables,
+    pending: &mut PendingBatch,
+    (id, head): (ConversationId, &chat::ConversationHead),
+    writes: &chat::WriteSet,
+    prefetched: &chat::PrefetchedRows,
+) -> Result<(), FatalError> {
+    if let Some(message) = &writes.message {
+        threads::record_reply(tables, pending, head, (message, true))?;
+    }
+    let mut erased = [].as_slice();
+    if let Some(recorded) = &writes.change {
+        prefetch::erase_edits(tables, pending, id, &recorded.erased_edits)?;
+        if recorded.erased_message.is_some() {
+            erased = prefetched.target.as_slice();
+        }
+    }
+    if let Some(number) = writes.erased_reaction {
+        prefetch::erase_edits(tables, pending, id, &[number])?;
+        pending.erased_bytes += 1;
+    }
+    if let Some(expired) = &writes.expired {
+        prefetch::erase_edits(tables, pending, id, &expired.erased_edits)?;
+        erased = &prefetched.expiring;
+    }
+    for original in erased {
+        pending.erase_content(original);
+        threads::record_reply(tables, pending, head, (&original.message, false))?;
+    }
+    Ok(())
+}
+
 /// Writes the avatar that `command` set, or deletes the row if it removed the avatar or the account.
 fn record_avatar(user: &UserId, command: &UserCommand, pending: &mut PendingBatch) {
     let image = match command {
@@ -401,6 +458,7 @@ fn record_cleanup(
 ) {
     // An addition that was refused counts too: the user is a member all the same.
     if let UserCommand::AddToList { conversation, .. }
+    | UserCommand::RecordParticipation { conversation }
     | UserCommand::RemoveFromList { conversation, .. } = command
         && !user.conversations.contains_key(conversation)
     {
@@ -469,6 +527,7 @@ fn record_blocks(
 fn slot_of(command: &proto::Command) -> Option<u16> {
     match command {
         proto::Command::Conversation { id, .. }
+        | proto::Command::Import { id, .. }
         | proto::Command::RaiseGrantEpoch { conversation: id, .. } => Some(id.slot()),
         proto::Command::User { user, .. }
         | proto::Command::Storage { user, .. }
@@ -518,12 +577,7 @@ fn push_shard_events(
     let audience = cached.audience();
     let members = |added, removed| ShardEvent::Members { conversation: id, added, removed };
     match event {
-        Event::MessageSent(message) => {
-            events.push(ShardEvent::Message { message, audience });
-            if cached.state.as_ref().is_some_and(|state| is_first_unexpired(&state.head)) {
-                events.push(ShardEvent::FirstUnexpiredMessage(id));
-            }
-        }
+        Event::MessageSent(message) => events.push(ShardEvent::Message { message, audience }),
         Event::Changed(change) => {
             if let ChangeKind::Added { members: added } = &change.kind {
                 events.push(members(added.iter().cloned().collect(), Vec::new()));
@@ -546,6 +600,9 @@ fn push_shard_events(
             watermarks,
             ..
         } => {
+            let imported = cached.state.as_ref().map_or(Seq(0), |state| state.head.imported);
+            let [best_before, best_after] =
+                [best_before, best_after].map(|it| it.at_least(imported));
             let has_read = best_before.read < best_after.read;
             events.push(ShardEvent::Cursors {
                 conversation: id,

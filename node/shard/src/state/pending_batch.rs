@@ -131,6 +131,11 @@ impl PendingBatch {
         change.value.clone()
     }
 
+    /// Inserts or overwrites a message's patch.
+    pub(super) fn put_patch(&mut self, id: ConversationId, seq: Seq, patch: MessagePatch) {
+        self.patches.insert((id, seq), patch);
+    }
+
     /// Inserts or overwrites a change.
     pub(super) fn put_change(&mut self, change: Change) {
         self.changes.insert((change.conversation, change.number), change);

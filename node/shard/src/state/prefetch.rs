@@ -245,7 +245,7 @@ fn read_message(
     Ok(message.map_err(decode_failure)?.map(Arc::new))
 }
 
-fn read_patch(
+pub(super) fn read_patch(
     tables: &dyn Tables,
     pending: &PendingBatch,
     id: ConversationId,

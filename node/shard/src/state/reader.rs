@@ -253,7 +253,7 @@ impl ShardReader {
     }
 
     /// Returns the patches of those messages in `from..=to` that have one. Only worth calling if
-    /// the conversation has changes; see [`ConversationHead::last_change`].
+    /// the conversation [has patches](ConversationHead::has_patches).
     pub fn patches(
         &self,
         id: ConversationId,
@@ -380,6 +380,25 @@ impl ShardReader {
         let rows =
             self.tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, 1)?;
         rows.first().map(|(key, _)| keys::decode_user(key).map_err(corrupt_row)).transpose()
+    }
+
+    /// Like [`Self::first_user`], for the groups that are not deleted.
+    pub fn first_group(&self, slot: u16, from: &str) -> Result<Option<UserId>, StoreError> {
+        let rows = self.first_rows(keys::groups_from(slot, from), 1)?;
+        rows.first().map(|(key, _)| keys::decode_group_name(key).map_err(corrupt_row)).transpose()
+    }
+
+    /// Returns the first `limit` seqs after `after` in the thread of `root`, without deleted messages.
+    pub fn replies(
+        &self,
+        (id, root): (ConversationId, Seq),
+        after: Seq,
+        limit: usize,
+    ) -> Result<Vec<Seq>, StoreError> {
+        let range = keys::reply(id, root, after.next())..keys::reply(id, root, Seq(u64::MAX));
+        let seq =
+            |(key, _): &store::tables::Row| Ok(keys::decode_reply(key).map_err(corrupt_row)?.2);
+        self.first_rows(range, limit)?.iter().map(seq).collect()
     }
 
     /// Returns one device of a user, or `None` if its session has ended.

@@ -42,7 +42,7 @@ pub(super) fn apply(
                 open.remove(&report.message);
                 let open = (!open.is_empty()).then(|| row::encode_open_reports(&open));
                 pending.uncached_rows.extend([(key, None), (open_key, open)]);
-                pending.erased_bytes += report.text.len().max(1) as u64;
+                pending.erased_bytes += report.text.len() as u64 + 1;
             }
             Ok(Outcome::Accepted(CommitInfo { at, ..CommitInfo::default() }))
         }

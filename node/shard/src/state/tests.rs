@@ -231,7 +231,7 @@ impl CommandGenerator {
             seq: Seq(self.below(6)),
             op: match self.below(5) {
                 0 => MessageOp::Delete,
-                1 | 2 => MessageOp::Edit(format!("edit {}", self.below(3))),
+                1 | 2 => MessageOp::edit(format!("edit {}", self.below(3))),
                 _ => MessageOp::React(["", "+1"][self.below(2) as usize].to_owned()),
             },
         };

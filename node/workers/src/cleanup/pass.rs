@@ -5,33 +5,27 @@ use std::pin::pin;
 
 use chat::limits::{BACKUP_BATCH_ENTRIES_MAX, ENDED_DEVICES_MAX};
 use chat::{
-    AccountState, ChangeKind, ChangeNumber, Cleanup, CleanupCommand, Command, ConversationId,
-    ConversationKind, DeviceId, KeyBackupCommand, Outcome, Refusal, Seq, Timestamp, UserCommand,
-    UserId,
+    AccountState, Cleanup, CleanupCommand, Command, ConversationId, ConversationKind, DeviceId,
+    KeyBackupCommand, ListFlag, Seq, Timestamp, UserCommand, UserId,
 };
-use futures::future::{join, try_join_all};
+use futures::future::join;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use proto::row::Account;
 use proto::{Problem, ProblemCode};
-use serde::{Deserialize, Serialize};
 use shard::problems;
 use shard::read::history::{self, Participation, SentMessages};
-use shard::read::query::{LocalShard, Query, QueryError, QueryServer};
-use shard::routing::proposals::{
-    propose, propose_to_key_backup, propose_to_user, require_accepted,
-};
+use shard::read::query::LocalShard;
+use shard::routing::proposals::{propose_to_key_backup, propose_to_user, require_accepted};
 use store::StoreError;
-use tokio::task::yield_now;
 
 use super::CleanupWorker;
+use super::shared::{erase_reactions, hand_over, propose_all, propose_step};
 
 /// How long the rows of an ended device stay, so that its commands in flight are applied first. Nodes
 /// accept a session for up to 5 s after its end, and then try to route a command for up to 5 s.
 const GRACE_MS: u64 = 10_000;
 /// Conversations of one user that are cleaned up concurrently.
 const CONCURRENT_CONVERSATIONS: usize = 8;
-/// Changes read at once, and so the most reactions erased at once.
-const CHANGES_PER_PAGE: usize = 128;
 
 /// What a pass does in one conversation.
 #[derive(Clone, Copy)]
@@ -42,43 +36,6 @@ enum Step {
     RemoveData { erase: bool },
     /// Removes the devices whose sessions ended up to this time, for a user who is not deleted.
     RemoveDevices { ended_up_to: Timestamp },
-}
-
-/// Finds the reactions of `user` in one page of a conversation's change log.
-#[derive(Serialize, Deserialize)]
-struct FindReactions {
-    id: ConversationId,
-    user: UserId,
-    after: ChangeNumber,
-}
-
-impl Query for FindReactions {
-    const NAME: &'static str = "find_reactions";
-    const IS_BACKGROUND: bool = true;
-    /// The message and the change of each reaction, and the page's last change unless it is empty.
-    type Output = (Vec<(Seq, ChangeNumber)>, Option<ChangeNumber>);
-
-    fn slot(&self) -> u16 {
-        self.id.slot()
-    }
-
-    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
-        let page = shard.changes(self.id, self.after, CHANGES_PER_PAGE)?;
-        let reactions = page.iter().filter_map(|change| match &change.kind {
-            ChangeKind::Reacted { seq, reaction }
-                if change.by == self.user && !reaction.is_empty() =>
-            {
-                Some((*seq, change.number))
-            }
-            _ => None,
-        });
-        Ok((reactions.collect(), page.last().map(|last| last.number)))
-    }
-}
-
-/// Answers the queries of this module for other nodes.
-pub fn register_queries(server: &QueryServer) {
-    server.register::<FindReactions>();
 }
 
 /// Returns whether a pass would have anything to do at `now`.
@@ -124,7 +81,7 @@ impl CleanupWorker {
         }
         self.for_each_conversation(user, Step::EndMembership).await?;
         self.for_each_conversation(user, Step::RemoveData { erase }).await?;
-        self.unmute_all(user).await?;
+        self.clear_flags(user).await?;
         self.assets.delete_uploads(user, erase).await
     }
 
@@ -177,14 +134,22 @@ impl CleanupWorker {
         Ok(())
     }
 
-    /// Clears the mute flags that remain in a deleted user's conversation list.
-    async fn unmute_all(&self, user: &UserId) -> Result<(), Problem> {
-        let mut entries = self.read_user_rows(user, |shard| shard.list_entries(user))?;
-        entries.retain(|(_, entry)| entry.muted);
-        for (conversation, _) in entries {
-            let unmute = UserCommand::SetMuted { conversation, muted: false, last_seq: Seq(0) };
-            // Refused only if the entry is gone.
-            propose_to_user(self.shards.router(), user, &unmute).await?;
+    /// Clears the flags that remain in a deleted user's conversation list.
+    async fn clear_flags(&self, user: &UserId) -> Result<(), Problem> {
+        for (conversation, entry) in self.read_user_rows(user, |shard| shard.list_entries(user))? {
+            let clear = |flag| UserCommand::SetListFlag { conversation, flag, on: false };
+            let commands = [
+                (
+                    entry.muted,
+                    UserCommand::SetMuted { conversation, muted: false, last_seq: Seq(0) },
+                ),
+                (entry.pinned, clear(ListFlag::Pinned)),
+                (entry.archived, clear(ListFlag::Archived)),
+            ];
+            for (_, command) in commands.iter().filter(|(is_set, _)| *is_set) {
+                // Refused only if the entry is gone.
+                propose_to_user(self.shards.router(), user, command).await?;
+            }
         }
         Ok(())
     }
@@ -210,11 +175,15 @@ impl CleanupWorker {
             Step::RemoveData { erase } => {
                 if erase {
                     self.erase_messages(user, id, &participation).await?;
-                    self.erase_reactions(user, id).await?;
+                    erase_reactions(&self.shards, user, (id, None)).await?;
                 }
                 let removals = participation.device_removals(user);
-                self.propose_all(id, removals.into_iter().map(|(_, removal)| removal).collect())
-                    .await
+                propose_all(
+                    &self.shards,
+                    id,
+                    removals.into_iter().map(|(_, removal)| removal).collect(),
+                )
+                .await
             }
             Step::RemoveDevices { ended_up_to } => {
                 let removals = participation.device_removals(user);
@@ -232,6 +201,7 @@ impl CleanupWorker {
         if !participation.view.members.contains_key(user) || participation.is_closed {
             return Ok(());
         }
+        hand_over(&self.shards, id, user).await?;
         let command = match participation.view.head.kind {
             ConversationKind::Direct { .. } => {
                 Command::Cleanup(CleanupCommand::CloseDirect { user: user.clone() })
@@ -243,7 +213,7 @@ impl CleanupWorker {
                 Command::RemoveMember { by: user.clone(), member: user.clone() }
             }
         };
-        self.propose(id, command).await
+        propose_step(&self.shards, id, command).await
     }
 
     async fn erase_messages(
@@ -258,23 +228,7 @@ impl CleanupWorker {
                 .messages
                 .into_iter()
                 .map(|sent| CleanupCommand::DeleteMessage { seq: sent.seq });
-            self.propose_all(id, deletions.collect()).await?;
-        }
-        Ok(())
-    }
-
-    /// Erases each reaction of `user` in the change log, including those since replaced.
-    async fn erase_reactions(&self, user: &UserId, id: ConversationId) -> Result<(), Problem> {
-        let mut next = Some(ChangeNumber(0));
-        while let Some(after) = next {
-            yield_now().await;
-            let query = FindReactions { id, user: user.clone(), after };
-            let (reactions, last) = self.shards.query(query).await?;
-            let erasures = reactions.into_iter().map(|(seq, change)| {
-                CleanupCommand::EraseReaction { user: user.clone(), seq, change }
-            });
-            self.propose_all(id, erasures.collect()).await?;
-            next = last;
+            propose_all(&self.shards, id, deletions.collect()).await?;
         }
         Ok(())
     }
@@ -299,7 +253,8 @@ impl CleanupWorker {
         let account = self.read_user_rows(user, |shard| shard.user(user))?;
         let ended = account.map(|account| account.cleanup.ended).unwrap_or_default();
         removals.retain(|(device, _)| ended.get(device).is_none_or(|at| *at <= ended_up_to));
-        self.propose_all(id, removals.into_iter().map(|(_, removal)| removal).collect()).await
+        propose_all(&self.shards, id, removals.into_iter().map(|(_, removal)| removal).collect())
+            .await
     }
 
     /// Keeps only the removals of devices without a session. The backend's device never has one, and
@@ -318,27 +273,5 @@ impl CleanupWorker {
         }
         *removals = sessionless;
         Ok(())
-    }
-
-    /// Proposes commands concurrently, so that they share log entries.
-    async fn propose_all(
-        &self,
-        id: ConversationId,
-        commands: Vec<CleanupCommand>,
-    ) -> Result<(), Problem> {
-        let mut proposals = Vec::new();
-        for command in commands {
-            proposals.push(self.propose(id, Command::Cleanup(command)));
-        }
-        try_join_all(proposals).await.map(drop)
-    }
-
-    async fn propose(&self, id: ConversationId, command: Command) -> Result<(), Problem> {
-        let command = proto::encode_conversation_command(id, &command);
-        match propose(self.shards.router(), id.slot(), command).await?.outcome {
-            // Something else has done the work meanwhile.
-            Outcome::Refused(Refusal::NotAMember | Refusal::MessageExpired) => Ok(()),
-            outcome => require_accepted(&outcome),
-        }
     }
 }

@@ -12,8 +12,8 @@ use api_types::conversations::ConversationKind as Kind;
 use api_types::events::{EventData, EventMessage};
 use api_types::messages;
 use chat::{
-    CanonicalId, ChangeNumber, ConversationId, ConversationKind, EventSubject, EventType,
-    FeedEvent, Message, MessagePatch, Seq, UserId,
+    CanonicalId, ConversationId, ConversationKind, EventSubject, EventType, FeedEvent, Message,
+    MessagePatch, Seq, UserId,
 };
 use futures::future::try_join_all;
 use proto::time::rfc3339;
@@ -40,7 +40,7 @@ const BATCH_EVENTS_MAX: usize = 1024;
 /// A batch ends with the event that makes it this long.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The fields of `data` that are not content. Each is short.
-const METADATA_FIELDS: [&str; 20] = [
+const METADATA_FIELDS: [&str; 22] = [
     "canonicalId",
     "conversationId",
     "createdAt",
@@ -54,6 +54,8 @@ const METADATA_FIELDS: [&str; 20] = [
     "receiverId",
     "replyTo",
     "reporterId",
+    "retention",
+    "role",
     "senderId",
     "sequence",
     "serverTimestamp",
@@ -227,7 +229,8 @@ struct LoadedConversation {
     is_channel: bool,
     /// The messages up to this one have expired, or are about to because their group was deleted.
     expired: Seq,
-    has_changes: bool,
+    has_patches: bool,
+    retention: Option<chat::Retention>,
 }
 
 struct Renderer<'a> {
@@ -279,6 +282,7 @@ impl<'a> Renderer<'a> {
                     Some(ConversationKind::Group { group, .. }) => Some(group.into()),
                     _ => None,
                 },
+                role: self.reader.member(*id, user)?.map(|member| member.role.into()),
             },
             EventSubject::Conversation(id) => self.conversation(*id)?,
             EventSubject::User(id) => match self.reader.user(id)? {
@@ -299,10 +303,11 @@ impl<'a> Renderer<'a> {
         let Some(state) = self.load(id)? else {
             return Ok(EventData::UnknownConversation { conversation_id });
         };
+        let retention = state.retention.map(Into::into);
         Ok(match &state.kind {
             ConversationKind::Direct { low, high } => {
                 let members = [low.into(), high.into()];
-                EventData::Direct { conversation_id, kind: Kind::Direct, members }
+                EventData::Direct { conversation_id, kind: Kind::Direct, members, retention }
             }
             ConversationKind::Group { group, name, .. } => EventData::Group {
                 conversation_id,
@@ -310,16 +315,17 @@ impl<'a> Renderer<'a> {
                 group_id: group.into(),
                 name: name.clone(),
                 custom: reader.group_custom(id)?.as_ref().map(Into::into),
+                retention,
             },
         })
     }
 
     /// Returns the message entity, or only its ids if the message has expired.
     fn message(&mut self, id: CanonicalId, kind: EventType) -> Result<EventMessage, StoreError> {
-        let state = self.load(id.conversation)?.map(|state| (state.expired, state.has_changes));
+        let state = self.load(id.conversation)?.map(|state| (state.expired, state.has_patches));
         let found = match state {
-            Some((expired, has_changes)) if id.seq > expired => {
-                self.read_message(id, kind, has_changes)?
+            Some((expired, has_patches)) if id.seq > expired => {
+                self.read_message(id, kind, has_patches)?
             }
             _ => None,
         };
@@ -362,7 +368,7 @@ impl<'a> Renderer<'a> {
         &mut self,
         id: CanonicalId,
         kind: EventType,
-        has_changes: bool,
+        has_patches: bool,
     ) -> Result<Option<(Message, Option<MessagePatch>)>, StoreError> {
         let CanonicalId { conversation, seq } = id;
         if !self.read_ahead.contains_key(&id) {
@@ -375,7 +381,7 @@ impl<'a> Renderer<'a> {
                 conversation,
                 MessageRange { before: Some(last.next()), ..MessageRange::after(after, limit) },
             )?;
-            let mut patches = match has_changes {
+            let mut patches = match has_patches {
                 true => self.reader.patches(conversation, seq, last)?,
                 false => BTreeMap::new(),
             };
@@ -399,7 +405,8 @@ impl<'a> Renderer<'a> {
         };
         let loaded = self.reader.head(id)?.map(|head| LoadedConversation {
             expired: if head.deleted { Seq(u64::MAX) } else { head.expired },
-            has_changes: head.last_change > ChangeNumber(0),
+            has_patches: head.has_patches(),
+            retention: head.retention,
             is_channel: head.is_channel(),
             kind: head.kind,
         });

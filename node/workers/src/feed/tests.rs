@@ -178,7 +178,7 @@ async fn commands_cause_their_events_once_and_data_reads_as_it_does_now() {
         remove_member("alice", "bob"),
         send("secret"),
         send("kept"),
-        change("c1", 2, MessageOp::Edit("edited".to_owned())),
+        change("c1", 2, MessageOp::edit("edited")),
         change("c2", 2, MessageOp::React("+1".to_owned())),
         change("c3", 1, MessageOp::Delete),
     ];

@@ -17,6 +17,7 @@ use proto::{Problem, ProblemCode};
 use runtime::backoff;
 use tokio::time::Instant;
 
+use super::content::PushContent;
 use super::pending::{CheckNotification, PendingBatch, PendingScan};
 use super::pusher::JobContext;
 use super::schedule::{NextRun, RetryState, UserRetries};
@@ -241,18 +242,25 @@ impl PushJob {
         // Webhook receivers track notification numbers and get every one. A device needs no alert
         // for a message that it already has.
         let is_webhook = matches!(delivery.registration.target, PushTarget::Webhook { .. });
+        let with_preview = self.context.cluster.settings().push_content;
         let query = CheckNotification {
             user: self.user.clone(),
             conversation: delivery.notification.conversation,
             while_pending: (!is_webhook).then_some(delivery.notification.seq),
+            with_preview,
         };
-        let unread = match self.context.shards.query(query).await {
+        let content = match self.context.shards.query(query).await {
             // Notifications are sent in order, so waiting would delay those of other shards.
-            Err(problem) if problem.code == ProblemCode::Unavailable => Some(1),
+            Err(problem) if problem.code == ProblemCode::Unavailable => {
+                Some(PushContent { unread: 1, ..PushContent::default() })
+            }
             checked => checked?,
         };
-        let Some(unread) = unread else { return Ok(PushResult::Accepted) };
-        Ok(self.context.sender.send(delivery, unread).await)
+        let Some(mut content) = content else { return Ok(PushResult::Accepted) };
+        if with_preview {
+            Box::pin(content.add_name_and_badge(&self.context.shards, &self.user)).await;
+        }
+        Ok(self.context.sender.send(delivery, &content).await)
     }
 
     fn next_retry_state(

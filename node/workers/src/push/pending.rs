@@ -5,16 +5,19 @@ use std::collections::{BTreeMap, VecDeque};
 
 use chat::limits::NOTIFICATIONS_OUTSTANDING_MAX;
 use chat::{
-    ConversationHead, ConversationId, DeviceId, PushId, PushRegistration, Seq, Timestamp, UserId,
+    ConversationHead, ConversationId, ConversationKind, DeviceId, PushId, PushRegistration, Seq,
+    Timestamp, UserId,
 };
 use futures::future::join_all;
 use proto::Problem;
 use serde::{Deserialize, Serialize};
 use shard::read::history::scan::find_message;
-use shard::read::history::{self, Direction, MessageRange};
+use shard::read::history::{self, CountFor, Direction, MessageRange};
 use shard::read::query::{LocalShard, Query, QueryError, Recency, Shards};
 use shard::state::ShardReader;
 use store::StoreError;
+
+use super::content::{MessagePreview, PushContent};
 
 /// How many of the newest messages are searched for one from another user. A user who has sent this
 /// many since then has seen the conversation.
@@ -294,12 +297,7 @@ impl FindPending {
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
         let behind = marks.iter().filter(|mark| mark.needs(head.last_seq, head.last_at));
         let Some(mut covered_seq) = behind.map(|mark| mark.notified).min() else { return Ok(None) };
-        if head.is_channel() {
-            // A new member's read marker is 0, but earlier posts are not news.
-            *rows += 1;
-            let Some(member) = replica.member(id, &self.user)? else { return Ok(None) };
-            covered_seq = covered_seq.max(member.joined_at);
-        } else {
+        if !head.is_channel() {
             for device in &self.devices {
                 *rows += 1;
                 if let Some(cursor) = replica.cursor(id, *device)? {
@@ -307,7 +305,7 @@ impl FindPending {
                 }
             }
         }
-        if head.last_seq <= covered_seq {
+        if head.last_seq <= covered_seq.max(head.imported) {
             return Ok(None);
         }
         let newest = self.newest_from_others(replica, id, covered_seq, rows)?;
@@ -325,9 +323,9 @@ impl FindPending {
         rows: &mut usize,
     ) -> Result<Option<(Seq, Timestamp)>, StoreError> {
         let Some(conversation) = replica.view(id, &[&self.user])? else { return Ok(None) };
-        let Some(visible_from) = conversation.visible_from(&self.user) else { return Ok(None) };
+        let Some(news_after) = conversation.news_after(&self.user) else { return Ok(None) };
         let best = conversation.user_progress(&self.user).foreground;
-        let after = covered_seq.max(best).max(Seq(visible_from.0 - 1));
+        let after = covered_seq.max(best).max(news_after);
         let before = Some(conversation.head.last_seq.next());
         let span = MessageRange {
             after,
@@ -335,55 +333,69 @@ impl FindPending {
             limit: if conversation.head.is_channel() { SCAN_POSTS_MAX } else { SCAN_MESSAGES_MAX },
             direction: Direction::NewestFirst,
         };
-        // MLS handshakes and silent messages do not trigger notifications.
         let found = find_message(replica, id, span, |message| {
             *rows += 1;
-            message.sender != self.user && !message.body.is_silent()
+            message.notifies(&self.user)
         })?;
         Ok(found.map(|message| (message.seq, message.at)))
     }
 }
 
-/// Returns the number of messages from other users that `user` has not read in a conversation, or
-/// `None` if the notification is obsolete.
+/// Reads what a notification of `user` says of a conversation, or `None` if it is obsolete.
 #[derive(Serialize, Deserialize)]
 pub(super) struct CheckNotification {
     pub(super) user: UserId,
     pub(super) conversation: ConversationId,
     /// If set, the notification is obsolete once this message has been delivered to the user in the
-    /// foreground, or is no longer visible to them.
+    /// foreground or is no longer visible to them, and once no undelivered message is left.
     pub(super) while_pending: Option<Seq>,
+    pub(super) with_preview: bool,
 }
 
 impl Query for CheckNotification {
     const NAME: &'static str = "check_push_notification";
     const IS_BACKGROUND: bool = true;
-    type Output = Option<u64>;
+    type Output = Option<PushContent>;
 
     fn slot(&self) -> u16 {
         self.conversation.slot()
     }
 
-    fn run(&self, shard: &LocalShard) -> Result<Option<u64>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let (user, id) = (&self.user, self.conversation);
-        let Some(view) = shard.view(id, &[user])? else {
-            return Ok(self.while_pending.is_none().then_some(0));
+        let view = shard.view(id, &[user])?;
+        let Some((news_after, view)) = view.and_then(|view| Some((view.news_after(user)?, view)))
+        else {
+            return Ok(self.while_pending.is_none().then(PushContent::default));
         };
-        // The user is still a member, and the message is neither delivered nor expired.
-        let is_pending = |seq: Seq| {
-            view.visible_from(user).is_some_and(|from| from <= seq)
-                && view.user_progress(user).foreground < seq
-        };
-        if !self.while_pending.is_none_or(is_pending) {
+        let after = news_after.max(view.user_progress(user).foreground);
+        let (before, direction) = (Some(view.head.last_seq.next()), Direction::NewestFirst);
+        let range = MessageRange { after, before, limit: SCAN_MESSAGES_MAX, direction };
+        let newest = find_message(shard, id, range, |message| message.notifies(user))?;
+        if self.while_pending.is_some_and(|seq| seq <= after || newest.is_none()) {
             return Ok(None);
         }
-        Ok(Some(history::unread_count(shard, id, &view, user)?))
+        let unread = history::unread_count(shard, id, (&view, user), CountFor::Push)?.count;
+        let mut content = PushContent { unread, ..PushContent::default() };
+        if let Some(message) = newest.filter(|_| self.with_preview) {
+            let mut patches =
+                history::patches(shard, id, &view.head, std::slice::from_ref(&message))?;
+            let group_name = match view.head.kind {
+                ConversationKind::Group { name, .. } => Some(name),
+                ConversationKind::Direct { .. } => None,
+            };
+            let patch = patches.remove(&message.seq);
+            content.message = Some(MessagePreview::new(message, patch, group_name));
+        }
+        Ok(Some(content))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::Ordering;
+
+    use futures::TryFutureExt as _;
 
     use super::*;
     use delivery::testing::fake_delivery_node;
@@ -451,9 +463,13 @@ mod tests {
         send(&alice, "bob", 1200, "much");
         send(&bob, "alice", 2, "after");
         let unread = |name: &str| {
-            let query =
-                CheckNotification { user: user(name), conversation: id, while_pending: None };
-            state.shards.query(query)
+            let query = CheckNotification {
+                user: user(name),
+                conversation: id,
+                while_pending: None,
+                with_preview: false,
+            };
+            state.shards.query(query).map_ok(|content| content.map(|content| content.unread))
         };
         assert_eq!(unread("alice").await, Ok(Some(5)));
         assert_eq!(unread("carol").await, Ok(Some(0)), "carol is not a member");

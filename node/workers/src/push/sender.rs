@@ -11,6 +11,7 @@ use runtime::outgoing::OutgoingHttp;
 use serde_json::{Value, json};
 use transport::outgoing::{self, Error, Request, Response};
 
+use super::content::PushContent;
 use super::services::{ApnsClient, FcmClient, PushServices};
 use super::vapid::VapidKeySource;
 use super::{web_push, webhook};
@@ -48,10 +49,14 @@ pub(super) struct PushDelivery<'a> {
 }
 
 impl PushSender {
-    /// Makes one delivery attempt. `unread` is the user's unread count in the conversation.
-    pub(super) async fn send(&self, delivery: &PushDelivery<'_>, unread: u64) -> PushResult {
+    /// Makes one delivery attempt.
+    pub(super) async fn send(
+        &self,
+        delivery: &PushDelivery<'_>,
+        content: &PushContent,
+    ) -> PushResult {
         let target = &delivery.registration.target;
-        let result = match self.build_request(delivery, unread) {
+        let result = match self.build_request(delivery, content) {
             Ok(request) => classify_response(target, self.http.send(request).await),
             Err(reason) => PushResult::Failed(reason, None),
         };
@@ -68,7 +73,11 @@ impl PushSender {
         result
     }
 
-    fn build_request(&self, delivery: &PushDelivery<'_>, unread: u64) -> Result<Request, String> {
+    fn build_request(
+        &self,
+        delivery: &PushDelivery<'_>,
+        content: &PushContent,
+    ) -> Result<Request, String> {
         let (notification, now) = (&delivery.notification, self.clock.now());
         match &delivery.registration.target {
             PushTarget::Webhook { url, secret } => {
@@ -77,32 +86,29 @@ impl PushSender {
                     "userId": delivery.user.as_str(),
                     "conversationId": notification.conversation.to_string(),
                     "sequence": notification.seq.0,
-                    "unread": unread,
                     "timestamp": rfc3339(notification.at),
                 });
-                let body = Bytes::from(body.to_string());
+                let body = Bytes::from(content.extend(body).to_string());
                 Ok(webhook::build_request(url, secret, body, now))
             }
             PushTarget::WebPush { endpoint, key, auth } => self.build_web_push_request(
                 endpoint,
                 (key, auth),
-                &device_payload(notification, unread),
+                &device_payload(notification, content),
             ),
             PushTarget::Apns { token } => {
                 let apns =
                     self.services.apns.as_ref().ok_or("APNs is not configured on this node")?;
-                let request = apns.build_request(
-                    token,
-                    (notification, device_payload(notification, unread)),
-                    now,
-                );
+                let mut payload = device_payload(notification, content);
+                payload["aps"] = content.aps();
+                let request = apns.build_request(token, (notification, payload), now);
                 request.ok_or_else(|| "cannot sign the APNs token".to_owned())
             }
             PushTarget::Fcm { token } => {
                 let fcm = self.services.fcm.as_ref().ok_or("FCM is not configured on this node")?;
                 let request = fcm.build_request(
                     token,
-                    (notification, device_payload(notification, unread)),
+                    (notification, device_payload(notification, content)),
                     now,
                 );
                 request.ok_or_else(|| "cannot sign the FCM token".to_owned())
@@ -129,13 +135,12 @@ impl PushSender {
     }
 }
 
-/// Builds the payload for a device: the conversation, seq and unread count, but no message content.
-fn device_payload(notification: &PushNotification, unread: u64) -> Value {
-    json!({
+/// Builds the payload for a device.
+fn device_payload(notification: &PushNotification, content: &PushContent) -> Value {
+    content.extend(json!({
         "conversationId": notification.conversation.to_string(),
         "sequence": notification.seq.0,
-        "unread": unread,
-    })
+    }))
 }
 
 /// Classifies a response. A 404 does not end a webhook's registration, because it may be temporary.

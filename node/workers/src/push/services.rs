@@ -1,7 +1,7 @@
 //! Request builders for the Apple Push Notification service (APNs) and Firebase Cloud Messaging
 //! (FCM).
 //!
-//! Neither receives message content. APNs requires HTTP/2, which the HTTP client negotiates.
+//! APNs requires HTTP/2, which the HTTP client negotiates.
 
 use bytes::Bytes;
 use chat::{PushNotification, Timestamp};
@@ -57,10 +57,6 @@ impl ApnsClient {
         (notification, payload): (&PushNotification, Value),
         now: Timestamp,
     ) -> Option<Request> {
-        let mut body = payload;
-        // The app localizes the alert text. `mutable-content` lets it fetch the message before
-        // showing the alert.
-        body["aps"] = json!({ "alert": { "loc-key": "NEW_MESSAGE" }, "mutable-content": 1 });
         let headers = vec![
             ("authorization", self.bearer.authorization(now)?),
             ("content-type", "application/json".to_owned()),
@@ -70,7 +66,7 @@ impl ApnsClient {
             ("apns-collapse-id", notification.conversation.to_string()),
         ];
         let url = format!("{}/3/device/{token}", self.url);
-        Some(Request { url, headers, body: Bytes::from(body.to_string()) })
+        Some(Request { url, headers, body: Bytes::from(payload.to_string()) })
     }
 
     /// Returns whether the response says that the device token is no longer valid.

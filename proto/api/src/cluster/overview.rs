@@ -98,6 +98,8 @@ pub struct ClusterSettings {
     pub start_encryption: Policy,
     /// Whether users may find each other by a prefix of an id or a name.
     pub user_search: bool,
+    /// Whether a push notification carries the sender's name, a preview and the badge count.
+    pub push_content: bool,
     /// The age at which every message is erased; 0 for never.
     pub message_retention: u64,
     /// The bytes of files and messages that one account may store.
@@ -168,6 +170,11 @@ pub struct ChangeSettingsRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub user_search: Option<bool>,
+    /// Whether a push notification carries the sender's name, a preview and the badge count.
+    #[serde(default, deserialize_with = "super::non_null")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub push_content: Option<bool>,
     /// The age at which every message is erased; 0 for never.
     #[serde(default, deserialize_with = "super::non_null")]
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -4,6 +4,7 @@ use chat::{CanonicalId, ConversationId, MessageId, MessageOp, Seq};
 use serde_json::{Map, Value};
 
 use super::item::{self, JsonError};
+use crate::changes::EditMessageRequest;
 
 /// A request to edit, delete or react to a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,12 +49,23 @@ fn parse_change(fields: &mut Map<String, Value>) -> Result<ChangeItem, JsonError
     let text = item::take_string(fields, "messageText")?;
     let reaction = item::take_string(fields, "reaction")?;
     let op = match item::required(item::take_string(fields, "kind")?, "kind")?.as_str() {
-        "edit" => MessageOp::Edit(item::required(text, "messageText")?),
+        "edit" => parse_edit(text, fields)?,
         "delete" => MessageOp::Delete,
         "react" => MessageOp::React(item::required(reaction, "reaction")?),
         _ => return Err(JsonError::new("kind", "must be edit, delete or react")),
     };
     Ok(ChangeItem { change_id, message, op })
+}
+
+fn parse_edit(text: Option<String>, fields: &Map<String, Value>) -> Result<MessageOp, JsonError> {
+    let is_set = |field: &&str| fields.get(*field).is_some_and(|value| !value.is_null());
+    if let Some(field) = ["custom", "mentions"].into_iter().find(is_set) {
+        return Err(JsonError::new(field, "can be changed only with PATCH /v1/messages/{id}"));
+    }
+    match EditMessageRequest::FIXED_FIELDS.into_iter().find(is_set) {
+        Some(field) => Err(JsonError::new(field, "cannot be changed")),
+        None => Ok(MessageOp::edit(item::required(text, "messageText")?)),
+    }
 }
 
 /// Parses the target message, given by `canonicalId` or by `conversationId` and `sequence`.

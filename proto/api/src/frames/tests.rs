@@ -352,6 +352,8 @@ fn message_is_rendered_with_its_patch_and_trail() {
         text: Some("hello".into()),
         edits: vec![ChangeNumber(1)],
         edit_bytes: 5,
+        metadata: Default::default(),
+        replies: 0,
         edited_at: message.at,
         deleted: None,
         reactions: [(bob.clone(), reaction)].into(),
@@ -362,7 +364,11 @@ fn message_is_rendered_with_its_patch_and_trail() {
         by: message.sender.clone(),
         at: message.at,
         after: Seq(7),
-        kind: ChangeKind::Edited { seq: Seq(7), text: Some("hello".into()) },
+        kind: ChangeKind::Edited {
+            seq: Seq(7),
+            text: Some("hello".into()),
+            metadata: Default::default(),
+        },
     };
     let trail = Some(vec![(&change).into()]);
     let response = json!(messages::Message { trail, ..entity(&message, Some(&patch)) });
@@ -422,7 +428,7 @@ fn changes_parse_both_id_forms_and_keep_invalid_items_in_place() {
         })
         .collect();
     let expected = [
-        (7, Some(MessageOp::Edit("hello".into())), ""),
+        (7, Some(MessageOp::edit("hello")), ""),
         (7, Some(MessageOp::React(String::new())), ""),
         (7, Some(MessageOp::Delete), ""),
         (0, None, "kind"),

@@ -32,6 +32,8 @@ pub(super) fn samples() -> Vec<Sample> {
         deleted: false,
         encryption: None,
         channel: None,
+        imported: Seq(0),
+        has_threads: false,
     };
     let direct_head = head(ConversationKind::Direct { low: user("alice"), high: user("bob") });
     let name = "The team".to_owned();
@@ -104,6 +106,8 @@ pub(super) fn samples() -> Vec<Sample> {
         at: message().at,
         joined: ChangeNumber(0),
         muted: false,
+        pinned: false,
+        archived: false,
     };
     let joined = ConversationListEntry { joined: ChangeNumber(300), ..link.clone() };
     let outbox_link = OutboxOp::AddToList {
@@ -131,6 +135,8 @@ pub(super) fn samples() -> Vec<Sample> {
         created_at: Timestamp(1_600_000_000_000),
         holders: BTreeSet::from([Holder(1), Holder(3)]),
         grants: BTreeMap::from([(direct(), GrantEpoch(0))]),
+        holds: Default::default(),
+        withdrawn: false,
     };
     let with_epoch = Asset { grants: BTreeMap::from([(direct(), GrantEpoch(3))]), ..asset.clone() };
     let upload = row::UploadMetadata {
@@ -298,6 +304,8 @@ fn encryption_samples() -> Vec<Sample> {
         deleted: false,
         encryption: Some(encryption),
         channel: None,
+        imported: Seq(0),
+        has_threads: false,
     };
     let info = Bytes::from_static(&[3; 4]);
     let group = row::GroupInfo { epoch: Epoch(4), seq: Seq(300), info };
@@ -329,6 +337,8 @@ fn change_samples() -> Vec<Sample> {
         deleted: false,
         encryption: None,
         channel: None,
+        imported: Seq(0),
+        has_threads: false,
     };
     let with_retention =
         ConversationHead { retention: Some(Retention(86_400)), expired: Seq(200), ..head.clone() };

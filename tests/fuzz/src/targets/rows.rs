@@ -55,6 +55,8 @@ pub(super) fn key(data: &[u8]) {
         Key::Change(id, number) => keys::change(*id, *number),
         Key::MessagePatch(id, seq) => keys::patch(*id, *seq),
         Key::ChangeRef(id, change, device) => keys::change_ref(*id, change, *device),
+        Key::Reply(id, root, seq) => keys::reply(*id, *root, *seq),
+        Key::GroupName(group) => keys::group_name(group),
         Key::Asset(id) => keys::asset(*id),
         Key::Usage(id, user) => keys::usage(*id, user),
         Key::UsageReport(user, id) => keys::usage_report(user, *id),

@@ -105,6 +105,7 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(history_cases());
     cases.extend(message_cases());
     cases.extend(search_cases());
+    cases.extend(inbox_cases());
     cases.push(case("GET", "/v1/conversations", "mine", AccessRule::Authenticated, |_, _| {
         without_body("/v1/conversations")
     }));
@@ -423,6 +424,10 @@ fn conversation_cases() -> Vec<RestCase> {
             ("PUT", "/v1/conversations/{conversation}/read"),
             ("PUT", "/v1/conversations/{conversation}/mute"),
             ("DELETE", "/v1/conversations/{conversation}/mute"),
+            ("PUT", "/v1/conversations/{conversation}/pin"),
+            ("DELETE", "/v1/conversations/{conversation}/pin"),
+            ("PUT", "/v1/conversations/{conversation}/archive"),
+            ("DELETE", "/v1/conversations/{conversation}/archive"),
         ] {
             cases.push(case(method, route, label, rule, move |fixtures, _| {
                 let (id, _) = fixtures.message_ids[index].rsplit_once('-').expect("a canonical id");
@@ -752,6 +757,31 @@ fn history_cases() -> Vec<RestCase> {
         |_, _| without_body("/messages/az-nothing"),
     ));
     cases
+}
+
+fn inbox_cases() -> Vec<RestCase> {
+    const REPLIES: &str = "/v1/messages/{id}/replies";
+    const REACTION: &str = "/v1/messages/{id}/reactions/{user}";
+    let of_message = |route: &'static str, index: usize| {
+        move |fixtures: &RestFixtures, _| {
+            let path = route.replace("{id}", &fixtures.message_ids[index]);
+            without_body(path.replace("{user}", "az-nobody"))
+        }
+    };
+    vec![
+        case("GET", "/v1/unread", "mine", AccessRule::Authenticated, |_, _| {
+            without_body("/v1/unread")
+        }),
+        case("GET", REPLIES, "in the group", AccessRule::GroupMembers, of_message(REPLIES, 0)),
+        case(
+            "GET",
+            REPLIES,
+            "in the direct conversation",
+            AccessRule::DirectParties("not_found"),
+            of_message(REPLIES, 1),
+        ),
+        case("DELETE", REACTION, "in the group", AccessRule::GroupAdmins, of_message(REACTION, 0)),
+    ]
 }
 
 fn message_cases() -> Vec<RestCase> {

@@ -69,7 +69,9 @@ impl MessageOps {
 fn resulting_change(seq: u64, op: &change_message::Op) -> ChangeKind {
     let seq = Seq(seq);
     match op {
-        change_message::Op::Edit(text) => ChangeKind::Edited { seq, text: Some(text.clone()) },
+        change_message::Op::Edit(text) => {
+            ChangeKind::Edited { seq, text: Some(text.clone()), metadata: Default::default() }
+        }
         change_message::Op::Delete(_) => ChangeKind::Deleted { seq },
         change_message::Op::React(reaction) => {
             ChangeKind::Reacted { seq, reaction: reaction.clone() }

@@ -48,7 +48,10 @@ impl FinalChanges {
         let is_empty = message.body == Body { client_timestamp, ..Body::default() };
         let original_text = (!is_empty).then(|| message.body.text.clone());
         let text = self.patches.get(&seq).and_then(|patch| patch.text.clone()).or(original_text);
-        let content = summarize_change(&message.sender, &ChangeKind::Edited { seq, text });
+        let content = summarize_change(
+            &message.sender,
+            &ChangeKind::Edited { seq, text, metadata: Default::default() },
+        );
         let ((conv, replica), hash) = (self.location, content.map_or(0, |(_, _, hash)| hash));
         self.observations.push(OpValue::FinalContent { conv, replica, seq: seq.0, hash });
     }

@@ -24,12 +24,10 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::codec::Role;
 use crate::TransportError;
+use crate::connection::SERVER_GRACE_TIMEOUTS;
 
 /// Maximum pings accepted per interval. Browsers send none, and libraries one every few seconds.
 const PINGS_MAX: u32 = 64;
-/// How many further timeouts a server waits for a silent client: 30 s in all by default, in which
-/// the largest frame arrives at 22 kbit/s.
-const SERVER_GRACE_TIMEOUTS: u32 = 5;
 
 /// Called with `true` when the peer becomes silent, and with `false` when it sends data again.
 struct SilenceListener(Box<dyn Fn(bool) + Send>);

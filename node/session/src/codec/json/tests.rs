@@ -396,7 +396,7 @@ async fn catch_up_frames_of_edited_messages_fit_frame_limit() {
             by: alice.user.clone(),
             device: alice.device,
             change_id: MessageId::parse(text).expect("valid"),
-            op: MessageOp::Edit(longest.clone()),
+            op: MessageOp::edit(longest.clone()),
         };
         let outcome = fake.apply(direct(), &Command::Change(change));
         assert!(matches!(outcome, Outcome::Accepted(_)), "{outcome:?}");

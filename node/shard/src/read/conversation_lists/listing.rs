@@ -6,12 +6,12 @@
 //! pages together list or name every conversation.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use chat::{
-    ConversationId, ConversationKind, ConversationView, CustomData, DeviceId, EncryptedPayload,
-    Handshake, ListTarget, Message, MessagePatch, MlsContent, Seq, Timestamp, UserId,
+    ConversationId, ConversationKind, ConversationListEntry, ConversationView, CustomData,
+    EncryptedPayload, Handshake, ListTarget, Message, MessagePatch, MlsContent, Seq, Timestamp,
+    UserId,
 };
 use proto::DeliveryStatus;
 use proto::Problem;
@@ -21,8 +21,8 @@ use store::StoreError;
 use super::ConversationLists;
 use crate::read::history::batch::{Batch, KeyRead, read_available};
 use crate::read::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
-use crate::read::history::{self, DeliveryStatuses, Direction, MessageRange};
-use crate::read::query::{LocalShard, Query, QueryError, QueryServer, Recency};
+use crate::read::history::{self, CountFor, DeliveryStatuses, Direction, MessageRange, Unread};
+use crate::read::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 use crate::state::ShardReader;
 
 /// Sort key of the list: time of the last activity, with the id as a tie-breaker so that pages
@@ -31,8 +31,8 @@ pub type SortKey = (Timestamp, ConversationId);
 
 /// A page of a user's conversations.
 pub struct ListPage {
-    /// Each conversation, and whether the user has muted it.
-    pub entries: Vec<(ConversationSummary, bool)>,
+    /// Each conversation, with the user's own flags.
+    pub entries: Vec<(ConversationSummary, ListEntry)>,
     /// The conversations that may belong on this page, but whose shards are unavailable.
     pub unavailable: Vec<ListEntry>,
     /// The cursor for the following page, if there is one.
@@ -43,6 +43,58 @@ pub(super) fn register_queries(server: &QueryServer) {
     server.register::<ReadUserList>();
     server.register::<Batch<ReadLastActivity>>();
     server.register::<Batch<ReadSummary>>();
+    server.register::<Batch<CountUnread>>();
+}
+
+/// A user's unread messages in all conversations that they have not muted.
+#[derive(Default)]
+pub struct UnreadTotal {
+    /// The sum. It is capped if any conversation's count is, or if a shard is unavailable.
+    pub messages: Unread,
+    /// The conversations that have any.
+    pub conversations: u64,
+}
+
+/// Counts the unread messages of `user`.
+///
+/// # Errors
+/// `unavailable` if the user's shard cannot be read.
+pub async fn unread_total(
+    shards: &Shards,
+    user: &UserId,
+    (recency, purpose): (Recency, CountFor),
+) -> Result<UnreadTotal, Problem> {
+    let list = shards.query_with(recency, ReadUserList(user.clone())).await?;
+    let ids: Vec<_> = list.entries.iter().filter(|entry| !entry.muted).map(|it| it.id).collect();
+    let (read, mut total) = (CountUnread(user.clone(), purpose), UnreadTotal::default());
+    for unread in read_available(shards, recency, &read, &ids).await? {
+        let Unread { count, is_capped } = unread.unwrap_or(Unread { count: 0, is_capped: true });
+        total.messages.count += count;
+        total.messages.is_capped |= is_capped;
+        total.conversations += u64::from(count > 0);
+    }
+    Ok(total)
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+struct CountUnread(UserId, CountFor);
+
+impl KeyRead for CountUnread {
+    const NAME: &'static str = "count_unread";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 4;
+    const KEYS_PER_QUERY: usize = 256;
+    type Key = ConversationId;
+    type Value = Unread;
+
+    fn slot(&self, id: &ConversationId) -> u16 {
+        id.slot()
+    }
+
+    fn read(&self, replica: &ShardReader, id: &ConversationId) -> Result<Unread, StoreError> {
+        let Some(view) = replica.view(*id, &[&self.0])? else { return Ok(Unread::default()) };
+        history::unread_count(replica, *id, (&view, &self.0), self.1)
+    }
 }
 
 impl ConversationLists {
@@ -59,7 +111,7 @@ impl ConversationLists {
         recency: Recency,
     ) -> Result<ListPage, Problem> {
         let _scan = self.scan_locks.lock(user).await;
-        let UserList { mut entries, devices, .. } =
+        let UserList { mut entries, .. } =
             self.shards.query_with(recency, ReadUserList(user.clone())).await?;
         // A list that fits one page is sorted by its summaries, which saves a round trip.
         let is_whole_list = after.is_none() && entries.len() <= limit;
@@ -72,7 +124,7 @@ impl ConversationLists {
         entries.truncate(limit);
         let mut next_after = entries.last().filter(|_| has_more).map(ListEntry::sort_key);
         let ids: Vec<ConversationId> = entries.iter().map(|entry| entry.id).collect();
-        let read = ReadSummary { user: user.clone(), devices };
+        let read = ReadSummary { user: user.clone() };
         let summaries = read_available(&self.shards, recency, &read, &ids).await?;
         let mut listed: Vec<(ConversationSummary, ListEntry)> = Vec::new();
         for (entry, summary) in entries.into_iter().zip(summaries) {
@@ -90,8 +142,7 @@ impl ConversationLists {
         if listed.len() < count {
             next_after = listed.last().map(|(_, entry)| entry.sort_key());
         }
-        let entries = listed.into_iter().map(|(summary, entry)| (summary, entry.muted)).collect();
-        Ok(ListPage { entries, unavailable, next_after })
+        Ok(ListPage { entries: listed, unavailable, next_after })
     }
 
     /// Sorts `entries`. Removes and returns those whose shards are unavailable.
@@ -123,8 +174,6 @@ pub(super) struct ReadUserList(pub(super) UserId);
 #[derive(Serialize, Deserialize)]
 pub(super) struct UserList {
     pub(super) entries: Vec<ListEntry>,
-    /// See [`history::device_ids`].
-    pub(super) devices: BTreeSet<DeviceId>,
     /// Whether any device is signed in.
     pub(super) has_session: bool,
 }
@@ -140,6 +189,10 @@ pub struct ListEntry {
     at: Timestamp,
     /// Whether the user has muted it.
     pub muted: bool,
+    /// Whether the user has pinned it.
+    pub pinned: bool,
+    /// Whether the user has archived it.
+    pub archived: bool,
 }
 
 impl ListEntry {
@@ -160,9 +213,10 @@ impl Query for ReadUserList {
         let entries = shard.list_entries(&self.0)?.into_iter();
         Ok(UserList {
             entries: entries
-                .map(|(id, entry)| ListEntry { id, to: entry.to, at: entry.at, muted: entry.muted })
+                .map(|(id, ConversationListEntry { to, at, muted, pinned, archived, .. })| {
+                    ListEntry { id, to, at, muted, pinned, archived }
+                })
                 .collect(),
-            devices: history::device_ids(shard, &self.0)?,
             has_session: !shard.devices(&self.0)?.is_empty(),
         })
     }
@@ -194,7 +248,6 @@ impl KeyRead for ReadLastActivity {
 #[derive(Clone, Serialize, Deserialize)]
 struct ReadSummary {
     user: UserId,
-    devices: BTreeSet<DeviceId>,
 }
 
 impl KeyRead for ReadSummary {
@@ -214,7 +267,7 @@ impl KeyRead for ReadSummary {
         replica: &ShardReader,
         id: &ConversationId,
     ) -> Result<Option<ConversationSummary>, StoreError> {
-        ConversationSummary::read(replica, *id, &self.user, &self.devices)
+        ConversationSummary::read(replica, *id, &self.user)
     }
 }
 
@@ -228,7 +281,7 @@ pub struct ConversationSummary {
     /// The application's data of a group.
     pub custom: Option<CustomData>,
     /// How many messages the user has not read.
-    pub unread: u64,
+    pub unread: Unread,
     /// Its newest message that the user may see.
     pub last_message: Option<LastMessage>,
 }
@@ -253,7 +306,7 @@ impl ConversationSummary {
             + self.custom.as_ref().map_or(0, |custom| custom.as_str().len())
     }
 
-    /// Returns `None` if `user` is no longer a member. `devices` comes from [`history::device_ids`].
+    /// Returns `None` if `user` is no longer a member.
     ///
     /// # Errors
     /// On a storage error.
@@ -261,14 +314,13 @@ impl ConversationSummary {
         replica: &ShardReader,
         id: ConversationId,
         user: &UserId,
-        devices: &BTreeSet<DeviceId>,
     ) -> Result<Option<Self>, StoreError> {
         let Some(view) = replica.view(id, &[user])? else { return Ok(None) };
         let Some(visible_from) = view.visible_from(user) else { return Ok(None) };
         let (after, before) = (Seq(visible_from.0 - 1), Some(view.head.last_seq.next()));
         let span = MessageRange { after, before, limit: 1, direction: Direction::NewestFirst };
         let last = replica.messages(id, span)?.pop();
-        let unread = history::unread_count_with_devices(replica, id, &view, user, Some(devices))?;
+        let unread = history::unread_count(replica, id, (&view, user), CountFor::Request)?;
         let is_group = matches!(view.head.kind, ConversationKind::Group { .. });
         let custom = if is_group { replica.group_custom(id)? } else { None };
         let last_message = last.map(|last| LastMessage::read(replica, &view, last)).transpose()?;

@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use chat::{
-    CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, MessagePatch, Seq,
-    UserId,
-};
+use chat::{CanonicalId, Change, ChangeNumber, ConversationId, Message, MessageId, Seq, UserId};
 use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 
@@ -136,7 +133,7 @@ impl PageReader<'_> {
                 return self.read_around(seq);
             }
             PagePosition::Before(message_ref) => {
-                let seq = self.resolve_seq(message_ref, "before_id")?;
+                let seq = self.visible.resolve(self.replica, message_ref, "before_id")?;
                 if let MessageRef::Id(_) = message_ref {
                     self.visible
                         .check_not_expired(seq)
@@ -151,7 +148,7 @@ impl PageReader<'_> {
         if direction == Direction::NewestFirst {
             messages.reverse();
         }
-        Ok(self.build_page(messages, patches))
+        Ok(HistoryPage { messages, patches, ..self.visible.empty_page() })
     }
 
     /// Reads the message at `seq` with half a page on each side. If one side has fewer messages,
@@ -171,7 +168,7 @@ impl PageReader<'_> {
         let patches = patches
             .filter(|(seq, _)| messages.binary_search_by_key(seq, |kept| kept.seq).is_ok())
             .collect();
-        Ok(self.build_page(messages, patches))
+        Ok(HistoryPage { messages, patches, ..self.visible.empty_page() })
     }
 
     /// Reads up to a page of the messages between `after` and `before`, both exclusive.
@@ -184,59 +181,60 @@ impl PageReader<'_> {
     ) -> Result<MessageScan, Problem> {
         let range =
             MessageRange { after, before: Some(before), limit: self.query.limit, direction };
-        let VisibleHistory { id, last_change, .. } = *self.visible;
-        MessageScan::read_page(self.replica, id, range, last_change, bytes_max)
+        let VisibleHistory { id, has_patches, .. } = *self.visible;
+        MessageScan::read_page(self.replica, id, range, has_patches, bytes_max)
             .map_err(|error| problems::from_store(&error))
     }
 
-    fn build_page(
-        &self,
-        messages: Vec<Message>,
-        patches: BTreeMap<Seq, MessagePatch>,
-    ) -> HistoryPage {
-        HistoryPage {
-            conversation: self.visible.id,
-            kind: Some(Arc::clone(&self.visible.kind)),
-            messages,
-            patches,
-            last_seq: self.visible.last_seq,
-            visible_from: self.visible.visible_from,
-            expired: self.visible.expired.1,
-        }
-    }
-
-    /// Like [`Self::resolve_seq`], but rejects a sequence that was never assigned.
+    /// Like [`VisibleHistory::resolve`], but rejects a sequence that was never assigned.
     fn resolve_existing_seq(&self, message_ref: &MessageRef, field: &str) -> Result<Seq, Problem> {
-        let seq = self.resolve_seq(message_ref, field)?;
+        let seq = self.visible.resolve(self.replica, message_ref, field)?;
         if seq > self.visible.last_seq {
             Err(beyond_end(field, self.visible.last_seq.0))
         } else {
             Ok(seq)
         }
     }
+}
+
+impl VisibleHistory {
+    /// Returns a page of this history without messages.
+    pub fn empty_page(&self) -> HistoryPage {
+        HistoryPage {
+            conversation: self.id,
+            kind: Some(Arc::clone(&self.kind)),
+            messages: Vec::new(),
+            patches: BTreeMap::new(),
+            last_seq: self.last_seq,
+            visible_from: self.visible_from,
+            expired: self.expired.1,
+        }
+    }
 
     /// Resolves a message reference to its sequence. `field` names the parameter in errors.
-    fn resolve_seq(&self, message_ref: &MessageRef, field: &str) -> Result<Seq, Problem> {
+    pub fn resolve(
+        &self,
+        replica: &ShardReader,
+        message_ref: &MessageRef,
+        field: &str,
+    ) -> Result<Seq, Problem> {
         let name = match message_ref {
             MessageRef::Seq(seq) => return Ok(*seq),
             MessageRef::Id(name) => name,
         };
         if let Ok(canonical) = name.parse::<CanonicalId>()
-            && canonical.conversation == self.visible.id
+            && canonical.conversation == self.id
         {
             return Ok(canonical.seq);
         }
         let invalid =
             |detail: String| Problem::new(ProblemCode::InvalidRequest, detail).with_field(field);
         let id = MessageId::parse(name).map_err(|error| invalid(format!("{field} {error}")))?;
-        let matches = self
-            .replica
-            .dedup_records(self.visible.id, &id)
-            .map_err(|error| problems::from_store(&error))?;
+        let matches =
+            replica.dedup_records(self.id, &id).map_err(|error| problems::from_store(&error))?;
         // Expired messages still resolve, so that a client that read up to one can continue after
         // it.
-        let mut candidates =
-            matches.iter().filter(|(_, found)| found.seq >= self.visible.expired.0);
+        let mut candidates = matches.iter().filter(|(_, found)| found.seq >= self.expired.0);
         match (candidates.next(), candidates.next()) {
             (Some((_, found)), None) => Ok(found.seq),
             (Some(_), Some(_)) => {

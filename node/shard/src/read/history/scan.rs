@@ -85,26 +85,26 @@ impl MessageScan {
         range: MessageRange,
         bytes_max: usize,
     ) -> Result<Self, StoreError> {
-        Self::read_with(replica, id, range, ChangeNumber(0), bytes_max, |it, _| stored_bytes(it))
+        Self::read_with(replica, id, range, false, bytes_max, |it, _| stored_bytes(it))
     }
 
     /// Reads as much of `range`, with patches, as takes `bytes_max` bytes in a response.
-    /// `last_change` is that of the conversation's head.
+    /// `has_patches` is that of the conversation's head.
     pub fn read_page(
         replica: &ShardReader,
         id: ConversationId,
         range: MessageRange,
-        last_change: ChangeNumber,
+        has_patches: bool,
         bytes_max: usize,
     ) -> Result<Self, StoreError> {
-        Self::read_with(replica, id, range, last_change, bytes_max, message_bytes)
+        Self::read_with(replica, id, range, has_patches, bytes_max, message_bytes)
     }
 
     fn read_with(
         replica: &ShardReader,
         id: ConversationId,
         mut range: MessageRange,
-        last_change: ChangeNumber,
+        has_patches: bool,
         bytes_max: usize,
         measure: fn(&Message, Option<&MessagePatch>) -> usize,
     ) -> Result<Self, StoreError> {
@@ -119,7 +119,7 @@ impl MessageScan {
             {
                 break;
             }
-            let mut patches = load_patches(replica, id, last_change, &step)?;
+            let mut patches = load_patches(replica, id, has_patches, &step)?;
             for message in step {
                 let patch = patches.remove(&message.seq);
                 if !size.try_add(measure(&message, patch.as_ref())) {

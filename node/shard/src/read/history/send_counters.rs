@@ -31,9 +31,9 @@ pub fn device_ids(replica: &ShardReader, user: &UserId) -> Result<BTreeSet<Devic
 #[derive(Debug, PartialEq, Eq)]
 pub struct SendCounters {
     /// The order number of each device's last message, which is how many it has sent.
-    pub(super) last_orders: BTreeMap<DeviceId, OrderNumber>,
+    last_orders: BTreeMap<DeviceId, OrderNumber>,
     /// The totals of the devices whose rows were removed.
-    pub(super) ended: MemberHistory,
+    ended: MemberHistory,
 }
 
 impl SendCounters {

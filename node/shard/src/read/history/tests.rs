@@ -193,7 +193,7 @@ async fn page_byte_limit_counts_the_edited_text() {
             device: alice.device,
             change_id: chat::MessageId::parse(&format!("c{seq}")).expect("valid"),
             seq: Seq(seq),
-            op: chat::MessageOp::Edit(long.to_owned()),
+            op: chat::MessageOp::edit(long.to_owned()),
         };
         fake.apply(direct, &chat::Command::Change(change));
     }
@@ -225,73 +225,42 @@ async fn only_local_reads_succeed_without_a_quorum() {
 }
 
 #[tokio::test]
-async fn deleted_messages_far_from_the_end_do_not_count_as_unread() {
-    let (fake, _, alice) = direct_chat(1500);
-    let (bob, id) = (user("bob"), ConversationId::direct(&alice.user, &user("bob")));
-    for seq in [1, 500, 501, 1500] {
-        let change = chat::ChangeMessage {
-            by: alice.user.clone(),
-            device: alice.device,
-            change_id: chat::MessageId::parse(&format!("c{seq}")).expect("valid"),
-            seq: Seq(seq),
-            op: chat::MessageOp::Delete,
-        };
-        fake.apply(id, &chat::Command::Change(change));
-    }
-    let conversation = fake.view(id, &[&bob, &alice.user]).expect("memory").expect("it exists");
-    assert_eq!(unread_count(&fake, id, &conversation, &bob).expect("memory"), 1496);
-    assert_eq!(unread_count(&fake, id, &conversation, &alice.user).expect("memory"), 0);
-}
-
-#[tokio::test]
-async fn removing_a_device_leaves_a_long_unread_count_unchanged() {
-    for read in [0, 1100] {
-        let (fake, _, alice) = direct_chat(1200);
-        let bob = Identity { user: user("bob"), device: DeviceId(2) };
-        let id = ConversationId::direct(&alice.user, &bob.user);
-        for number in 0..1100 {
-            fake.send_direct(&bob, "alice", &format!("reply {number}"));
-        }
-        let (user, device, seq) = (alice.user.clone(), alice.device, Seq(read));
-        fake.apply(
-            id,
-            &chat::Command::Confirm {
-                user,
-                device,
-                seq,
-                read: true,
-                hidden: false,
-                unreadable: Default::default(),
-            },
-        );
-        let state = || fake.conversation(id).expect("memory").expect("the conversation exists");
-        let unread =
-            || unread_count(&fake, id, &state().view([&alice.user]), &alice.user).expect("memory");
-        assert_eq!(unread(), 1100);
-        for (_, removal) in state().device_removals(&alice.user) {
-            fake.apply(id, &chat::Command::Cleanup(removal));
-        }
-        assert_eq!((state().sender_states.len(), unread()), (1, 1100));
-        // The device returns under the same id, with a new counter.
-        fake.send_direct(&alice, "bob", "back again");
-        assert_eq!(unread(), 1100);
-    }
-}
-
-#[tokio::test]
-async fn long_unread_count_excludes_messages_of_a_device_that_awaits_cleanup() {
-    let (fake, _, alice) = direct_chat(1200);
+async fn unread_count_is_exact_up_to_its_limit_and_capped_beyond() {
+    let (fake, _, alice) = direct_chat(1000);
     let bob = Identity { user: user("bob"), device: DeviceId(2) };
     let id = ConversationId::direct(&alice.user, &bob.user);
-    fake.send_direct(&bob, "alice", "reply");
-    fake.apply_user(&alice.user, &chat::UserCommand::EndSession { device: alice.device });
-    assert!(fake.devices(&alice.user).expect("memory").is_empty());
-    let view = fake.view(id, &[&alice.user]).expect("memory").expect("it exists");
-    let devices = device_ids(&fake, &alice.user).expect("memory");
-    for devices in [None, Some(&devices)] {
-        let unread = unread_count_with_devices(&fake, id, &view, &alice.user, devices);
-        assert_eq!(unread.expect("memory"), 1);
+    let unread = || {
+        let view = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
+        let unread = unread_count(&fake, id, (&view, &bob.user), CountFor::Request);
+        unread.map(|it| (it.count, it.is_capped)).expect("memory")
+    };
+    let send = |from: &Identity, to: &str, numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| _ = fake.send_direct(from, to, &format!("later {number}")));
+    };
+    let (user, device, unreadable) = (bob.user.clone(), bob.device, Default::default());
+    let read = chat::Command::Confirm {
+        user,
+        device,
+        seq: Seq(1000),
+        read: true,
+        hidden: false,
+        unreadable,
+    };
+    fake.apply(id, &read);
+    send(&bob, "alice", 0..50);
+    send(&alice, "bob", 0..1000);
+    assert_eq!(unread(), (1000, false));
+    send(&alice, "bob", 1000..1001);
+    assert_eq!(unread(), (1000, true));
+    for seq in [1051, 1500, 2051] {
+        fake.apply(
+            id,
+            &chat::Command::Cleanup(chat::CleanupCommand::DeleteMessage { seq: Seq(seq) }),
+        );
     }
+    assert_eq!(unread(), (998, false));
+    send(&bob, "alice", 50..5050);
+    assert_eq!(unread(), (0, true), "one count reads a bounded number of own messages");
 }
 
 #[tokio::test]
@@ -304,7 +273,7 @@ async fn pages_of_large_edits_end_at_the_size_limit_with_a_cursor() {
             device: alice.device,
             change_id: chat::MessageId::parse(&format!("c{seq}")).expect("valid"),
             seq: Seq(seq),
-            op: chat::MessageOp::Edit("x".repeat(chat::limits::TEXT_BYTES_MAX)),
+            op: chat::MessageOp::edit("x".repeat(chat::limits::TEXT_BYTES_MAX)),
         };
         fake.apply(id, &chat::Command::Change(change));
     }
@@ -327,7 +296,12 @@ async fn own_message_sent_during_the_count_does_not_reduce_unread() {
     let id = ConversationId::direct(&user("alice"), &bob.user);
     let conversation = fake.view(id, &[&bob.user]).expect("memory").expect("it exists");
     fake.send_direct(&bob, "alice", "meanwhile");
-    assert_eq!(unread_count(&fake, id, &conversation, &bob.user).expect("memory"), 3);
+    assert_eq!(
+        unread_count(&fake, id, (&conversation, &bob.user), CountFor::Request)
+            .expect("memory")
+            .count,
+        3
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use chat::{
-    ChangeNumber, CleanupCommand, ConversationId, ConversationView, Cursor, DeviceId, Message,
-    MessagePatch, SenderState, Seq, UserId,
+    CleanupCommand, ConversationId, ConversationView, Cursor, DeviceId, Message, MessagePatch,
+    SenderState, Seq, UserId,
 };
 use futures::stream::{self, Stream, TryStreamExt as _};
 use proto::Problem;
@@ -134,7 +134,7 @@ pub struct SentMessages {
     sender: UserId,
     after: Seq,
     last_seq: Seq,
-    last_change: ChangeNumber,
+    has_patches: bool,
     /// An upper bound on the sender's messages after `after`.
     remaining: u64,
 }
@@ -155,7 +155,7 @@ impl SentMessages {
             sender: sender.clone(),
             after: head.expired,
             last_seq: head.last_seq,
-            last_change: head.last_change,
+            has_patches: head.has_patches(),
             remaining: participation.sent,
         }
     }
@@ -192,7 +192,7 @@ impl Query for SentMessages {
             direction: Direction::OldestFirst,
         };
         let MessageScan { mut messages, mut patches, .. } =
-            MessageScan::read_page(shard, self.id, range, self.last_change, PAGE_BYTES_MAX)?;
+            MessageScan::read_page(shard, self.id, range, self.has_patches, PAGE_BYTES_MAX)?;
         let last_read = messages.last().map(|last| last.seq);
         messages.retain(|message| message.sender == self.sender);
         patches.retain(|seq, _| messages.binary_search_by_key(seq, |own| own.seq).is_ok());

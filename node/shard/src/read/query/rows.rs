@@ -81,6 +81,7 @@ row_queries! {
     ReadDeparture => departure(id: copied ConversationId, user: borrowed UserId) -> Departure;
     ReadGrantEpoch => grant_epoch(id: copied ConversationId) -> GrantEpoch;
     ReadUser => user(user: borrowed UserId) -> Option<Account>;
+    ReadAvatar => avatar(user: borrowed UserId) -> Option<Vec<u8>>;
     ReadSettings => settings(user: borrowed UserId) -> Settings;
     ReadNameClaim => name_claim(lowercase: borrowed UserId) -> Option<NameClaim>;
     ReadDevice => device(user: borrowed UserId, device: copied DeviceId) -> Option<Device>;

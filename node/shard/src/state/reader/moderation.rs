@@ -16,7 +16,11 @@ use super::ShardReader;
 use crate::state::load::{corrupt_row, scan_all, unexpected_key};
 
 impl ShardReader {
-    fn first_rows(&self, range: Range<Bytes>, limit: usize) -> Result<Vec<Row>, StoreError> {
+    pub(super) fn first_rows(
+        &self,
+        range: Range<Bytes>,
+        limit: usize,
+    ) -> Result<Vec<Row>, StoreError> {
         self.tables.scan(KeyRange::new(range.start, range.end), Direction::Ascending, limit)
     }
 

@@ -114,7 +114,7 @@ fn change_adds_no_cost_to_other_messages() {
         let change_id = MessageId::parse(id).expect("valid");
         in_team(chat::Command::Change(ChangeMessage { by, device, change_id, seq, op }))
     };
-    shard.run(&[change("c1", MessageOp::Edit("one".to_owned()))]);
+    shard.run(&[change("c1", MessageOp::edit("one"))]);
     let (gets, scans, written) = tables.take_counts();
     assert_eq!((gets, scans), (3, 0), "deduplication record, message, patch");
     assert_eq!(written.len(), 7, "change, deduplication, patch, head, usage, feed, applied state");
@@ -141,9 +141,9 @@ fn message_sent_edited_and_deleted_in_one_batch_is_erased() {
     };
     let outcomes = shard.run(&[
         send_direct("alice", "bob", 1, "m1", None),
-        change("c1", MessageOp::Edit("secret".to_owned())),
+        change("c1", MessageOp::edit("secret")),
         change("c2", MessageOp::Delete),
-        change("c1", MessageOp::Edit("secret".to_owned())),
+        change("c1", MessageOp::edit("secret")),
         change("c3", MessageOp::Delete),
     ]);
     let kinds: Vec<_> = outcomes
@@ -173,7 +173,7 @@ fn expiry_erases_text_and_edits_from_every_row() {
         device: DeviceId(1),
         change_id: MessageId::parse("c1").expect("valid"),
         seq: Seq(1),
-        op: MessageOp::Edit("the secret, edited".to_owned()),
+        op: MessageOp::edit("the secret, edited"),
     });
     let set_retention = chat::Command::SetRetention { by, retention: Some(chat::Retention(1)) };
     let in_conversation = |command| Command::Conversation { id, command };
@@ -301,10 +301,9 @@ fn confirmed_group(others: u64) -> (TestShard, Arc<CountingTables>) {
 fn list_entry_reads_do_not_depend_on_group_size() {
     let rows_read = [20, 1000].map(|others| {
         let (shard, tables) = confirmed_group(others);
-        let devices = [chat::DeviceId(2)].into();
-        let entry = ConversationSummary::read(&shard.reader(), team(), &user("m0"), &devices);
+        let entry = ConversationSummary::read(&shard.reader(), team(), &user("m0"));
         let entry = entry.expect("no error").expect("m0 is a member");
-        assert_eq!((entry.view.member_count(), entry.unread), (others as usize + 1, 1));
+        assert_eq!((entry.view.member_count(), entry.unread.count), (others as usize + 1, 1));
         let last = entry.last_message.expect("the group has a message");
         assert_eq!(last.status.counts, Some((others, 0)));
         tables.take_rows_read()
@@ -336,16 +335,14 @@ fn long_unread_count_reads_do_not_depend_on_group_size() {
         shard.run(&(0..1000).map(later).collect::<Vec<_>>());
         shard.run(&[send_in_team("alice", backend, "last")]);
         let view = reader.view(team(), &[&alice]).expect("no error").expect("it exists");
-        let devices = history::device_ids(&reader, &alice).expect("no error");
         tables.take_rows_read();
         let unread =
-            history::unread_count_with_devices(&reader, team(), &view, &alice, Some(&devices));
-        assert_eq!(unread.expect("no error"), others + 1000);
+            history::unread_count(&reader, team(), (&view, &alice), history::CountFor::Request);
+        assert_eq!(unread.expect("no error"), history::Unread { count: 1000, is_capped: true });
         tables.take_rows_read()
     });
-    // A view of five rows; twice one sender state and the ended devices; and 1,000 messages on each
-    // side of the cursor.
-    assert_eq!(rows_read, [2009, 2009]);
+    // The scan stops in the step that exceeds the limit.
+    assert_eq!(rows_read, [1008, 1008]);
 }
 
 #[test]

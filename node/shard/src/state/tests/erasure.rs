@@ -31,7 +31,7 @@ fn change(id: &str, op: MessageOp) -> Command {
 }
 
 fn edit(text: &str) -> Command {
-    change("c1", MessageOp::Edit(text.to_owned()))
+    change("c1", MessageOp::edit(text.to_owned()))
 }
 
 /// Returns whether the rows contain each of: the text, the edit, the salt, the unsalted hash and

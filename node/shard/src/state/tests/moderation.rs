@@ -33,7 +33,7 @@ fn text_of_a_deleted_group_stays_only_in_a_report_until_that_is_deleted() {
         let text = b"text of m1";
         shard.rows().iter().any(|(_, value)| value.windows(text.len()).any(|part| part == text))
     };
-    let report = Command::Report(ReportCommand::Create(Report {
+    let report = Command::Report(ReportCommand::Create(Box::new(Report {
         reporter: user("bob"),
         message: CanonicalId { conversation: team(), seq: Seq(1) },
         reason: String::new(),
@@ -41,7 +41,8 @@ fn text_of_a_deleted_group_stays_only_in_a_report_until_that_is_deleted() {
         text: "text of m1".to_owned(),
         unverified: false,
         attachments: Vec::new(),
-    }));
+        context: Default::default(),
+    })));
     shard.run(&[
         create_group("team", "alice", &["bob"]),
         in_team(chat::Command::Send(message("alice", 1, "m1", None))),

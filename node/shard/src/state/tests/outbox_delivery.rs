@@ -337,8 +337,5 @@ fn delivering_a_link_twice_is_idempotent() {
     let add = Command::User { user: user("alice"), command };
     shard.run(&[register("alice"), add.clone(), add]);
     let entries = shard.reader().list_entries(&user("alice")).expect("no error");
-    assert_eq!(
-        entries,
-        [(conversation, ConversationListEntry { to, at: Timestamp(1000), joined, muted: false })]
-    );
+    assert_eq!(entries, [(conversation, ConversationListEntry::new(to, Timestamp(1000), joined))]);
 }

@@ -1,0 +1,81 @@
+//! Applies imported messages: history from another system, with its own senders and times
+//! (decision 0082).
+//!
+//! They are a prefix of the conversation, [`ConversationHead::imported`](super::ConversationHead).
+//! That one number makes them read and delivered for every present and future member, without a
+//! write to any cursor. The sender need not be a member, and no event is published.
+
+use super::send::{accept, add_to_list_ops, new_direct};
+use super::{Conversation, ConversationHead, outcome_only, refused};
+use crate::command::{PrefetchedRows, SendMessage};
+use crate::event::ApplyResult;
+use crate::number::{OrderNumber, Seq, Timestamp};
+use crate::outcome::{Conflict, Outcome, Refusal};
+use crate::slot::ConversationId;
+
+impl ConversationHead {
+    /// Returns whether messages may still be imported: none has been sent live. That includes the
+    /// handshake which turns encryption on.
+    pub fn accepts_import(&self) -> bool {
+        self.imported == self.last_seq && !self.deleted
+    }
+}
+
+pub(super) fn import(
+    state: &mut Option<Conversation>,
+    id: ConversationId,
+    (message, sent_at): (SendMessage, Timestamp),
+    prefetched: &PrefetchedRows,
+) -> ApplyResult {
+    if prefetched.prior_send.is_some() {
+        return outcome_only(Outcome::Conflict(Conflict::MessageIdUsed));
+    }
+    if let Err(refusal) = check(state.as_ref(), id, &message, sent_at) {
+        return refused(refusal);
+    }
+    let new_peer = message.receiver.clone().filter(|_| state.is_none());
+    let outbox = new_peer.as_ref().map(|peer| add_to_list_ops(id, &message.sender, peer));
+    let conversation = match &new_peer {
+        Some(peer) => state.insert(new_direct(&message.sender, peer, sent_at)),
+        None => state.as_mut().expect("checked above"),
+    };
+    let head = &mut conversation.head;
+    (head.last_at, head.created_at) = (sent_at, head.created_at.min(sent_at));
+    head.imported = head.last_seq.next();
+    let last = conversation.sender_states.get(&message.device).map(|state| state.last_order);
+    let mut applied =
+        accept(conversation, id, sent_at, message, last.unwrap_or(OrderNumber(0)).next());
+    applied.event = None;
+    if let Some(outbox) = outbox {
+        applied.writes.members = conversation.members.keys().cloned().collect();
+        applied.outbox = outbox;
+    }
+    applied
+}
+
+fn check(
+    conversation: Option<&Conversation>,
+    id: ConversationId,
+    message: &SendMessage,
+    sent_at: Timestamp,
+) -> Result<(), Refusal> {
+    let SendMessage { sender, receiver, body, .. } = message;
+    if receiver.as_ref().is_some_and(|peer| id != ConversationId::direct(sender, peer)) {
+        return Err(Refusal::NotTheReceiver);
+    }
+    let last_seq = conversation.map_or(Seq(0), |it| it.head.last_seq);
+    if body.reply_to.into_iter().chain(body.thread).any(|seq| seq > last_seq) {
+        return Err(Refusal::NoSuchMessage);
+    }
+    if body.encrypted.is_some() || !body.attachment_uris.is_empty() {
+        return Err(Refusal::NotAllowed);
+    }
+    match conversation {
+        None if receiver.is_none() => Err(Refusal::NoSuchConversation),
+        None => Ok(()),
+        Some(Conversation { head, .. }) => {
+            let is_in_order = last_seq == Seq(0) || head.last_at <= sent_at;
+            (head.accepts_import() && is_in_order).then_some(()).ok_or(Refusal::NotAllowed)
+        }
+    }
+}

@@ -1,0 +1,319 @@
+//! Endpoints with which the application's backend and operators manage any group, without being a
+//! member. Their commands name the group itself as their author, which
+//! [stands for the backend](chat::ConversationHead::is_backend). No quota, block or hook applies.
+
+use std::slice;
+use std::sync::Arc;
+
+use api_types::admin_users::UserListQuery;
+use api_types::groups::{
+    AddMembersRequest, Group, GroupIds, GroupPage, GroupSummary, MemberLimitQuery, MemberPage,
+    Membership, SetRoleRequest, UpdateGroupRequest, UpdatedGroup,
+};
+use api_types::moderation::AfterQuery;
+use api_types::scalars;
+use axum::Json;
+use axum::extract::State;
+use axum::http::StatusCode;
+use chat::{Command, ConversationId, ConversationKind, GroupId, Refusal, UserId};
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use shard::read::history::batch::{KeyRead, read_keys};
+use shard::read::query::Recency;
+use shard::state::ShardReader;
+use store::StoreError;
+
+use super::users::{IdKind, IdSearch};
+use crate::ApiState;
+use crate::caller::Backend;
+use crate::extract::{
+    ApiJson, ApiQuery, PathParam, PathParams, invalid_field, parse_group_id, parse_user_id,
+};
+use crate::problems::ApiError;
+use crate::proposals::Roster;
+use crate::user::groups::{group_ids, parse_update};
+
+/// List groups.
+///
+/// Includes channels, but not deleted groups.
+#[utoipa::path(
+    get,
+    path = "/v1/admin/groups",
+    operation_id = "adminListGroups",
+    tag = "Groups",
+    params(UserListQuery),
+    responses((status = 200, description = "A page of groups.", body = GroupPage)),
+    extensions(("x-problem-codes" = json!(["limit_out_of_range"]))),
+)]
+pub(crate) async fn list(
+    State(state): State<Arc<ApiState>>,
+    _: Backend,
+    ApiQuery(query): ApiQuery<UserListQuery>,
+) -> Result<Json<GroupPage>, ApiError> {
+    let (ids, next) = IdSearch::new(IdKind::Group, query)?.find_page(&state.shards).await?;
+    let groups = read_keys(&state.shards, Recency::Monotonic, &ReadGroupSummary, &ids).await?;
+    Ok(Json(GroupPage { groups: groups.into_iter().flatten().collect(), next }))
+}
+
+/// Get any group.
+///
+/// As `GET /v1/groups/{group}`, without `role`.
+#[utoipa::path(
+    get,
+    path = "/v1/admin/groups/{group}",
+    operation_id = "adminGetGroup",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    responses((status = 200, description = "The group.", body = Group)),
+    extensions(("x-problem-codes" = json!(["no_such_conversation"]))),
+)]
+pub(crate) async fn show(
+    State(state): State<Arc<ApiState>>,
+    _: Backend,
+    PathParam(group): PathParam,
+) -> Result<Json<Group>, ApiError> {
+    Ok(Json(state.read_group(&parse_group_id("group", &group)?, None).await?))
+}
+
+/// Change any group's name or custom data.
+#[utoipa::path(
+    patch,
+    path = "/v1/admin/groups/{group}",
+    operation_id = "adminUpdateGroup",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    request_body = UpdateGroupRequest,
+    responses((status = 200, description = "The group is changed.", body = UpdatedGroup)),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "too_large"]))),
+)]
+pub(crate) async fn update(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(group): PathParam,
+    ApiJson(request): ApiJson<UpdateGroupRequest>,
+) -> Result<Json<UpdatedGroup>, ApiError> {
+    let group = parse_group_id("group", &group)?;
+    let (command, updated) = parse_update(&group, (&group).into(), request)?;
+    state.manage_group((&backend, "update".to_owned()), &group, (&command, &[]), |_| false).await?;
+    Ok(Json(updated))
+}
+
+/// Delete any group.
+///
+/// The members lose the group at once, its messages are erased in the background, and its id is
+/// never used again.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/groups/{group}",
+    operation_id = "adminDeleteGroup",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    responses((status = 204, description = "The group is deleted.")),
+    extensions(("x-problem-codes" = json!(["no_such_conversation"]))),
+)]
+pub(crate) async fn delete(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(group): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let group = parse_group_id("group", &group)?;
+    let (command, act) = (Command::DeleteGroup { by: (&group).into() }, "delete".to_owned());
+    state.manage_group((&backend, act), &group, (&command, &[]), |it| it.head.deleted).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List any group's members.
+#[utoipa::path(
+    get,
+    path = "/v1/admin/groups/{group}/members",
+    operation_id = "adminListMembers",
+    tag = "Groups",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        MemberLimitQuery,
+        AfterQuery,
+    ),
+    responses((status = 200, description = "A page of members.", body = MemberPage)),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "limit_out_of_range"]))),
+)]
+pub(crate) async fn list_members(
+    State(state): State<Arc<ApiState>>,
+    _: Backend,
+    PathParam(group): PathParam,
+    ApiQuery(limit): ApiQuery<MemberLimitQuery>,
+    ApiQuery(cursor): ApiQuery<AfterQuery>,
+) -> Result<Json<MemberPage>, ApiError> {
+    Ok(Json(state.member_page(&group, None, &limit, cursor).await?))
+}
+
+/// Add members to any group.
+///
+/// Also adds users who have left, but not banned ones. A channel takes up to 1,000 users in one
+/// request. In a group that everyone has left, the least id becomes the owner.
+#[utoipa::path(
+    post,
+    path = "/v1/admin/groups/{group}/members",
+    operation_id = "adminAddMembers",
+    tag = "Groups",
+    params(("group" = scalars::Name, Path, description = "The group id.")),
+    request_body = AddMembersRequest,
+    responses((status = 200, description = "The users are now members.", body = GroupIds)),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "banned",
+        "no_such_user",
+        "too_many_members",
+        "too_many_conversations",
+    ]))),
+)]
+pub(crate) async fn add_members(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(group): PathParam,
+    ApiJson(request): ApiJson<AddMembersRequest>,
+) -> Result<Json<GroupIds>, ApiError> {
+    let group = parse_group_id("group", &group)?;
+    let (id, by) = (ConversationId::group(&group), UserId::from(&group));
+    if request.members.is_empty() {
+        return Err(invalid_field("members", "must not be empty").into());
+    }
+    let members = state.parse_members(&request.members, false).await?;
+    state.lists.check_group_list_capacity(id, &by, &members).await?;
+    let users = Vec::from_iter(members.clone());
+    let names: Vec<&str> = users.iter().map(UserId::as_str).collect();
+    let act = (&backend, format!("add {} to", names.join(", ")));
+    let command = Command::AddMembers { by, members: members.clone(), passive: false };
+    if let Err(problem) = state.manage_group(act, &group, (&command, &[]), |_| false).await {
+        return Err(state.name_refused_member(problem, id, &users).await.into());
+    }
+    state.lists.add_group_to_lists(&group, &members).await;
+    Ok(Json(group_ids(&group, id)))
+}
+
+/// Set a role in any group.
+///
+/// The last owner cannot be demoted: first make another member an owner.
+#[utoipa::path(
+    put,
+    path = "/v1/admin/groups/{group}/members/{user}",
+    operation_id = "adminSetMemberRole",
+    tag = "Groups",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        ("user" = scalars::Name, Path, description = "The user id."),
+    ),
+    request_body = SetRoleRequest,
+    responses((status = 200, description = "The updated membership.", body = Membership)),
+    extensions(("x-problem-codes" = json!([
+        "no_such_conversation",
+        "no_such_user",
+        "not_allowed",
+        "too_many_members",
+    ]))),
+)]
+pub(crate) async fn set_role(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParams(group, member): PathParams,
+    ApiJson(SetRoleRequest { role }): ApiJson<SetRoleRequest>,
+) -> Result<Json<Membership>, ApiError> {
+    let (group, member) = (parse_group_id("group", &group)?, parse_user_id("user", &member)?);
+    let act = (&backend, format!("set the role of {member} in"));
+    let command =
+        Command::SetRole { by: (&group).into(), member: member.clone(), role: role.into() };
+    state.manage_group(act, &group, (&command, &[]), |_| false).await?;
+    let GroupIds { group_id, conversation_id } = group_ids(&group, ConversationId::group(&group));
+    Ok(Json(Membership { group_id, conversation_id, user_id: (&member).into(), role }))
+}
+
+/// Remove a member from any group.
+///
+/// If they are its last owner, an active member inherits it. A channel's last owner needs an admin to
+/// inherit.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/groups/{group}/members/{user}",
+    operation_id = "adminRemoveMember",
+    tag = "Groups",
+    params(
+        ("group" = scalars::Name, Path, description = "The group id."),
+        ("user" = scalars::Name, Path, description = "The user id."),
+    ),
+    responses(
+        (
+            status = 204,
+            description = "The user is not a member; also returned if they were not one before.",
+        ),
+    ),
+    extensions(("x-problem-codes" = json!(["no_such_conversation", "not_allowed"]))),
+)]
+pub(crate) async fn remove_member(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParams(group, member): PathParams,
+) -> Result<StatusCode, ApiError> {
+    let (group, member) = (parse_group_id("group", &group)?, parse_user_id("user", &member)?);
+    let act = (&backend, format!("remove {member} from"));
+    let command = Command::RemoveMember { by: (&group).into(), member: member.clone() };
+    let is_gone = |roster: &Roster| !roster.is_member(&member);
+    state.manage_group(act, &group, (&command, slice::from_ref(&member)), is_gone).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+impl ApiState {
+    /// Records `act` in the audit log, and applies `command`. `users` and `is_applied` are as for
+    /// [`Self::check_applied`]; a command that accepts its own repetition needs neither.
+    async fn manage_group(
+        &self,
+        (backend, act): (&Backend, String),
+        group: &GroupId,
+        (command, users): (&Command, &[UserId]),
+        is_applied: impl Fn(&Roster) -> bool,
+    ) -> Result<(), Problem> {
+        command.check_size()?;
+        let (id, by) = (ConversationId::group(group), UserId::from(group));
+        let ids = slice::from_ref(&by);
+        let found = read_keys(&self.shards, Recency::Linearizable, &ReadGroupSummary, ids).await?;
+        found.into_iter().flatten().next().ok_or(Refusal::NoSuchConversation)?;
+        self.audit(backend, format!("{act} group {group}")).await?;
+        if let Command::RemoveMember { member, .. } = command {
+            workers::cleanup::hand_over(&self.shards, id, member).await?;
+        }
+        let proposed = self.propose_to_conversation(id, command).await?;
+        self.check_applied(id, (&by, users), &proposed, is_applied).await
+    }
+}
+
+/// Reads what a list shows of a group, unless it is deleted.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadGroupSummary;
+
+impl KeyRead for ReadGroupSummary {
+    const NAME: &'static str = "group_summaries";
+    const IS_BACKGROUND: bool = true;
+    const KEYS_PER_YIELD: usize = 8;
+    const KEYS_PER_QUERY: usize = 128;
+    type Key = UserId;
+    type Value = Option<GroupSummary>;
+
+    fn slot(&self, name: &UserId) -> u16 {
+        name.slot()
+    }
+
+    fn read(&self, replica: &ShardReader, name: &UserId) -> Result<Self::Value, StoreError> {
+        let id = ConversationId::group(&name.into());
+        let view = replica.view(id, &[])?.filter(|view| !view.head.deleted);
+        Ok(view.and_then(|view| match &view.head.kind {
+            ConversationKind::Direct { .. } => None,
+            ConversationKind::Group { group, name, .. } => Some(GroupSummary {
+                group_id: group.into(),
+                conversation_id: id.into(),
+                kind: (&view.head).into(),
+                name: name.clone(),
+                member_count: view.member_count(),
+                created_at: view.head.created_at.into(),
+                last_activity: view.head.last_at.into(),
+            }),
+        }))
+    }
+}

@@ -1,0 +1,116 @@
+//! `GET /v1/messages/{id}/replies`: lists one thread, from the index that its shard keeps.
+
+use std::sync::Arc;
+
+use api_types::messages::{HistoryPage, ThreadCursorQuery};
+use api_types::reads::{ConsistencyQuery, LimitQuery};
+use api_types::scalars;
+use axum::Json;
+use axum::extract::State;
+use chat::{CanonicalId, Seq, UserId};
+use proto::{Problem, ProblemCode};
+use serde::{Deserialize, Serialize};
+use shard::read::history::scan::{PAGE_BYTES_MAX, PageSize, message_bytes};
+use shard::read::history::{self, DeliveryStatuses, MessageRange, MessageRef};
+use shard::read::query::{LocalShard, Query, QueryError};
+
+use super::messages::{page_response, parse_consistency, parse_limit};
+use crate::ApiState;
+use crate::caller::Caller;
+use crate::extract::{ApiQuery, PathParam, invalid_field};
+use crate::problems::ApiError;
+
+/// List a thread.
+///
+/// Returns the message itself, with `replyCount`, and then those whose `threadId` it is, in ascending
+/// order. Deleted replies are left out.
+#[utoipa::path(
+    get,
+    path = "/v1/messages/{id}/replies",
+    operation_id = "listReplies",
+    tag = "Messages",
+    params(
+        ("id" = scalars::CanonicalId, Path, description = "The thread's first message."),
+        ThreadCursorQuery,
+        LimitQuery,
+        ConsistencyQuery,
+    ),
+    responses((status = 200, description = "A page of the thread.", body = HistoryPage)),
+    extensions(("x-problem-codes" = json!([
+        "not_found",
+        "not_a_member",
+        "limit_out_of_range",
+        "ambiguous_id",
+    ]))),
+)]
+pub(crate) async fn list(
+    State(state): State<Arc<ApiState>>,
+    Caller(caller): Caller,
+    PathParam(id): PathParam,
+    ApiQuery(cursor): ApiQuery<ThreadCursorQuery>,
+    ApiQuery(limit): ApiQuery<LimitQuery>,
+    ApiQuery(consistency): ApiQuery<ConsistencyQuery>,
+) -> Result<Json<HistoryPage>, ApiError> {
+    let root: CanonicalId = id.parse().map_err(|error| invalid_field("canonicalId", error))?;
+    let (user, limit) = (caller.user, parse_limit(&limit)? as usize);
+    let query = ReadThread { user: user.clone(), root, after: cursor.after_id, limit };
+    let (page, statuses, next) = state
+        .history
+        .read(&user, root.conversation, parse_consistency(&consistency), query)
+        .await?;
+    let mut response = page_response(&page, &statuses);
+    let first = response.messages.iter_mut().flat_map(|batch| &mut batch.payload).next();
+    if let Some(first) = first.filter(|first| first.sequence == root.seq.0) {
+        first.reply_count.get_or_insert(0);
+    }
+    Ok(Json(HistoryPage { next_after_id: Some(next.map(Into::into)), ..response }))
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct ReadThread {
+    user: UserId,
+    root: CanonicalId,
+    after: Option<String>,
+    limit: usize,
+}
+
+impl Query for ReadThread {
+    const NAME: &'static str = "thread_page";
+    const IS_BACKGROUND: bool = true;
+    /// With the cursor of the next page.
+    type Output = (history::HistoryPage, DeliveryStatuses, Option<CanonicalId>);
+
+    fn slot(&self) -> u16 {
+        self.root.conversation.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let CanonicalId { conversation: id, seq: root } = self.root;
+        // Replies outlive a first message that has expired.
+        let visible = history::visible_history(shard, &self.user, id)?
+            .filter(|visible| (visible.expired.0..=visible.last_seq).contains(&root))
+            .ok_or_else(|| Problem::new(ProblemCode::NotFound, "no such message"))?;
+        let after = self
+            .after
+            .clone()
+            .map(|after| visible.resolve(shard, &MessageRef::Id(after), "after_id"));
+        let after = after.transpose()?.unwrap_or(Seq(0)).min(visible.last_seq);
+        let mut seqs = Vec::from_iter((root > after).then_some(root));
+        seqs.extend(shard.replies((id, root), after, self.limit + 1)?);
+        seqs.retain(|seq| visible.contains(*seq));
+        let (mut page, mut size) = (visible.empty_page(), PageSize::new(PAGE_BYTES_MAX));
+        for seq in seqs.iter().take(self.limit) {
+            let found = shard.messages(id, MessageRange::single(*seq))?;
+            let patches = visible.patches(shard, &found)?;
+            if !found.iter().all(|message| size.try_add(message_bytes(message, patches.get(seq)))) {
+                break;
+            }
+            page.messages.extend(found);
+            page.patches.extend(patches);
+        }
+        let last = page.messages.last().filter(|last| Some(&last.seq) != seqs.last());
+        let (next, statuses) =
+            (last.map(chat::Message::canonical_id), DeliveryStatuses::read(shard, &page.messages)?);
+        Ok((page, statuses, next))
+    }
+}

@@ -1,0 +1,152 @@
+//! The steps of a cleanup pass that requests take too: passing a group on, and erasing reactions.
+
+use chat::{
+    AccountState, ChangeKind, ChangeNumber, CleanupCommand, Command, ConversationId,
+    ConversationKind, Outcome, Refusal, Role, Seq, UserId,
+};
+use futures::future::try_join_all;
+use proto::Problem;
+use serde::{Deserialize, Serialize};
+use shard::problems;
+use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Shards};
+use shard::routing::proposals::{propose, require_accepted};
+
+/// Changes read at once, and so the most reactions erased at once.
+const CHANGES_PER_PAGE: usize = 128;
+
+/// Answers the queries of this module for other nodes.
+pub fn register_queries(server: &QueryServer) {
+    server.register::<FindReactions>();
+}
+
+/// Prepares for `leaver` to leave group `id`. If they are its last owner and the successor is
+/// suspended or deleted, which the group's shard cannot know, the next active member becomes an owner.
+///
+/// # Errors
+/// A routing or storage error.
+pub async fn hand_over(
+    shards: &Shards,
+    id: ConversationId,
+    leaver: &UserId,
+) -> Result<(), Problem> {
+    read_barrier(shards, id.slot()).await?;
+    if shards.member(id, leaver).await?.is_none_or(|member| member.role != Role::Owner) {
+        return Ok(());
+    }
+    let Some(ConversationKind::Group { group, .. }) = shards.head(id).await?.map(|it| it.kind)
+    else {
+        return Ok(());
+    };
+    let mut others = shards.members(id).await?;
+    others.remove(leaver);
+    if others.values().any(|member| member.role == Role::Owner) {
+        return Ok(());
+    }
+    for (rank, user) in chat::successors(others.iter()).into_iter().enumerate() {
+        read_barrier(shards, user.slot()).await?;
+        if shards.user(user).await?.is_some_and(|account| account.state == AccountState::Active) {
+            if rank > 0 {
+                let promote = Command::SetRole {
+                    by: (&group).into(),
+                    member: user.clone(),
+                    role: Role::Owner,
+                };
+                // Refused only if they have left meanwhile.
+                propose(
+                    shards.router(),
+                    id.slot(),
+                    proto::encode_conversation_command(id, &promote),
+                )
+                .await?;
+            }
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn read_barrier(shards: &Shards, slot: u16) -> Result<(), Problem> {
+    shards.router().read_barrier(slot).await.map_err(|error| problems::from_route(&error))
+}
+
+/// Removes the reactions of `user` to `message`, or to all messages of a conversation, and erases
+/// them from the change log, including those since replaced. Reads the whole change log.
+///
+/// # Errors
+/// A routing or storage error.
+pub async fn erase_reactions(
+    shards: &Shards,
+    user: &UserId,
+    (id, message): (ConversationId, Option<Seq>),
+) -> Result<(), Problem> {
+    let mut next = Some(ChangeNumber(0));
+    while let Some(after) = next {
+        tokio::task::yield_now().await;
+        let (reactions, last) =
+            shards.query(FindReactions { id, user: user.clone(), after }).await?;
+        let wanted = reactions.into_iter().filter(|(seq, _)| message.is_none_or(|it| it == *seq));
+        let erase =
+            |(seq, change)| CleanupCommand::EraseReaction { user: user.clone(), seq, change };
+        propose_all(shards, id, wanted.map(erase).collect()).await?;
+        next = last;
+    }
+    Ok(())
+}
+
+/// Proposes commands concurrently, so that they share log entries.
+pub(super) async fn propose_all(
+    shards: &Shards,
+    id: ConversationId,
+    commands: Vec<CleanupCommand>,
+) -> Result<(), Problem> {
+    let mut proposals = Vec::new();
+    for command in commands {
+        proposals.push(propose_step(shards, id, Command::Cleanup(command)));
+    }
+    try_join_all(proposals).await.map(drop)
+}
+
+pub(super) async fn propose_step(
+    shards: &Shards,
+    id: ConversationId,
+    command: Command,
+) -> Result<(), Problem> {
+    let command = proto::encode_conversation_command(id, &command);
+    match propose(shards.router(), id.slot(), command).await?.outcome {
+        // Something else has done the work meanwhile.
+        Outcome::Refused(Refusal::NotAMember | Refusal::MessageExpired) => Ok(()),
+        outcome => require_accepted(&outcome),
+    }
+}
+
+/// Finds the reactions of `user` in one page of a conversation's change log.
+#[derive(Serialize, Deserialize)]
+struct FindReactions {
+    id: ConversationId,
+    user: UserId,
+    after: ChangeNumber,
+}
+
+impl Query for FindReactions {
+    const NAME: &'static str = "find_reactions";
+    const IS_BACKGROUND: bool = true;
+    /// The message and the change of each reaction, and the page's last change unless it is empty.
+    type Output = (Vec<(Seq, ChangeNumber)>, Option<ChangeNumber>);
+
+    fn slot(&self) -> u16 {
+        self.id.slot()
+    }
+
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
+        let page = shard.changes(self.id, self.after, CHANGES_PER_PAGE)?;
+        let reactions = page.iter().filter_map(|change| match &change.kind {
+            ChangeKind::Reacted { seq, reaction }
+                if change.by == self.user && !reaction.is_empty() =>
+            {
+                Some((*seq, change.number))
+            }
+            _ => None,
+        });
+        Ok((reactions.collect(), page.last().map(|last| last.number)))
+    }
+}
