@@ -82,6 +82,7 @@ class Device {
 function openTimeline(device: Device, log?: Message[]) {
   const listeners = new Set<() => void>()
   const source: ViewSource = {
+    listThread: () => Promise.reject(new Error('offline')),
     store: new Store(device.storage), activity: new Activity(() => {}, () => {}), userId: 'alice', isClosed: false,
     onChange(listener) { listeners.add(listener); return () => listeners.delete(listener) },
     report(error) { throw error },

@@ -25,7 +25,7 @@ import { groupPath, RestClient } from './rest.js'
 import { search } from './search.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
 import { memoryStorage } from './storage/memory.js'
-import { Store, type Session, type StoreUpdate } from './store.js'
+import { Store, type ListFlag, type Session, type StoreUpdate } from './store.js'
 import { canShare, Tabs, WATCHED_USERS_MAX, type TabEvent } from './tabs.js'
 import { thread } from './thread.js'
 import { conversationList, timeline, type ViewSource } from './timeline.js'
@@ -33,7 +33,7 @@ import type {
   BanPage, BlockList,
   ClientEvents, ClientOptions, ConnectionState, ConversationList, Device, Group, Loadable, MemberPage, Observable, Presence, Role, SendOptions, Settings,
   Timeline, TimelineOptions, User, KeyBackup, SearchOptions, SearchResult, Verifications,
-  MessageReceipts, Thread,
+  MessageReceipts, MessageUpdate, Thread, ThreadPage, ThreadPageOptions, UnreadTotal,
 } from './types.js'
 
 /** Names a stored message. A `Message` is one. */
@@ -118,6 +118,7 @@ export class Client {
         return () => this.#changeListeners.delete(listener)
       },
       request: (event) => this.#tabs.request(event),
+      listThread: (conversation, seq, after) => this.listThread({ conversation, seq }, { after }),
       report: (error) => this.#report(error),
     }
     this.conversations = conversationList(this.#source)
@@ -231,10 +232,28 @@ export class Client {
   /** Returns the thread of the message `root`. It does nothing until it is subscribed to or loaded. */
   thread(peer: Peer, root: number): Thread { return thread(this.#source, checkPeer(peer), root) }
 
+  /** Asks the cluster for a page of the thread of `root`, and stores nothing. Encrypted replies are only in `thread`. */
+  async listThread({ conversation, seq }: MessageRef, page: ThreadPageOptions = {}): Promise<ThreadPage> {
+    return this.#rest.thread(conversation, seq, page, this.#requireUser())
+  }
+
+  /** Asks the cluster for the number of an app's badge. It also covers conversations that `conversations` lacks. */
+  async unreadTotal(): Promise<UnreadTotal> {
+    const { messages, conversations, capped = false } = await this.#rest.call<Omit<UnreadTotal, 'capped'> & { capped?: boolean }>('GET', '/v1/unread')
+    return { messages, conversations, capped }
+  }
+
+  /** Sets the conversation's `pinned`. The user's other devices see it when they next fetch the list, as with `reconnect`. */
+  pin(peer: Peer): Promise<void> { return this.#setFlag(peer, 'pinned', true) }
+  unpin(peer: Peer): Promise<void> { return this.#setFlag(peer, 'pinned', false) }
+
+  /** Sets the conversation's `archived`, like `pin`. Its messages still count as unread, unless it is also muted. */
+  archive(peer: Peer): Promise<void> { return this.#setFlag(peer, 'archived', true) }
+  unarchive(peer: Peer): Promise<void> { return this.#setFlag(peer, 'archived', false) }
+
   /** Asks the cluster who has received and read a message of a group. Both lists are empty in any other conversation. */
-  async receipts({ conversation, seq }: MessageRef): Promise<MessageReceipts> {
-    const path = `/v1/messages/${pathSegment('message', `${conversation}-${seq}`)}`
-    const { deliveredTo = [], readBy = [] } = await this.#rest.call<Partial<MessageReceipts>>('GET', path)
+  async receipts(message: MessageRef): Promise<MessageReceipts> {
+    const { deliveredTo = [], readBy = [] } = await this.#rest.call<Partial<MessageReceipts>>('GET', messagePath(message))
     return { deliveredTo, readBy }
   }
 
@@ -388,6 +407,23 @@ export class Client {
   react(message: MessageRef, reaction: string | null): Promise<void> { return this.#change(message, 'react', reaction ?? '') }
 
   /**
+   * Replaces the text, `custom` or `mentions` of an own message. Unlike `edit`, it is not queued, and
+   * rejects while offline. In an encrypted conversation it sends nothing, and rejects with `encrypted_only`.
+   */
+  async updateMessage(message: MessageRef, { text, custom, mentions }: MessageUpdate): Promise<void> {
+    const body = { messageText: text, custom: custom && copyCustom(custom), mentions: mentions === undefined ? undefined : (checkMentions(mentions ?? []) ?? []) }
+    const row = await this.#store.conversation(message.conversation)
+    if (!row) throw invalid('message', 'must be a stored message')
+    if (row.encrypted || row.encryptionRequested) throw new SynodError(localProblem('encrypted_only', 'In an encrypted conversation only the text can change. Use `edit`.'))
+    await this.#rest.call('PATCH', messagePath(message), body)
+  }
+
+  /** Removes another user's reaction. Needs a group's owner or admin. In an encrypted conversation the cluster has no reactions to remove. */
+  async removeReaction(message: MessageRef, userId: string): Promise<void> {
+    await this.#rest.call('DELETE', `${messagePath(message)}/reactions/${pathSegment('userId', userId)}`)
+  }
+
+  /**
    * Tells the others that this user is typing, or has stopped. It may be called on every keystroke.
    * In a channel it sends nothing, and the `error` event reports `unsupported_in_channel`.
    */
@@ -445,8 +481,8 @@ export class Client {
   }
 
   /** Stops push notifications for a conversation, and sets its `muted`. */
-  mute(peer: Peer): Promise<void> { return this.#setMuted(peer, true) }
-  unmute(peer: Peer): Promise<void> { return this.#setMuted(peer, false) }
+  mute(peer: Peer): Promise<void> { return this.#setFlag(peer, 'muted', true) }
+  unmute(peer: Peer): Promise<void> { return this.#setFlag(peer, 'muted', false) }
 
   /** Reports a message to the application's moderators. Of an encrypted one they can read only the `text` that is passed here. */
   async report({ conversation, seq }: MessageRef, reason: string, { text }: { text?: string } = {}): Promise<void> {
@@ -669,10 +705,10 @@ export class Client {
     return this.#waiting.delete(id)
   }
 
-  async #setMuted(peer: Peer, muted: boolean): Promise<void> {
+  async #setFlag(peer: Peer, flag: ListFlag, isSet: boolean): Promise<void> {
     const id = this.conversationId(peer)
-    await this.#rest.call(muted ? 'PUT' : 'DELETE', `/v1/conversations/${id}/mute`)
-    await this.#store.update(id, { muted })
+    await this.#rest.call(isSet ? 'PUT' : 'DELETE', `/v1/conversations/${id}/${FLAG_PATHS[flag]}`)
+    await this.#store.update(id, { [flag]: isSet })
     this.#tabs.broadcast({ kind: 'changed', updates: [] })
   }
 
@@ -795,6 +831,10 @@ export class Client {
 }
 
 const DISCARDED = localProblem('discarded', 'The message was discarded before it was sent.')
+
+const FLAG_PATHS: Record<ListFlag, string> = { muted: 'mute', pinned: 'pin', archived: 'archive' }
+
+function messagePath({ conversation, seq }: MessageRef): string { return `/v1/messages/${pathSegment('message', `${conversation}-${seq}`)}` }
 
 function memberPath(groupId: string, userId: string): string { return `${groupPath(groupId)}/members/${pathSegment('userId', userId)}` }
 

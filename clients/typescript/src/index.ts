@@ -16,7 +16,7 @@ export type { NotificationContent, NotificationWorker } from './notification.js'
 export { Notifier, type NotifierOptions } from './notifier.js'
 export type { PushWorker } from './push-subscription.js'
 export {
-  assetId, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type NewDevice,
+  assetId, isByBackend, type Attachment, type Change, type Conversation, type CustomData, type EncryptionStatus, type Message, type NewDevice,
   type PendingMessage, type Reaction, type SeqRange,
 } from './records.js'
 export { deliveryState, type DeliveryState } from './receipts.js'

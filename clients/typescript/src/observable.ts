@@ -50,6 +50,9 @@ export class LiveQuery<T extends { loading: boolean }> implements Loadable<T> {
   })
   #isLoadStale = false
 
+  /** Reads again, if anything subscribes or waits. */
+  readonly refresh = (): void => { if (this.#unsubscribe) void this.#refresh() }
+
   /** Calls during a read cause one more read. */
   async #refresh(): Promise<void> {
     this.#unsubscribe ??= this.source.onChange(() => void this.#refresh())

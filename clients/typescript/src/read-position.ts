@@ -17,10 +17,10 @@ export class ReadPosition {
 
   /** Follows the stored conversation, and passes those of the ascending `messages` that are not unread. */
   update(conversation: Conversation, messages: Message[], me: string): void {
-    const { read, first, last, unread } = conversation
+    const { read, first, last, unread, unreadCapped, noUnreadUpTo = 0 } = conversation
     // A restored cluster can have fewer messages than before.
     this.#seen = Math.min(this.#seen, last)
-    this.seq = unread === 0 ? last : Math.min(last, Math.max(this.seq, read, first - 1))
+    this.seq = unread === 0 && !unreadCapped ? last : Math.min(last, Math.max(this.seq, read, noUnreadUpTo, first - 1))
     this.#advance(messages, (message) => !isUnread(conversation, message, me))
   }
 

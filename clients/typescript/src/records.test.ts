@@ -73,3 +73,22 @@ test('queued messages are renumbered consecutively, skipping refused ones', () =
   const numbered = renumber([waiting('c', 3), waiting('x', 2, { failed }), waiting('a', 1)], 4)
   expect(numbered.map(({ id, order }) => [id, order])).toEqual([['a', 4], ['c', 5]])
 })
+
+test('an edit replaces only the fields that it has', () => {
+  const old: Message = {
+    conversation: 'c', seq: 1, sender: 'bob', peer: { kind: 'direct', name: 'bob' }, messageId: 'm', at: 1, text: 'text', uris: [], replyTo: 0,
+    edits: 0, deleted: false, reactions: [], custom: { a: 1 }, mentions: ['ann'],
+  }
+  const edit = (fields: object) => withChange(old, { conversation: 'c', number: 1, after: 1, by: 'bob', at: 2, what: { kind: 'edited', seq: 1, ...fields } })
+  expect(edit({ custom: { b: 2 } })).toEqual({ ...old, custom: { b: 2 }, edits: 1 })
+  expect(edit({ custom: null, mentions: [] })).toEqual({ ...old, custom: undefined, mentions: undefined, edits: 1 })
+  expect(edit({ text: 'new' })).toEqual({ ...old, text: 'new', edits: 1 })
+  expect(edit({})).toBe(old)
+})
+
+test('a capped count lasts until fewer messages than it remain', () => {
+  const row = newConversation('c', { kind: 'direct', name: 'bob' })
+  const capped = withListed(row, { ...row, last: 3_000, unread: 1_000, unreadCapped: true })
+  expect(withRead(capped, 1_500, 1_000)).toMatchObject({ unread: 1_000, unreadCapped: true })
+  expect(withRead(capped, 2_400, 1_000)).toMatchObject({ unread: 600, unreadCapped: undefined })
+})

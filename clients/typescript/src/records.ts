@@ -109,6 +109,8 @@ export interface Message {
   replyTo: number
   /** The `seq` of the root of its thread. */
   thread?: number | undefined
+  /** The number of replies in its thread when the cluster sent this copy. A timeline's `replyCounts` stays current. */
+  replyCount?: number | undefined
   /** The URIs of its attachments, for `download`. */
   uris: string[]
   /** Describes the assets among `uris`. */
@@ -164,8 +166,10 @@ export interface Conversation {
   at: number
   /** This user's read cursor. */
   read: number
-  /** The number of other users' messages after `read`. */
+  /** The number of other users' messages after `read`, without those that were imported or predate this user's joining. */
   unread: number
+  /** The cluster stopped counting, so there may be more than `unread`. */
+  unreadCapped?: boolean | undefined
   /** All other members have received the own messages up to this sequence number. */
   deliveredToAll: number
   /** All other members have read the own messages up to this sequence number, except `unreadable`. Use `deliveryState`. */
@@ -174,6 +178,9 @@ export interface Conversation {
   unreadable?: SeqRange[] | undefined
   draft: string
   muted?: boolean | undefined
+  pinned?: boolean | undefined
+  /** It stays archived when messages arrive. */
+  archived?: boolean | undefined
   /** This user is no longer a member. */
   left: boolean
   /** The conversation is end-to-end encrypted. */
@@ -186,6 +193,8 @@ export interface Conversation {
   pausedBy?: string[] | undefined
   /** @internal The read cursor as the cluster last reported it. */
   acknowledgedRead?: number | undefined
+  /** @internal The cluster counted nothing as unread up to here. That covers messages from before this user joined. */
+  noUnreadUpTo?: number | undefined
   /** @internal Number of the last applied change. */
   changes: number
   /** @internal The order number that the next message of this device gets. */
@@ -269,11 +278,12 @@ export interface MessageOp { id: string; conversation: ConversationId; seq: numb
 /**
  * A change to a conversation or one of its messages, numbered per conversation. `after` is the
  * conversation's last sequence number at the time. A `role` is 1 for member, 2 admin and 3 owner.
+ * An edit keeps the fields that it lacks, and a `custom` of null removes the data. See also `isByBackend`.
  */
 export interface Change {
   conversation: ConversationId; number: number; after: number; by: string; at: number
   what:
-    | { kind: 'edited'; seq: number; text?: string }
+    | { kind: 'edited'; seq: number; text?: string; custom?: CustomData | null; mentions?: string[] }
     | { kind: 'deleted'; seq: number }
     | { kind: 'reacted'; seq: number; text: string }
     | { kind: 'renamed'; name: string }
@@ -284,6 +294,9 @@ export interface Change {
     | { kind: 'unknown' }
 }
 
+/** Whether the application's backend made a change to a group, rather than a member. Its `by` is then the group's id. */
+export function isByBackend({ by }: Change, { peer }: Pick<Conversation, 'peer'>): boolean { return peer.kind === 'group' && by === peer.name }
+
 export function newConversation(id: ConversationId, peer: Peer): Conversation {
   return {
     id, peer, kind: peer.kind, title: peer.name, memberCount: 0, canPost: true, last: 0, at: 0, read: 0, unread: 0, deliveredToAll: 0, readByAll: 0,
@@ -292,8 +305,8 @@ export function newConversation(id: ConversationId, peer: Peer): Conversation {
 }
 
 /** Whether the message counts towards the conversation's `unread`. */
-export function isUnread({ read, first }: Conversation, message: Message, me: string): boolean {
-  return message.seq > read && message.seq >= first && message.sender !== me && !message.deleted && !isControl(message)
+export function isUnread({ read, first, noUnreadUpTo = 0 }: Conversation, message: Message, me: string): boolean {
+  return message.seq > Math.max(read, noUnreadUpTo) && message.seq >= first && message.sender !== me && !message.deleted && !isControl(message)
 }
 
 /** Applies a received message to its conversation. Idempotent. */
@@ -319,16 +332,20 @@ export function withMessage(old: Conversation, message: Message, me: string): Co
 /** Advances the read cursor to `seq`, read on this or another device. It passes at least `passed` unread messages. */
 export function withRead(old: Conversation, seq: number, passed = 0): Conversation {
   if (seq <= old.read) return old
-  return { ...old, read: seq, unread: Math.max(0, Math.min(old.unread - passed, old.last - seq)) }
+  // A capped count is of the newest messages, so it lacks the first ones that are read.
+  if (old.unreadCapped && old.last - seq > old.unread) return { ...old, read: seq }
+  const unread = Math.max(0, Math.min(old.unread - (old.unreadCapped ? 0 : passed), old.last - seq))
+  return { ...old, read: seq, unread, unreadCapped: undefined }
 }
 
 function withKind(old: Conversation, kind: Conversation['kind']): Conversation {
   return old.kind === kind ? old : { ...old, kind, canPost: kind !== 'channel' || (old.role ?? 'member') !== 'member' }
 }
 
-/** Moves a channel to its head. The messages in between are unknown, so all of them count as unread. */
+/** Moves a channel to its head. The messages in between are unknown, so all of them count as unread, unless they may predate the user's joining. */
 export function withHead(old: Conversation, head: ChannelHead, now: number): Conversation {
-  const added = Math.max(0, head.last - Math.max(old.last, old.read, old.first - 1))
+  const mayBeNewMember = old.left || (!old.listed && head.read === 0)
+  const added = mayBeNewMember ? 0 : Math.max(0, head.last - Math.max(old.last, old.read, old.first - 1))
   const next = { ...withKind(old, 'channel'), last: Math.max(old.last, head.last), unread: old.unread + added, left: false, headAt: now }
   if (head.lastChange === old.changes) return withRead(next, head.read)
   return withRead({ ...next, changes: head.lastChange, lastMessage: undefined, skipped: { seq: head.last, change: head.lastChange } }, head.read)
@@ -360,15 +377,20 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
   // A channel's changes are not sent again, so nothing would correct an outdated preview.
   const lacksChanges = listed.kind === 'channel' && listed.changes < old.changes
   const isBehind = listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
+  const unread = mergedUnread(old, listed)
+  // In an encrypted conversation, the cluster's count trusts a sender's claim that a message is a relation.
+  const hasNoUnread = listed.unread === 0 && !listed.unreadCapped && !listed.encrypted && !old.encrypted
   const unexpired = (old.lastMessage?.seq ?? 0) >= listed.first ? old.lastMessage : undefined
   return {
     ...withKind(old, listed.kind),
     peer: listed.peer, title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
+    pinned: listed.pinned, archived: listed.archived, unreadCapped: (listed.unreadCapped && unread >= listed.unread) || undefined,
+    noUnreadUpTo: hasNoUnread ? listed.last : old.noUnreadUpTo,
     retention: listed.changes < old.changes ? old.retention : listed.retention,
     last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
     lastMessage: isBehind ? unexpired : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
     encrypted: old.encrypted || listed.encrypted,
-    read: Math.max(old.read, listed.read), unread: mergedUnread(old, listed),
+    read: Math.max(old.read, listed.read), unread,
     deliveredToAll: Math.max(old.deliveredToAll, listed.deliveredToAll), readByAll: Math.max(old.readByAll, listed.readByAll),
     unreadable: listed.readByAll > old.readByAll ? listed.unreadable : old.unreadable,
     acknowledgedRead: Math.max(old.acknowledgedRead ?? 0, listed.read), first: Math.max(old.first, listed.first),
@@ -427,7 +449,14 @@ export function withChange(old: Message, change: Change): Message {
   const byAdmin = what.kind === 'deleted' && change.by !== old.sender && !old.deletedBy ? { deletedBy: change.by } : undefined
   // The list or a page can show the deletion before its change arrives.
   if (old.deleted) return byAdmin ? { ...old, ...byAdmin } : old
-  if (what.kind === 'edited') return what.text === undefined ? old : { ...old, text: what.text, edits: old.edits + 1 }
+  if (what.kind === 'edited') {
+    const { text, custom, mentions } = what
+    if (text === undefined && custom === undefined && !mentions) return old
+    return {
+      ...old, text: text ?? old.text, edits: old.edits + 1,
+      ...(custom !== undefined && { custom: custom ?? undefined }), ...(mentions && { mentions: mentions.length > 0 ? mentions : undefined }),
+    }
+  }
   if (what.kind === 'deleted') {
     return { ...old, ...byAdmin, text: '', custom: undefined, uris: [], attachments: undefined, mentions: undefined, reactions: [], deleted: true }
   }

@@ -10,7 +10,7 @@ import { sanitizeMentions } from './mentions.js'
 import type { Network } from './network.js'
 import { newConversation, toAttachments, withOwnPeer, type Conversation, type CustomData, type Message, type SeqRange } from './records.js'
 import type { Session, Store } from './store.js'
-import type { Device, Group, SessionTokens, TokenProvider, TokenRequest } from './types.js'
+import type { Device, Group, SessionTokens, ThreadPage, ThreadPageOptions, TokenProvider, TokenRequest } from './types.js'
 
 export interface RestOptions {
   network: Pick<Network, 'fetch'>
@@ -210,6 +210,13 @@ export class RestClient {
   async history(id: string, anchor: { before: number } | { around: number }, me: string): Promise<Message[]> {
     const query = 'before' in anchor ? `before_id=${id}-${anchor.before}` : `around_id=${id}-${anchor.around}`
     return toMessages(await this.call('GET', `/v1/conversations/${id}/messages?limit=${HISTORY_PAGE_MAX}&${query}`), me)
+  }
+
+  /** Returns a page of a thread, which starts with its root. `next` is the `after` of the next page. */
+  async thread(id: string, root: number, { after, limit = HISTORY_PAGE_MAX }: ThreadPageOptions, me: string): Promise<ThreadPage> {
+    const path = `/v1/messages/${pathSegment('message', `${id}-${root}`)}/replies?limit=${limit}${after ? `&after_id=${id}-${after}` : ''}`
+    const page = await this.call<MessagePage & { next_after_id?: string | null }>('GET', path)
+    return { messages: toMessages(page, me), next: Number(page.next_after_id?.split('-')[1]) || null }
   }
 
   group(name: string): Promise<Group> { return this.call('GET', groupPath(name)) }
@@ -443,7 +450,7 @@ export function groupPath(name: string): string { return `/v1/groups/${pathSegme
 
 interface JsonMessage {
   conversationId: string; sequence: number; senderId: string; receiverId?: string; groupId?: string; messageId: string
-  serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; threadId?: string; edited?: boolean; deleted?: boolean
+  serverTimestamp: string; messageText: string; attachmentURI: string[]; replyTo?: string; threadId?: string; replyCount?: number; edited?: boolean; deleted?: boolean
   custom?: CustomData; system?: boolean; mentions?: string[]; attachments?: { uri: string; name: string; type: string; size: number }[]
   reactions?: { userId: string; reaction: string }[]; delivered: boolean; read: boolean; sealed?: { epoch: number; handshake?: object; silent?: boolean }
 }
@@ -451,7 +458,7 @@ interface JsonConversation {
   retention?: { days?: number; seconds?: number } | null
   conversationId: string; kind: Conversation['kind']; userId?: string; groupId?: string; name?: string; memberCount?: number; custom?: CustomData; muted?: boolean
   encrypted?: boolean; lastSequence: number; lastChange: number; lastActivity: string; lastMessage: JsonMessage | null; unread: number; read: number; expiredUpTo: number
-  unreadable?: SeqRange[]
+  unreadable?: SeqRange[]; unreadCapped?: boolean; pinned?: boolean; archived?: boolean
 }
 interface MessagePage { messages: { payload: JsonMessage[] }[] }
 interface ListPage { conversations: JsonConversation[]; unavailable?: unknown[]; next_after: string | null }
@@ -462,7 +469,7 @@ function toMessage(from: JsonMessage, me: string): Message {
     peer: from.groupId ? { kind: 'group', name: from.groupId } : { kind: 'direct', name: from.receiverId ?? '' },
     messageId: from.messageId, at: Date.parse(from.serverTimestamp), text: from.messageText, uris: from.attachmentURI,
     attachments: from.attachments && toAttachments(from.attachments), custom: from.custom, system: from.system, mentions: sanitizeMentions(from.mentions),
-    thread: Number(from.threadId?.split('-')[1]) || undefined,
+    thread: Number(from.threadId?.split('-')[1]) || undefined, replyCount: from.replyCount,
     replyTo: Number(from.replyTo?.split('-')[1] ?? 0), edits: from.edited ? 1 : 0, deleted: from.deleted ?? false,
     reactions: (from.reactions ?? []).map(({ userId, reaction }) => ({ user: userId, text: reaction })), chain: '',
     ...(from.sealed ? { encryption: !from.sealed.handshake ? 'before' as const : Number(from.sealed.epoch) === 0 ? 'beginning' as const : 'keys' as const } : {}),
@@ -483,6 +490,6 @@ function toConversation(entry: JsonConversation, me: string): Conversation {
     retention: entry.retention?.days ? entry.retention.days * 86_400 : entry.retention?.seconds,
     at: Date.parse(entry.lastActivity), ...(lastMessage ? { lastMessage: toMessage(lastMessage, me) } : {}), read: entry.read, unread: entry.unread,
     deliveredToAll: own?.delivered ? own.sequence : 0, readByAll: own?.read ? own.sequence : 0, first: entry.expiredUpTo + 1, encrypted: entry.encrypted ?? false,
-    unreadable: entry.unreadable,
+    unreadable: entry.unreadable, unreadCapped: entry.unreadCapped, pinned: entry.pinned, archived: entry.archived,
   }
 }

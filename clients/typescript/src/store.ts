@@ -32,6 +32,9 @@ import { encodeBody } from './wire.js'
 
 export type { Session, StoreUpdate } from './tables.js'
 
+/** What a user sets on an entry of their conversation list. */
+export type ListFlag = 'muted' | 'pinned' | 'archived'
+
 interface Outbox { messages: OutgoingMessage[]; ops: MessageOp[] }
 
 /** Changes that are shown as lines between messages. */
@@ -248,7 +251,7 @@ export class Store {
   }
 
   /** Records what this device did to a conversation, ahead of the cluster's list. */
-  update(id: ConversationId, fields: Pick<Partial<Conversation>, 'left' | 'memberCount' | 'muted' | 'retention' | 'role' | 'roleAsOf'>): Promise<void> {
+  update(id: ConversationId, fields: Pick<Partial<Conversation>, ListFlag | 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'>): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
   }
 
@@ -571,14 +574,18 @@ async function applyChange(tx: Tables, change: Change, me: string): Promise<void
     const event = { conversation, seq: what.seq, by: change.by, message: now }
     if (what.kind === 'deleted' && !old?.relation) tx.updates.push({ type: 'deleted', event })
     else if (what.kind === 'reacted') tx.updates.push({ type: 'reaction', event: { ...event, reaction: what.text } })
-    else if (what.kind === 'edited' && what.text !== undefined) tx.updates.push({ type: 'updated', event: { ...event, text: what.text } })
+    else if (what.kind === 'edited') {
+      const text = what.text ?? (now === old ? undefined : now?.text)
+      if (text !== undefined) tx.updates.push({ type: 'updated', event: { ...event, text } })
+    }
     if (now && now !== old) {
       await tx.messages.put(now)
       await updateConversation(tx, conversation, (row) => (row.lastMessage?.seq === now.seq ? { ...row, lastMessage: now } : row))
       if (row && now.deleted && isUnread(row, old, me)) {
-        // The cluster's list may already reflect the deletion, so stored messages are a lower bound.
+        // The cluster's list may already reflect the deletion, so stored messages are a lower bound. Some of
+        // them may predate this user's joining, so they never raise the count.
         const stored = await tx.messages.getAll(between(conversation, row.read, Infinity))
-        const unread = Math.max(row.unread - 1, stored.filter((message) => isUnread(row, message, me)).length)
+        const unread = Math.max(row.unread - 1, Math.min(row.unread, stored.filter((message) => isUnread(row, message, me)).length))
         await updateConversation(tx, conversation, (row) => ({ ...row, unread }))
       }
     } else if (!old && row?.lastMessage?.seq === what.seq) {

@@ -1,12 +1,12 @@
-// The store's index of threads: for each root, the stored replies that are not deleted. The cluster
-// has no such index, and cannot see the thread of an encrypted message.
+// The store's index of threads: for each root, the stored replies that are not deleted. It works
+// offline, and the cluster cannot see the thread of an encrypted message.
 
 import type { ConversationId } from './ids.js'
 import type { Message } from './records.js'
 import { between, numbered, type Position, type Tables } from './tables.js'
 
 /** Older replies of a longer thread appear only in the conversation's timeline. */
-const REPLIES_MAX = 1_000
+export const REPLIES_MAX = 1_000
 
 /** `seq` is that of the root. `replies` are ascending. */
 export interface StoredThread extends Position { replies: number[] }
@@ -17,6 +17,19 @@ export async function indexReply(tx: Tables, old: Message | undefined, now: Mess
   if (from === to) return
   if (from) await updateThread(tx, now.conversation, from, (replies) => replies.filter((seq) => seq !== now.seq))
   if (to) await updateThread(tx, now.conversation, to, (replies) => [...new Set([...replies, now.seq])].sort((a, b) => a - b))
+}
+
+/**
+ * Returns the number of replies by root. The index is exact if `hasAllLater`: every message after `messages` is
+ * stored. Otherwise the cluster's count, as of each root's copy, includes the replies that the index lacks.
+ */
+export function replyCounts(threads: StoredThread[], messages: Message[], hasAllLater: boolean): Record<number, number> {
+  const counts: Record<number, number> = Object.fromEntries(threads.map(({ seq, replies }) => [seq, replies.length]))
+  for (const { seq, replyCount = 0 } of messages) {
+    const indexed = counts[seq] ?? 0
+    if (replyCount > indexed && (!hasAllLater || indexed === REPLIES_MAX)) counts[seq] = replyCount
+  }
+  return counts
 }
 
 /** Removes the replies before `first` from the index. */

@@ -47,6 +47,13 @@ class Device implements ViewSource {
     void this.record({ type: 'messages', messages: this.log.slice(0, event.before - 1).slice(-50), page })
   }
 
+  /** Without it, the cluster does not answer. */
+  listsThreads = false
+  listThread: ViewSource['listThread'] = async (_, root) => {
+    if (!this.listsThreads) throw new Error('offline')
+    return { messages: this.log.filter(({ seq, thread }) => seq === root || thread === root), next: null }
+  }
+
   async syncList(): Promise<void> {
     const unread = this.log.slice(this.read).filter(({ sender }) => sender !== 'alice').length
     await this.store.mergeList([{ ...newConversation(ID, bob), last: this.log.length, lastMessage: this.log.at(-1), read: this.read, unread }], true, 0)
@@ -171,7 +178,17 @@ test('a root counts its replies, without deleted ones and those that name a late
   expect((await view.load()).replyCounts).toEqual({ 1: 1 })
 })
 
-test('a thread fetches a bounded part of the history at a time, and has its own pending replies', async () => {
+test('a thread fetches only the pages with the replies that the cluster lists', async () => {
+  const device = new Device(logOf(1_600).map((one) => ([20, 900, 1_500].includes(one.seq) ? { ...one, thread: 10 } : one.seq === 10 ? { ...one, replyCount: 3 } : one)))
+  device.listsThreads = true
+  await device.syncList()
+  expect((await timeline(device, bob, {}).jumpTo(10)).replyCounts).toEqual({ 10: 3 })
+  device.requests.length = 0
+  expect(await thread(device, bob, 10).load()).toMatchObject({ root: { seq: 10 }, replies: [{ seq: 20 }, { seq: 900 }, { seq: 1_500 }], hasMore: false })
+  expect(ofKind(device, 'fetch').length).toBeLessThan(5)
+})
+
+test('without the list, a thread fetches a bounded part of the history at a time, and has its own pending replies', async () => {
   const device = new Device(logOf(1_600).map((one) => ([20, 900, 1_500].includes(one.seq) ? { ...one, thread: 10 } : one)))
   await device.syncList()
   await device.store.enqueue({ id: 'own', conversation: ID, peer: bob, text: '', replyTo: 0, thread: 10, files: [], at: 1 })

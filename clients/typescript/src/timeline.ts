@@ -10,7 +10,8 @@ import {
   afterLastGap, isRelation, newConversation, nextPageToFetch, relationOps, toPending, withPendingOps, type Conversation, type Message,
 } from './records.js'
 import type { Store } from './store.js'
-import type { ConversationList, Loadable, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
+import { replyCounts } from './thread-index.js'
+import type { ConversationList, Loadable, ThreadPage, Timeline, TimelineOptions, TimelineSnapshot } from './types.js'
 
 /** How often one read follows runs of hidden messages further, before it returns what it has. */
 const SCANS_MAX = 10
@@ -20,6 +21,8 @@ export interface ViewSource extends ChangeSource {
   readonly activity: Activity
   readonly userId: string | undefined
   request(event: CoreEvent): void
+  /** Asks the cluster for a page of a thread. */
+  listThread(conversation: string, root: number, after: number | null): Promise<ThreadPage>
 }
 
 export function conversationList(source: ViewSource): Loadable<ConversationList> {
@@ -136,7 +139,7 @@ export function timeline(source: ViewSource, peer: Peer, options: TimelineOption
     return {
       conversation, changes, hasNewer, loading: before > 0 || !mayScan || !isListSynced, typing: source.activity.typing(id),
       hasOlder: !conversation.left && runs.indexOf(messages[0]?.seq ?? 0) > runs.indexOf(conversation.first),
-      replyCounts: Object.fromEntries(threads.map(({ seq, replies }) => [seq, replies.length])),
+      replyCounts: replyCounts(threads, messages, !hasNewer && before === 0),
       firstUnread: isPositionKnown ? shown.find(({ seq }) => seq === position.seq + 1)?.seq : undefined,
       messages: shown.map((message) => withPendingOps(message, ops, me)),
       partials: hasNewer ? [] : source.activity.partials(id).filter(({ sender, messageId }) => !isStored(sender, messageId)),

@@ -47,11 +47,22 @@ export interface SendOptions {
   thread?: number | undefined
   /** Attachments. They are uploaded first, and an interrupted upload resumes. See also `describeFile`. */
   files?: (File | FileToSend)[]
-  /** Up to 64 user ids. By convention the text has `@<user id>` for each. An edit does not change them. */
+  /** Up to 64 user ids. By convention the text has `@<user id>` for each. `updateMessage` changes them. */
   mentions?: string[]
   /** Defaults to a random id. The cluster stores one message for each device and id. */
   messageId?: string
 }
+
+/** What `updateMessage` replaces. An absent field is kept, and null removes one. */
+export interface MessageUpdate { text?: string; custom?: CustomData | null; mentions?: string[] | null }
+
+/** The unread messages of the conversations that are not muted. If `capped`, there may be more. */
+export interface UnreadTotal { messages: number; conversations: number; capped: boolean }
+
+/** `after` is the `next` of the previous page. `limit` is at most 100, which is the default. */
+export interface ThreadPageOptions { after?: number | null | undefined; limit?: number | undefined }
+/** Oldest first, without deleted replies. The first page starts with the root, which has `replyCount`. `next` is null at the end. */
+export interface ThreadPage { messages: Message[]; next: number | null }
 
 /** A value that changes. Both functions are bound, and fit React's `useSyncExternalStore`. */
 export interface Observable<T> {
@@ -78,7 +89,7 @@ export interface ConnectionState {
 }
 
 export interface ConversationList {
-  /** The most recently active first. */
+  /** The most recently active first, whether or not they are `pinned` or `archived`. */
   conversations: Conversation[]
   /** The outbox of all conversations, oldest first. */
   pending: PendingMessage[]
@@ -99,7 +110,7 @@ export interface TimelineSnapshot {
   pending: PendingMessage[]
   /** Changes to the group, such as added members. Each belongs after the message `after`. */
   changes: Change[]
-  /** The number of stored replies, by the `seq` of a root among `messages`. While `hasNewer`, later ones may be missing. */
+  /** The number of replies, by the `seq` of a root among `messages`. While `hasNewer`, it may be out of date. */
   replyCounts: Record<number, number>
   /** The `seq` of the oldest unread message, if it is among `messages`. It advances as they are read. */
   firstUnread: number | undefined
@@ -155,9 +166,9 @@ export interface ThreadSnapshot {
   replies: Message[]
   /** Own replies that the cluster has not acknowledged. */
   pending: PendingMessage[]
-  /** The history after the root is being fetched. */
+  /** Replies are being fetched. */
   loading: boolean
-  /** Part of that history was not fetched, and may have further replies. */
+  /** Part of the history after the root was not fetched, and may have further replies. */
   hasMore: boolean
 }
 

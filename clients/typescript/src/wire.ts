@@ -237,7 +237,7 @@ function message(from: pb.Message): Message {
     messageId: from.messageId, at: Number(from.atMs), text: body?.text ?? '', uris: body?.attachmentUris ?? [],
     attachments: fromProtoAttachments(body?.attachments), custom: parseCustom(body?.custom), system: body?.system || undefined,
     replyTo: Number(body?.replyTo ?? 0), edits: state?.edits ?? 0, deleted: state?.deleted ?? false,
-    mentions: sanitizeMentions(body?.mentions), thread: Number(body?.thread) || undefined,
+    mentions: sanitizeMentions(body?.mentions), thread: Number(body?.thread) || undefined, replyCount: Number(state?.replies) || undefined,
     reactions: (state?.reactions ?? []).map(({ user, text }) => ({ user, text })),
     chain: toHex(from.chain), device: formatDeviceId(from.device), ...(body?.sealed ? { sealed: sealed(body.sealed) } : {}),
     ...(body?.sealed?.silent && { silent: true }),
@@ -262,8 +262,12 @@ function change(from: pb.Change): Change {
 function decodeChangeKind(what: pb.ChangeKind['kind'] | undefined): Change['what'] {
   switch (what?.case) {
     case 'edited': {
-      const { seq, text } = what.value
-      return { kind: 'edited', seq: Number(seq), ...(text === undefined ? {} : { text }) }
+      const { seq, text, metadata } = what.value
+      return {
+        kind: 'edited', seq: Number(seq), ...(text !== undefined && { text }),
+        ...(metadata?.custom !== undefined && { custom: parseCustom(metadata.custom) ?? null }),
+        ...(metadata?.setsMentions && { mentions: sanitizeMentions(metadata.mentions) ?? [] }),
+      }
     }
     case 'deleted': return { kind: 'deleted', seq: Number(what.value) }
     case 'reacted': return { kind: 'reacted', seq: Number(what.value.seq), text: what.value.reaction }

@@ -102,10 +102,10 @@ describe('the examples', { timeout: 10 * TIMEOUT_MS }, () => {
       const response = await fetch(`${node.plainUrl}/v1/sessions`, { headers: { authorization: `Bearer ${node.apiKey}`, 'synod-user': user } })
       return (await response.json()).sessions.length
     }
-    assert.equal(await countSessions('ann@example.com'), 1)
+    assert.equal(await countSessions('u-7f3a'), 1)
     await ben.getByRole('button', { name: 'Log out' }).click()
     await ben.getByRole('button', { name: 'Log in' }).waitFor()
-    assert.equal(await countSessions('ben@example.com'), 0)
+    assert.equal(await countSessions('u-91c2'), 0)
   })
 
   test('the bot streams its answer, and after a crash answers only what it missed', async () => {
@@ -127,7 +127,7 @@ describe('the examples', { timeout: 10 * TIMEOUT_MS }, () => {
     const backend = await launch('python-backend', '.venv/bin/python', ['backend.py'], 'Waiting for events', { PORT: WEBHOOK_PORT })
     await write(ann, 'Support', 'Where is my order?')
     await ann.locator('.system', { hasText: 'we will be in touch' }).waitFor()
-    await backend.prints('message.created ann@example.com Where is my order?')
+    await backend.prints('message.created u-7f3a Where is my order?')
     const headers = { 'webhook-id': '1', 'webhook-timestamp': `${Math.floor(Date.now() / 1_000)}`, 'webhook-signature': 'v1,AAAA' }
     assert.equal((await fetch(`http://127.0.0.1:${WEBHOOK_PORT}/`, { method: 'POST', headers, body: '{"events":[]}' })).status, 401)
   })

@@ -5,10 +5,11 @@ import { decryptSegment, plaintextSize, SEGMENT_BYTES } from '../keys/file.js'
 import { assetId, CACHED_FILE_BYTES_MAX } from '../records.js'
 import type { RestClient } from '../rest.js'
 import type { Store } from '../store.js'
-import { SNIFF_BYTES, sniffType, withSniffedType } from './content-type.js'
+import { sniffType, withSniffedType } from './content-type.js'
 import { objectUrl, unsupportedFile, type FileUrl } from './inspect.js'
 import { attachPlayer, type MediaUrl, type PlayerOptions } from './player.js'
 import { fileKey } from './uri.js'
+import { COMPLETED_BYTES_MAX, completeWebm, isLiveWebm, WEBM_HEAD_BYTES } from './webm.js'
 
 /** The waits before each retry of a request. They add up to the time that a failover may take. */
 const RETRY_DELAYS_MS = [250, 500, 1_000, 2_000, 4_000, 8_000]
@@ -73,7 +74,8 @@ export class Files {
 
   /**
    * Returns a URL that an `<audio>` or `<video>` element can play and seek in. For a plaintext file
-   * it is a link to the connected node that lasts an hour; an encrypted file is downloaded first.
+   * it is a link to the connected node that lasts an hour; an encrypted file, or a WebM recording
+   * without an index, is downloaded first.
    * Rejects with `unsupported_file` if the content is neither audio nor video.
    */
   mediaUrl(uri: string, options: DownloadOptions = {}): Promise<FileUrl> { return this.#open(uri, options, false) }
@@ -92,10 +94,11 @@ export class Files {
     if (mustDownload || fileKey(uri) || (await this.#store.file(uri))) {
       const blob = await this.download(uri, options)
       requirePlayable(blob.type)
-      return { ...objectUrl(blob), size: blob.size, isOtherNode: false, isStale: () => false }
+      return { ...objectUrl(await completeWebm(blob)), size: blob.size, isOtherNode: false, isStale: () => false }
     }
-    const { bytes, size } = await retrying(() => this.#rest.downloadRange(asset, 0, SNIFF_BYTES, options.signal), options.signal)
+    const { bytes, size } = await retrying(() => this.#rest.downloadRange(asset, 0, WEBM_HEAD_BYTES, options.signal), options.signal)
     requirePlayable(await sniffType(bytes))
+    if (size <= COMPLETED_BYTES_MAX && isLiveWebm(new Uint8Array(await bytes.arrayBuffer()))) return this.#open(uri, options, true)
     const { url } = await retrying(() => this.#rest.call<{ url: string }>('POST', `/v1/assets/${asset}/link`), options.signal)
     const { baseUrl, origin } = this.#rest
     return { url: baseUrl + url, release() {}, size, isOtherNode: baseUrl !== origin, isStale: () => this.#rest.baseUrl !== baseUrl }

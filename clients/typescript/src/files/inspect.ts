@@ -3,6 +3,7 @@
 import { localProblem, SynodError } from '../errors.js'
 import { withSniffedType } from './content-type.js'
 import type { FileToSend, MediaInfo } from './uri.js'
+import { completeWebm } from './webm.js'
 
 /** A decoded pixel takes four bytes, however small the file is. */
 const PIXELS_MAX = 50_000_000
@@ -54,7 +55,7 @@ export async function describeFile(file: File): Promise<FileToSend> {
 
 async function measureRecording(blob: Blob): Promise<MediaInfo> {
   if (!/^(audio|video)\//.test(blob.type)) return {}
-  const { url, release } = objectUrl(blob)
+  const { url, release } = objectUrl(await completeWebm(blob))
   const video = document.createElement('video')
   await new Promise((done) => {
     setTimeout(done, METADATA_TIMEOUT_MS)

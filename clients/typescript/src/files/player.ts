@@ -14,6 +14,8 @@ const SAME_FAILURE_MS = 10 * 60_000
 const SCANNED_BYTES_MAX = 64 << 20
 const SCAN_TIMEOUT_MS = 10_000
 const STALE_CHECK_MS = 500
+/** Firefox reports this error on a machine without sound output, and goes on playing. */
+const NO_SOUND_DEVICE = 'OnMediaSinkAudioError'
 
 export interface PlayerOptions extends DownloadOptions {
   /** Empties the element and releases the URL. */
@@ -104,6 +106,7 @@ async function untilInterrupted(element: HTMLMediaElement, source: MediaUrl, sig
   for (;;) {
     // A browser retries a dead node for half a minute, and the client moves at some point in that time.
     const event = await nextEvent(element, ['error', 'seeking', 'waiting', 'play', 'pause'], signal, isStarved() ? STALE_CHECK_MS : undefined)
+    if (event === 'error' && element.error?.message.includes(NO_SOUND_DEVICE)) continue
     if (event === 'play' || event === 'pause') isPlaying = event === 'play'
     if (event === 'error' || (isStarved() && source.isStale())) return { position: element.currentTime, isPlaying, rate: element.playbackRate }
   }

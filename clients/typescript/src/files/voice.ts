@@ -2,6 +2,7 @@
 
 import { localProblem, SynodError } from '../errors.js'
 import type { FileToSend } from './uri.js'
+import { completeWebm } from './webm.js'
 
 /** The formats to record in, best first, with their file extensions. */
 const FORMATS = [['audio/webm;codecs=opus', 'webm'], ['audio/ogg;codecs=opus', 'ogg'], ['audio/mp4', 'm4a']] as const
@@ -70,7 +71,7 @@ function record(stream: MediaStream): VoiceRecording {
     async finish() {
       stop()
       await stopped
-      const file = new File(parts, `voice-note.${extension}`, { type: mimeType.split(';')[0]! })
+      const file = new File([await completeWebm(new Blob(parts))], `voice-note.${extension}`, { type: mimeType.split(';')[0]! })
       return file.size > 0 ? { file, durationMs: elapsedMs(), voice: true } : undefined
     },
   }
