@@ -392,3 +392,12 @@ test('watching presence does not time out the connection', () => {
   expect(framesSent(core.handle({ kind: 'watch', users: ['bob'] }, 0))).toMatchObject([{ type: 'watch', users: ['bob'] }])
   expect(core.handle({ kind: 'frame', frame: { type: 'presence', users: [] } }, 20_000)).not.toContainEqual({ type: 'disconnect' })
 })
+
+test('an idle WebTransport connection to a dead node is left after five seconds, long before its idle timeout', () => {
+  const core = new Core(() => 0.5)
+  core.handle({ kind: 'opened', token: 't', resume: '', renewAt: Infinity, transport: 'webtransport' }, 0)
+  core.handle({ kind: 'frame', frame: { type: 'welcome', user: 'alice', device: '1', node: 1, resume: '', nodes: [] } }, 0)
+  expect(framesSent(core.handle({ kind: 'tick' }, core.wakeAt))).toMatchObject([{ type: 'ping' }])
+  expect(core.wakeAt).toBe(5_000)
+  expect(core.handle({ kind: 'tick' }, 5_000)).toContainEqual({ type: 'disconnect' })
+})

@@ -17,7 +17,7 @@ import type { ClientFrame, ServerFrame } from './wire.js'
 
 export type CoreEvent =
   /** A connection opened; authenticate with these credentials. */
-  | { kind: 'opened'; token: string; resume: string; renewAt: number }
+  | { kind: 'opened'; token: string; resume: string; renewAt: number; transport?: 'webtransport' | 'websocket' }
   /** The access token was refreshed; the next refresh is due at `renewAt`. */
   | { kind: 'tokenRefreshed'; renewAt: number }
   | { kind: 'frame'; frame: ServerFrame }
@@ -103,6 +103,11 @@ const TIMEOUT_FACTOR_MAX = 16
 /** Silence before a ping is sent: with requests in flight, and without. */
 const BUSY_PING_INTERVAL_MS = 1_500
 const IDLE_PING_INTERVAL_MS = 8_000
+/**
+ * The same without requests, on WebTransport in the foreground. When a node's process dies, its host
+ * resets TCP connections at once, but nothing ends a QUIC connection before its idle timeout of 30 s.
+ */
+const QUIC_PING_INTERVAL_MS = 2_500
 const BACKOFF_INITIAL_MS = 250
 const BACKOFF_MS_MAX = 30_000
 /** Minimum interval between requests for the same history page. */
@@ -137,6 +142,7 @@ type PendingRequest = { at: number } & (
 export class Core {
   #state: 'off' | 'authenticating' | 'on' = 'off'
   #dialling = false
+  #isQuic = false
   #attempts = 0
   /** Connections since the last welcome that a node refused as `unavailable`. Each moves the first address to dial on by one. */
   #refusedDials = 0
@@ -198,7 +204,7 @@ export class Core {
     if (this.#isUnavailable && this.#backoffs.size === 0) times.push(this.#refusedAt + OUTAGE_WINDOW_MS)
     if (this.#state === 'authenticating') times.push(this.#lastReceivedAt + PING_TIMEOUT_MS * this.#timeoutFactor)
     if (this.#state !== 'off') {
-      let pingAt = this.#lastReceivedAt + (this.#inFlight.size > 0 ? BUSY_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS)
+      let pingAt = this.#lastReceivedAt + this.#pingInterval
       for (const pending of this.#inFlight.values()) {
         times.push(pending.at + REQUEST_TIMEOUT_MS * this.#timeoutFactor)
         if (pending.kind !== 'ping') continue
@@ -208,6 +214,11 @@ export class Core {
       if (this.#state === 'on') times.push(pingAt)
     }
     return Math.min(Infinity, ...times)
+  }
+
+  get #pingInterval(): number {
+    if (this.#inFlight.size > 0) return BUSY_PING_INTERVAL_MS
+    return this.#isQuic && !this.#background ? QUIC_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS
   }
 
   handle(event: CoreEvent, now: number): Action[] {
@@ -257,8 +268,9 @@ export class Core {
     return this.#actions
   }
 
-  #onOpened({ token, resume, renewAt }: Extract<CoreEvent, { kind: 'opened' }>, now: number): void {
+  #onOpened({ token, resume, renewAt, transport }: Extract<CoreEvent, { kind: 'opened' }>, now: number): void {
     this.#state = 'authenticating'
+    this.#isQuic = transport === 'webtransport'
     this.#node = 0
     this.#leaveAt = Infinity
     this.#renewAt = renewAt
@@ -300,7 +312,7 @@ export class Core {
       this.#timeoutFactor = Math.min(TIMEOUT_FACTOR_MAX, this.#timeoutFactor * 2)
       this.#actions.push({ type: 'disconnect' })
       this.#onClosed(0, now)
-    } else if (this.#state === 'on' && silent >= (pending.length > 0 ? BUSY_PING_INTERVAL_MS : IDLE_PING_INTERVAL_MS)) {
+    } else if (this.#state === 'on' && silent >= this.#pingInterval) {
       this.#ping(now)
     }
   }

@@ -344,7 +344,7 @@ export class Engine {
       this.#conn = undefined
       this.dispatch({ kind: 'closed', code })
     }
-    this.dispatch({ kind: 'opened', token: session.access, resume, renewAt: session.renewAt })
+    this.dispatch({ kind: 'opened', token: session.access, resume, renewAt: session.renewAt, transport: conn.transport })
   }
 
   /** Refreshes the access token for all tabs. */
