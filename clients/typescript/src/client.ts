@@ -14,6 +14,7 @@ import { forwardedContent, type ForwardOptions } from './forward.js'
 import { memberBatches, parseOrigin, pathSegment } from './http.js'
 import { checkName, checkPeer, deriveConversationId, generateId, group, type ConversationId, type Peer } from './ids.js'
 import { Invitations } from './invitations.js'
+import { toJson } from './json.js'
 import { checkMentions } from './mentions.js'
 import type { Network } from './network.js'
 import { LiveQuery, shareUnchanged } from './observable.js'
@@ -22,6 +23,7 @@ import { Profiles } from './profiles/profiles.js'
 import { PushSubscriber, type PushWorker } from './push-subscription.js'
 import { newConversation, parseCustom, type CustomData, type Message, type MessageOpKind } from './records.js'
 import { groupPath, RestClient } from './rest.js'
+import { requireWebCrypto, throwIfAborted } from './runtime.js'
 import { search } from './search.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
 import { memoryStorage } from './storage/memory.js'
@@ -347,7 +349,7 @@ export class Client {
     if (typeof messageId !== 'string' || !messageId) throw invalid('messageId', 'must be a string that is not empty')
     const target = await this.#store.conversation(conversation)
     const content = await forwardedContent(message, target, copyCustom(custom), (uri) => this.download(uri, { signal }))
-    signal?.throwIfAborted()
+    throwIfAborted(signal)
     if (this.#requireUser() !== me) throw new SynodError(SIGNED_OUT)
     await this.#store.enqueue({ ...content, id: messageId, conversation, peer: checkPeer(to), replyTo: 0, at: Date.now() }, { keepDraft: true })
     this.#tabs.outboxChanged()
@@ -582,10 +584,12 @@ export class Client {
   /**
    * Enables end-to-end encryption permanently; later messages wait until the keys exist. In a group
    * this needs an owner or admin. Rejects with `no_reader`, changing nothing, if no other member has
-   * a device that could decrypt, and with `unsupported_in_channel` in a channel.
+   * a device that could decrypt, with `unsupported_in_channel` in a channel, and with `crypto_unavailable`
+   * in a runtime without WebCrypto.
    */
   async encrypt(peer: Peer): Promise<void> {
     const conversation = this.conversationId(peer)
+    requireWebCrypto()
     await this.#rest.checkCanEncrypt(conversation, peer, this.#requireUser())
     await this.#store.requestEncryption(conversation, checkPeer(peer))
     this.#tabs.outboxChanged()
@@ -850,9 +854,10 @@ function pageQuery({ after, limit }: PageOptions): URLSearchParams {
 function copyCustom(custom: CustomData | undefined): CustomData | undefined {
   if (custom === undefined) return undefined
   try {
-    const copy = parseCustom(JSON.stringify(custom))
+    const copy = parseCustom(toJson('custom', custom))
     if (copy) return copy
-  } catch {
+  } catch (error) {
+    if (error instanceof SynodError) throw error
     // It has a cycle or a BigInt.
   }
   throw invalid('custom', 'must be a JSON object')

@@ -14,6 +14,7 @@ export interface Problem {
   expected: number
   status?: number | undefined
   field?: string | undefined
+  line?: number | undefined
   requestId?: string | undefined
 }
 
@@ -28,6 +29,8 @@ export class SynodError extends Error {
   readonly retryable: boolean
   /** The part of the request that is invalid. */
   readonly field: string | undefined
+  /** The number of the line that an import refused, from 1. */
+  readonly line: number | undefined
   /** Identifies the request in the node's log. */
   readonly requestId: string | undefined
 
@@ -37,6 +40,7 @@ export class SynodError extends Error {
     this.status = problem.status
     this.retryable = problem.retryable
     this.field = problem.field
+    this.line = problem.line
     this.requestId = problem.requestId
   }
 }

@@ -2,6 +2,7 @@
 
 import { invalid, localProblem, SynodError, type Problem } from './errors.js'
 import type { Network } from './network.js'
+import { throwIfAborted } from './runtime.js'
 
 export const REQUEST_TIMEOUT_MS = 10_000
 
@@ -41,14 +42,15 @@ export async function fetchResponse(network: Pick<Network, 'fetch'>, url: string
     const timer = setTimeout(abort, timeoutMs)
     return step.finally(() => clearTimeout(timer))
   }
-  init.signal?.throwIfAborted()
+  throwIfAborted(init.signal)
   init.signal?.addEventListener('abort', abort)
   try {
     const response = await unlessStalled(network.fetch(url, { ...init, signal: controller.signal }))
-    if (isStream) return response
-    const reader = response.body?.getReader()
+    // React Native's `fetch` has no streams, and resolves only once it has the whole body.
+    if (isStream || !response.body) return response
+    const reader = response.body.getReader()
     const parts: BlobPart[] = []
-    for (let part; reader && !(part = await unlessStalled(reader.read())).done;) parts.push(part.value)
+    for (let part; !(part = await unlessStalled(reader.read())).done;) parts.push(part.value)
     return new Response(parts.length > 0 ? new Blob(parts) : null, { status: response.status, headers: [...response.headers] })
   } catch (cause) {
     throw unreachable(cause)
@@ -71,12 +73,12 @@ export function unreachable(cause: unknown): SynodError {
 export async function readError(response: Response): Promise<SynodError> {
   const { status } = response
   const requestId = response.headers.get('x-request-id') ?? undefined
-  const found = await response.json().catch(() => undefined) as (Pick<Problem, 'code' | 'detail' | 'retryable' | 'field'> & { retry_after_ms?: number; expected?: number }) | undefined
+  const found = await response.json().catch(() => undefined) as (Pick<Problem, 'code' | 'detail' | 'retryable' | 'field'> & { retry_after_ms?: number; expected?: number; line?: number }) | undefined
   if (typeof found?.code !== 'string') {
     return new SynodError(localProblem('unavailable', `The server answered ${status}.`, { retryable: status >= 500, unknown: true, status, requestId }))
   }
-  const { code, detail, field } = found
+  const { code, detail, field, line } = found
   // A retry queries the upload's offset first.
   const retryable = found.retryable || code === 'offset_mismatch'
-  return new SynodError({ code, detail, retryable, retryAfter: found.retry_after_ms ?? 0, unknown: code === 'unknown_outcome', expected: found.expected ?? 0, status, field, requestId })
+  return new SynodError({ code, detail, retryable, retryAfter: found.retry_after_ms ?? 0, unknown: code === 'unknown_outcome', expected: found.expected ?? 0, status, field, line, requestId })
 }

@@ -3,6 +3,7 @@
 
 import { sha256 } from '@noble/hashes/sha2.js'
 import { invalid } from './errors.js'
+import { nonSecretRandomBytes } from './runtime.js'
 
 /** 32 lowercase hexadecimal digits. */
 export type ConversationId = string
@@ -45,10 +46,10 @@ export function fromHex(text: string): Uint8Array<ArrayBuffer> {
 /**
  * Generates the id of a message or operation, reused for all its attempts: a UUIDv7 (RFC 9562)
  * without dashes. Its timestamp prefix makes ids arrive in order, which saves the nodes a duplicate
- * lookup.
+ * lookup. No id is a secret: each counts only together with its authenticated user.
  */
 export function generateId(): string {
-  const id = crypto.getRandomValues(new Uint8Array(16))
+  const id = nonSecretRandomBytes(16)
   const time = Date.now()
   for (let byte = 0; byte < 6; byte++) id[byte] = Math.floor(time / 2 ** (8 * (5 - byte)))
   id[6] = 0x70 | (id[6]! & 0x0f)

@@ -21,6 +21,7 @@ export {
 } from './records.js'
 export { deliveryState, type DeliveryState } from './receipts.js'
 export { indexedDbStorage } from './storage/indexed-db.js'
+export { keyValueStorage, type KeyValueStore } from './storage/key-value.js'
 export { memoryStorage } from './storage/memory.js'
 export { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction, type TransactionMode } from './storage/storage.js'
 export type * from './types.js'

@@ -4,6 +4,7 @@ import type { WebTransportInfo } from './connection.js'
 import { CLOSED, invalid, isAuthProblem, localProblem, notInChannel, SIGNED_OUT, SynodError } from './errors.js'
 import { fetchResponse, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable, type FetchOptions } from './http.js'
 import type { Peer } from './ids.js'
+import { toJson } from './json.js'
 import type { ByteSource } from './keys/file.js'
 import type { KeyResponse, KeyRequest, PublishedPackage } from './keys/index.js'
 import { sanitizeMentions } from './mentions.js'
@@ -409,7 +410,7 @@ export class RestClient {
   #sendJson(method: string, path: string, authorization: string, body?: object, at = this.baseUrl): Promise<Response> {
     const headers: Record<string, string> = body ? { 'content-type': 'application/json' } : {}
     if (authorization) headers.authorization = authorization
-    return this.#fetch(path, { baseUrl: at, method, headers, ...(body ? { body: JSON.stringify(body) } : {}) })
+    return this.#fetch(path, { baseUrl: at, method, headers, ...(body ? { body: toJson('body', body) } : {}) })
   }
 
   async #fetch(path: string, init: RequestOptions): Promise<Response> {

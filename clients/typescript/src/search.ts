@@ -5,6 +5,7 @@
 import { invalid, SynodError } from './errors.js'
 import { isControl, isReadable, type Conversation, type Message } from './records.js'
 import type { RestClient } from './rest.js'
+import { throwIfAborted } from './runtime.js'
 import type { Store } from './store.js'
 import { parseQuery } from './tokenizer.js'
 import type { SearchOptions, SearchResult } from './types.js'
@@ -23,7 +24,7 @@ export async function search(
   const scan = async (conversations: Conversation[]) => {
     for (const { id } of conversations) {
       for (let before = Infinity; ;) {
-        signal?.throwIfAborted()
+        throwIfAborted(signal)
         const chunk = await store.messageChunk(id, before)
         keep(chunk.filter((message) => isReadable(message) && !isControl(message) && matches(message.text)))
         const oldest = chunk.at(-1)

@@ -3,35 +3,48 @@
 
 import { createNetwork } from '#network'
 import { Webhook } from 'standardwebhooks'
+import { BYTES_TYPE, encodeBody, toBlob, type RawBody } from './backend/body.js'
+import { atLine, importParts, type ImportLine, type ImportSource } from './backend/import.js'
 import { CLOSED, invalid, localProblem, SynodError } from './errors.js'
 import type { components, paths } from './generated/openapi.js'
 import { fetchResponse, memberBatches, parseOrigin, pathSegment, readError, REQUEST_TIMEOUT_MS, unreachable } from './http.js'
 import { checkName, generateId } from './ids.js'
 import type { Network } from './network.js'
+import { assetId } from './records.js'
 
 export { SynodError, type Problem } from './errors.js'
-export type { components, paths }
+export type { components, ImportLine, ImportSource, paths, RawBody }
 
 export type Schemas = components['schemas']
 type Method = 'get' | 'put' | 'post' | 'patch' | 'delete'
 type Operation<Path extends keyof paths, M extends Method> = NonNullable<paths[Path][M]>
 /** The paths that have this method. */
 type PathWith<M extends Method> = { [Path in keyof paths]: [Operation<Path, M>] extends [never] ? never : Path }[keyof paths]
-type Json<Part> = Part extends { content: { 'application/json': infer Value } } ? Value : void
+/** `Other` stands for content that is not JSON. */
+type Content<Part, Other> = Part extends { content: { 'application/json': infer Value } } ? Value : Part extends { content: object } ? Other : void
 type Parameter<Op, Kind extends string> = Op extends { parameters: infer All } ? (Kind extends keyof All ? NonNullable<All[Kind]> : never) : never
 
-/** The JSON body of a route's request. */
-export type Body<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { requestBody?: infer Part } ? Json<NonNullable<Part>> : never
+/** The body of a route's request: its JSON, or else a `RawBody`. */
+export type Body<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { requestBody?: infer Part } ? Content<NonNullable<Part>, RawBody> : never
 /** The query parameters of a route. */
 export type Query<Path extends keyof paths, M extends Method> = Parameter<Operation<Path, M>, 'query'>
-/** The JSON body of a route's successful response. */
-export type Result<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { responses: infer All } ? Json<All[keyof All & (200 | 201 | 202 | 204)]> : never
+/** The body of a route's successful response: its JSON, or else a `Blob`. */
+export type Result<Path extends keyof paths, M extends Method> = Operation<Path, M> extends { responses: infer All } ? Content<All[keyof All & (200 | 201 | 202 | 204)], Blob> : never
+
+type BlobPath = { [Path in PathWith<'get'>]: Result<Path, 'get'> extends Blob ? Path : never }[PathWith<'get'>]
+/** The routes whose GET returns a `Blob`. The response's media type cannot tell, because a file may be JSON. */
+const BLOB_PATHS: Record<BlobPath, true> = {
+  '/asset/{id}': true, '/v1.0/asset/{id}': true, '/v1/asset-links/{link}': true, '/v1/users/{user}/avatar': true,
+  '/v1/admin/reports/{id}/files/{asset}': true, '/v1/admin/users/{user}/export': true, '/docs': true, '/v1/cluster/metrics': true,
+}
 
 export interface RequestOptions<Path extends keyof paths, M extends Method> {
   /** Values for the placeholders in the path. */
   path?: Parameter<Operation<Path, M>, 'path'>
   query?: Query<Path, M>
   body?: Body<Path, M>
+  /** Further headers, such as `range`, or the `content-type` of a `RawBody`. */
+  headers?: Record<string, string>
   /** Whether to repeat a request that may have taken effect. By default, all but POST and PATCH. */
   idempotent?: boolean
   signal?: AbortSignal | undefined
@@ -48,6 +61,18 @@ export type FeedEvent = Omit<Schemas['Event'], 'type' | 'data'> & (
 
 /** `messageId` defaults to a random id. Pass your own to make a repeated call safe too. */
 export type NewMessage = Omit<Body<'/v1/messages', 'post'>, 'messageId'> & { messageId?: string }
+
+/** What an edit replaces. An absent field is kept, and a `custom` of null removes the data. */
+export type MessageEdit = Omit<Body<'/v1/messages/{id}', 'patch'>, 'changeId'>
+
+/** `name` and `type` default to those of a `File`. */
+export interface UploadOptions { name?: string; type?: string; signal?: AbortSignal }
+
+export interface ImportOptions {
+  /** Gets the number of lines that are stored so far, after each part. */
+  onProgress?(lines: number): unknown
+  signal?: AbortSignal
+}
 
 export interface ServerOptions {
   /** The address of a node or load balancer, or those of several nodes to fail over between. */
@@ -76,8 +101,13 @@ const RETRY_AFTER_MS_MAX = 30_000
 const EVENT_WAIT_SECONDS = 20
 const EVENT_PAGE_SIZE = 1_000
 const MEMBER_PAGE_SIZE = 1_000
+/** The time for a request with a `RawBody`: a minute, and what its bytes take at 100 kB/s. */
+const UPLOAD_TIMEOUT_MS = 60_000
+const UPLOAD_BYTES_PER_MS_MIN = 100
+/** How long one part of an import is retried while the cluster is unavailable. */
+const IMPORT_RETRY_PERIOD_MS = 120_000
 
-interface Call { path?: object; query?: object; body?: unknown; idempotent?: boolean; signal?: AbortSignal | undefined }
+interface Call { path?: object; query?: object; body?: unknown; headers?: Record<string, string>; idempotent?: boolean; signal?: AbortSignal | undefined }
 
 /** Sends requests to one node until it fails, then to the next. */
 class Transport {
@@ -98,14 +128,18 @@ class Transport {
     this.#network.close()
   }
 
-  /** Returns the response unread if `isStream`, else its JSON. */
+  /** Returns the response unread if `isStream`, else its JSON or its bytes. */
   async send(method: Method, template: string, call: Call, { user, isStream = false }: { user?: string | undefined; isStream?: boolean }): Promise<unknown> {
-    const { body, signal, idempotent = method !== 'post' && method !== 'patch' } = call
+    const { signal, idempotent = method !== 'post' && method !== 'patch' } = call
     const path = template.replace(/\{(\w+)\}/g, (_, name: string) => pathSegment(name, (call.path as Record<string, unknown> | undefined)?.[name]))
     const query = new URLSearchParams(Object.entries(call.query ?? {}).flatMap(([name, value]) => (value == null ? [] : [[name, String(value)]])))
-    const headers = { authorization: `Bearer ${this.options.apiKey.trim()}`, ...(user && { 'synod-user': user }), ...(body !== undefined && { 'content-type': 'application/json' }) }
-    const init = { method: method.toUpperCase(), headers, body: JSON.stringify(body) }
-    const timeoutMs = REQUEST_TIMEOUT_MS + 1_000 * Number(query.get('wait'))
+    const body = await encodeBody(call.body)
+    const headers = {
+      ...(body && { 'content-type': body.type }), ...Object.fromEntries(new Headers(call.headers)),
+      authorization: `Bearer ${this.options.apiKey.trim()}`, ...(user && { 'synod-user': user }),
+    }
+    const init = { method: method.toUpperCase(), headers, body: body?.content }
+    const timeoutMs = typeof init.body === 'object' ? UPLOAD_TIMEOUT_MS + init.body.size / UPLOAD_BYTES_PER_MS_MIN : REQUEST_TIMEOUT_MS + 1_000 * Number(query.get('wait'))
     for (let attempt = 1; ; attempt += 1) {
       const node = this.#current
       try {
@@ -113,7 +147,9 @@ class Transport {
         const response = await fetchResponse(this.#network, `${this.#origins[node]}${path}${query.size > 0 ? `?${query}` : ''}`, { ...init, signal }, { timeoutMs, isStream })
         if (!response.ok) throw await readError(response)
         if (isStream) return response
-        return response.status === 204 ? undefined : await response.json().catch((cause: unknown) => { throw unreachable(cause) })
+        if (method === 'get' && template in BLOB_PATHS) return await response.blob()
+        const text = await response.text()
+        return text ? parseJson(text) : undefined
       } catch (error) {
         signal?.throwIfAborted()
         if (!(error instanceof SynodError) || !error.retryable) throw error
@@ -141,12 +177,21 @@ class Transport {
   }
 }
 
+/** Anything but JSON comes from a proxy, not from a node. */
+function parseJson(text: string): unknown {
+  try {
+    return JSON.parse(text)
+  } catch (cause) {
+    throw unreachable(cause)
+  }
+}
+
 /** Calls reject with a `SynodError`, after retrying where that is safe. */
 class Routes {
   /** @internal */
   constructor(/** @internal */ protected readonly transport: Transport, /** @internal */ private readonly user?: string) {}
 
-  /** Calls any JSON route of docs/openapi.json. */
+  /** Calls any route of docs/openapi.json. A `RawBody` is sent unchanged, and any other body as JSON. */
   request<M extends Method, Path extends PathWith<M>>(method: M, path: Path, options: RequestOptions<Path, M> = {}): Promise<Result<Path, M>> {
     return this.transport.send(method, path, options as Call, { user: this.user }) as Promise<Result<Path, M>>
   }
@@ -162,14 +207,50 @@ class UserClient extends Routes {
   /** Shows the whole text so far to connected members, until `send` stores a message with this id. */
   sendPartial(body: Body<'/v1/messages/partial', 'post'>): Promise<void> { return this.request('post', '/v1/messages/partial', { body, idempotent: true }) }
 
-  edit(id: string, messageText: string): Promise<Schemas['AppliedChange']> {
-    return this.request('patch', '/v1/messages/{id}', { path: { id }, body: { messageText, changeId: generateId() }, idempotent: true })
+  /** Replaces a message's text, or the fields that `edit` names. */
+  edit(id: string, edit: string | MessageEdit): Promise<Schemas['AppliedChange']> {
+    const fields = typeof edit === 'string' ? { messageText: edit } : edit
+    return this.request('patch', '/v1/messages/{id}', { path: { id }, body: { ...fields, changeId: generateId() }, idempotent: true })
   }
 
   delete(id: string): Promise<Schemas['AppliedChange']> { return this.request('delete', '/v1/messages/{id}', { path: { id }, query: { changeId: generateId() } }) }
 
   react(id: string, reaction: string): Promise<Schemas['AppliedChange']> {
     return this.request('put', '/v1/messages/{id}/reaction', { path: { id }, body: { reaction, changeId: generateId() } })
+  }
+
+  /** Removes another user's reaction. Needs a group's owner or admin. */
+  removeReaction(id: string, user: string): Promise<void> { return this.request('delete', '/v1/messages/{id}/reactions/{user}', { path: { id, user } }) }
+
+  /** Stores a file. Send the `uri` of the result in a message's `attachmentURI`. */
+  async upload(content: RawBody, { name = (content as File)?.name, type, signal }: UploadOptions = {}): Promise<Schemas['StoredAsset']> {
+    const body = await toBlob(content)
+    if (!body) throw invalid('content', 'must be bytes, a Blob, a stream or a string')
+    const declared = type || body.type
+    const headers = {
+      // The cluster would take a form apart, instead of storing it.
+      'content-type': !declared || /^\s*multipart\//i.test(declared) ? BYTES_TYPE : declared,
+      ...(name && { 'content-disposition': `attachment; filename*=UTF-8''${encodeURIComponent(name).replace(/['()*]/g, (char) => `%${char.charCodeAt(0).toString(16)}`)}` }),
+    }
+    return this.request('post', '/asset', { body, headers, signal })
+  }
+
+  /** Returns a file, by its URI or its id. The user must be its uploader, or a member of a conversation that it was sent to. */
+  download(uri: string, { signal }: { signal?: AbortSignal } = {}): Promise<Blob> {
+    return this.request('get', '/asset/{id}', { path: { id: assetId(uri) ?? uri }, signal })
+  }
+
+  /** Returns the number for an app's badge. Muted conversations are left out. */
+  unreadTotal(): Promise<Schemas['UnreadTotal']> { return this.request('get', '/v1/unread') }
+
+  pin(conversation: string): Promise<void> { return this.request('put', '/v1/conversations/{conversation}/pin', { path: { conversation } }) }
+  unpin(conversation: string): Promise<void> { return this.request('delete', '/v1/conversations/{conversation}/pin', { path: { conversation } }) }
+  archive(conversation: string): Promise<void> { return this.request('put', '/v1/conversations/{conversation}/archive', { path: { conversation } }) }
+  unarchive(conversation: string): Promise<void> { return this.request('delete', '/v1/conversations/{conversation}/archive', { path: { conversation } }) }
+
+  /** Returns a page of the thread that the message `id` starts. That message comes first, with `replyCount`. */
+  listThread(id: string, query?: Query<'/v1/messages/{id}/replies', 'get'>): Promise<Schemas['HistoryPage']> {
+    return this.request('get', '/v1/messages/{id}/replies', { path: { id }, query })
   }
 
   async markRead(conversation: string, sequence: number): Promise<void> {
@@ -258,6 +339,82 @@ class ServerClient extends Routes {
     return this.request('delete', '/v1/admin/users/{user}', { path: { user }, query: { messages } })
   }
 
+  /**
+   * Imports users, groups and messages, in parts of bounded size. A bad line rejects with `invalid_line`,
+   * its `line` in the whole input and its `field`; the lines before it are stored. After any error,
+   * import the same input again: lines that are stored count as `skipped`, as do those of a retried part.
+   */
+  async import(lines: ImportSource, { onProgress, signal }: ImportOptions = {}): Promise<Schemas['ImportCounts']> {
+    const total = { users: 0, groups: 0, messages: 0, skipped: 0 }
+    let stored = 0
+    for await (const part of importParts(lines)) {
+      const counts = await this.#importPart(part.body, signal).catch((error: unknown) => {
+        throw error instanceof SynodError && error.line !== undefined ? atLine(error, stored + error.line) : error
+      })
+      for (const key of ['users', 'groups', 'messages', 'skipped'] as const) total[key] += counts[key]
+      stored += part.lines
+      await onProgress?.(stored)
+    }
+    return total
+  }
+
+  async #importPart(body: Blob, signal: AbortSignal | undefined): Promise<Schemas['ImportCounts']> {
+    for (const deadline = Date.now() + IMPORT_RETRY_PERIOD_MS; ;) {
+      try {
+        return await this.request('post', '/v1/admin/import', { body, headers: { 'content-type': 'application/x-ndjson' }, idempotent: true, signal })
+      } catch (error) {
+        if (!(error instanceof SynodError) || !error.retryable || Date.now() + error.problem.retryAfter >= deadline) throw error
+        await this.transport.sleep(Math.max(BACKOFF_INITIAL_MS, error.problem.retryAfter), signal)
+      }
+    }
+  }
+
+  /** Iterates over all groups and channels, or those whose id has a prefix. The calls below need no member or owner. */
+  async *groups({ prefix }: { prefix?: string } = {}): AsyncGenerator<Schemas['GroupSummary'], void> {
+    for (let after: string | null | undefined; after !== null;) {
+      const page: Schemas['GroupPage'] = await this.request('get', '/v1/admin/groups', { query: { prefix, after } })
+      yield* page.groups
+      after = page.next
+    }
+  }
+
+  getGroup(group: string): Promise<Schemas['Group']> { return this.request('get', '/v1/admin/groups/{group}', { path: { group } }) }
+
+  /** Changes the fields that are given. */
+  updateGroup(group: string, body: Schemas['UpdateGroupRequest']): Promise<Schemas['UpdatedGroup']> {
+    return this.request('patch', '/v1/admin/groups/{group}', { path: { group }, body, idempotent: true })
+  }
+
+  /** Deletes a group and its messages. Its id is never used again. */
+  deleteGroup(group: string): Promise<void> { return this.request('delete', '/v1/admin/groups/{group}', { path: { group } }) }
+
+  /** Iterates over a group's members in ascending order of their ids. */
+  async *members(group: string): AsyncGenerator<Schemas['Member'], void> {
+    for (let after: string | null | undefined; after !== null;) {
+      const page: Schemas['MemberPage'] = await this.request('get', '/v1/admin/groups/{group}/members', { path: { group }, query: { after, limit: MEMBER_PAGE_SIZE } })
+      yield* page.members
+      after = page.next
+    }
+  }
+
+  /** Adds users, 1,000 in each request. If it rejects, earlier requests have taken effect, and it is safe to repeat the call. */
+  async addMembers(group: string, members: string[]): Promise<void> {
+    for (const batch of memberBatches(members)) {
+      await this.request('post', '/v1/admin/groups/{group}/members', { path: { group }, body: { members: batch }, idempotent: true })
+    }
+  }
+
+  /** Sets a member's role. To replace the only owner, first make another member an owner. */
+  setRole(group: string, user: string, role: Schemas['Role']): Promise<Schemas['Membership']> {
+    return this.request('put', '/v1/admin/groups/{group}/members/{user}', { path: { group, user }, body: { role } })
+  }
+
+  /** Removes a member. If they are the last owner, an active member inherits the group. */
+  removeMember(group: string, user: string): Promise<void> { return this.request('delete', '/v1/admin/groups/{group}/members/{user}', { path: { group, user } }) }
+
+  /** Removes a user's reaction to any message, and erases its text. */
+  removeReaction(id: string, user: string): Promise<void> { return this.request('delete', '/v1/admin/messages/{id}/reactions/{user}', { path: { id, user } }) }
+
   /** Deletes anyone's message, by its canonical id. */
   deleteMessage(id: string): Promise<Result<'/v1/admin/messages/{id}', 'delete'>> { return this.request('delete', '/v1/admin/messages/{id}', { path: { id } }) }
 
@@ -268,6 +425,11 @@ class ServerClient extends Routes {
       yield* page.reports
       after = page.next
     }
+  }
+
+  /** Returns one of a report's `files`, by its `uri` or its id. It outlasts its message, until the report is deleted. */
+  downloadReportFile(id: string, uri: string): Promise<Blob> {
+    return this.request('get', '/v1/admin/reports/{id}/files/{asset}', { path: { id, asset: uri.slice(uri.lastIndexOf('/') + 1) } })
   }
 
   deleteReport(id: string): Promise<void> { return this.request('delete', '/v1/admin/reports/{id}', { path: { id } }) }

@@ -6,6 +6,7 @@ import type { StoreRecord } from './core.js'
 import type { Problem } from './errors.js'
 import { newConversation, type Message } from './records.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
+import { keyValueStorage, type KeyValueStore } from './storage/key-value.js'
 import { memoryStorage } from './storage/memory.js'
 import type { ClientStorage } from './storage/storage.js'
 import { Store, type Session } from './store.js'
@@ -32,6 +33,17 @@ let names = 0
 const STORAGES: Record<string, () => () => ClientStorage> = {
   IndexedDB: (name = `store ${(names += 1)}`) => () => indexedDbStorage(name),
   memory: (storage = memoryStorage()) => () => storage,
+  'key-value'() {
+    const items = new Map<string, string>()
+    const strings: KeyValueStore = {
+      getAllKeys: () => [...items.keys()], getItem: (key) => items.get(key), setItem: (key, value) => items.set(key, value), removeItem: (key) => items.delete(key),
+    }
+    return () => {
+      const storage = keyValueStorage(strings)
+      storage.close() // It reads the items again.
+      return storage
+    }
+  },
 }
 
 describe.each(Object.entries(STORAGES))('%s', (_, create) => {

@@ -21,6 +21,7 @@ import {
   type SeqRange, withRole,
 } from './records.js'
 import { toRelation } from './relations.js'
+import { requireWebCrypto } from './runtime.js'
 import type { ClientStorage } from './storage/storage.js'
 import {
   ALL_KEYS, between, cacheKey, CHUNK_ROWS, messageChunk, numbered, openTables, type EncryptionRequest, type MetaLists,
@@ -188,6 +189,7 @@ export class Store {
         throw invalid('messageId', 'is the id of another pending message')
       }
       const row = (await tx.conversations.get(draft.conversation)) ?? newConversation(draft.conversation, draft.peer)
+      if (row.encrypted) requireWebCrypto() // It would wait for keys forever.
       await tx.outbox.put({ ...draft, order: row.nextOrder, place: await nextPosition(tx), tried: false })
       await tx.conversations.put({ ...row, nextOrder: row.nextOrder + 1, draft: keepDraft ? row.draft : '', at: Math.max(row.at, draft.at) })
     })
@@ -299,7 +301,7 @@ export class Store {
       const file = message?.files[at]
       if (!message || !file) return
       const { blob, upload: _, ...metadata } = file
-      if (blob && blob.size <= CACHED_FILE_BYTES_MAX) await cacheFile(tx, uri, blob, message.at)
+      if (blob && blob.size <= CACHED_FILE_BYTES_MAX && !this.storage.skipsFileCache) await cacheFile(tx, uri, blob, message.at)
       message.files[at] = { ...metadata, uri }
       await tx.outbox.put(message)
     })
@@ -308,7 +310,7 @@ export class Store {
   async file(uri: string): Promise<Blob | undefined> { return (await this.#run('read', (tx) => tx.files.get(cacheKey(uri))))?.blob }
 
   cacheFile(uri: string, blob: Blob, at: number): Promise<void> {
-    return this.#run('write', async (tx) => { if (await tx.meta.get('owner')) await cacheFile(tx, uri, blob, at) })
+    return this.#run('write', async (tx) => { if (!this.storage.skipsFileCache && (await tx.meta.get('owner'))) await cacheFile(tx, uri, blob, at) })
   }
 
   /**

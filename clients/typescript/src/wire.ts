@@ -3,6 +3,7 @@
 
 import { create, fromBinary, toBinary, type MessageInitShape } from '@bufbuild/protobuf'
 import type { Problem } from './errors.js'
+import './utf8.js'
 import * as pb from './generated/frames_pb.js'
 import { fromHex, toHex, type ConversationId } from './ids.js'
 import { sanitizeMentions } from './mentions.js'

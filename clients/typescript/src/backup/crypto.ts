@@ -3,6 +3,7 @@
 
 import { invalid } from '../errors.js'
 import { toHex } from '../ids.js'
+import { requireWebCrypto } from '../runtime.js'
 
 /** Crockford's base32. */
 const ALPHABET = '0123456789ABCDEFGHJKMNPQRSTVWXYZ'
@@ -13,7 +14,10 @@ const utf8 = new TextEncoder()
 /** What a device stores of a recovery key. `key` is the AES-256-GCM key. */
 export interface BackupKeys { keyId: string; key: Uint8Array }
 
-export function generateRecoveryKey(): string { return formatRecoveryKey(crypto.getRandomValues(new Uint8Array(RECOVERY_KEY_BYTES))) }
+export function generateRecoveryKey(): string {
+  requireWebCrypto()
+  return formatRecoveryKey(crypto.getRandomValues(new Uint8Array(RECOVERY_KEY_BYTES)))
+}
 
 export function formatRecoveryKey(bytes: Uint8Array): string {
   const bits = Array.from(bytes, (byte) => byte.toString(2).padStart(8, '0')).join('')
@@ -29,6 +33,7 @@ function parseRecoveryKey(text: string): Uint8Array<ArrayBuffer> {
 
 /** Rejects with `invalid_request` if the text is not a recovery key. */
 export async function deriveKeys(recoveryKey: string): Promise<BackupKeys> {
+  requireWebCrypto()
   const secret = await crypto.subtle.importKey('raw', parseRecoveryKey(recoveryKey), 'HKDF', false, ['deriveBits'])
   const derive = async (purpose: string, bytes: number) => {
     const hkdf = { name: 'HKDF', hash: 'SHA-256', salt: new Uint8Array(), info: utf8.encode(`synod key backup v1 ${purpose}`) }

@@ -1,6 +1,7 @@
 // The plaintext of backup entries: `BackedUpMessage` and `BackedUpContact` of frames.proto.
 
 import { create, fromBinary, toBinary } from '@bufbuild/protobuf'
+import '../utf8.js'
 import * as pb from '../generated/frames_pb.js'
 import { fromHex, toHex } from '../ids.js'
 import type { Plaintext } from '../tables.js'

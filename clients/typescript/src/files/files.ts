@@ -4,6 +4,7 @@ import { invalid, localProblem, SynodError } from '../errors.js'
 import { decryptSegment, plaintextSize, SEGMENT_BYTES } from '../keys/file.js'
 import { assetId, CACHED_FILE_BYTES_MAX } from '../records.js'
 import type { RestClient } from '../rest.js'
+import { throwIfAborted } from '../runtime.js'
 import type { Store } from '../store.js'
 import { sniffType, withSniffedType } from './content-type.js'
 import { objectUrl, unsupportedFile, type FileUrl } from './inspect.js'
@@ -117,11 +118,11 @@ function requirePlayable(type: string): void { if (!/^(audio|video)\//.test(type
 /** Repeats a request that may succeed later. Each attempt goes to the node that is connected by then. */
 async function retrying<T>(request: () => Promise<T>, signal: AbortSignal | undefined): Promise<T> {
   for (let attempt = 0; ; attempt += 1) {
-    signal?.throwIfAborted()
+    throwIfAborted(signal)
     try {
       return await request()
     } catch (error) {
-      signal?.throwIfAborted()
+      throwIfAborted(signal)
       const delay = RETRY_DELAYS_MS[attempt]
       if (!(error instanceof SynodError) || !error.retryable || delay === undefined) throw error
       await new Promise((resolve) => setTimeout(resolve, Math.max(delay, error.problem.retryAfter)))

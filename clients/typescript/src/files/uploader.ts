@@ -1,7 +1,7 @@
 // Uploads the files of outbox messages in the leader tab, one file of each message at a time.
 
 import type { LiveEvent } from '../core.js'
-import { localProblem, SynodError, type Problem } from '../errors.js'
+import { invalid, localProblem, SynodError, type Problem } from '../errors.js'
 import { encryptFile, generateFileKey, plaintextSize } from '../keys/file.js'
 import type { OutgoingFile, OutgoingMessage } from '../records.js'
 import type { RestClient } from '../rest.js'
@@ -12,7 +12,8 @@ const DISCARDED = Symbol('discarded')
 
 /** Converts an entry of `SendOptions.files` to its form in the outbox. */
 export function toOutgoingFile(entry: File | FileToSend): OutgoingFile {
-  const { file, ...info } = 'file' in entry ? entry : { file: entry }
+  const { file, ...info } = typeof entry === 'object' && 'file' in entry ? entry : { file: entry }
+  if (typeof file?.size !== 'number' || typeof file.slice !== 'function') throw invalid('files', 'must be files. Wrap bytes in `new File([bytes], name)`')
   return { name: file.name, type: file.type, size: file.size, blob: file, ...validMediaInfo(info) }
 }
 

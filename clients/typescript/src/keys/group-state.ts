@@ -6,6 +6,7 @@
 
 import { deriveConversationId, toHex, type ConversationId, type Peer } from '../ids.js'
 import type { Handshake, Message, NewDevice, OutgoingMessage, EncryptionStatus, EncryptedPayload } from '../records.js'
+import { decodeUtf8 } from '../utf8.js'
 import { decodeBody, encodeBody } from '../wire.js'
 import { epochOf } from './epoch.js'
 import { parseIdentity, type DeviceKey, type DeviceIdentity } from './identity.js'
@@ -400,7 +401,7 @@ export class MlsGroupState {
       if (retired) this.#update({ retired: this.#metadata.retired.map((item) => (item === retired ? { ...item, group: next } : item)) })
       else this.#group = next
       const isFromSender = sender?.user === message.sender && sender.device === message.device
-      if (!isFromSender || new TextDecoder().decode(authenticated) !== message.messageId) return { encryption: 'forged' }
+      if (!isFromSender || decodeUtf8(authenticated) !== message.messageId) return { encryption: 'forged' }
       return { ...decodeBody(content), body: content, encryption: 'opened' }
     } catch {
       return { encryption: epoch + PAST_EPOCHS < this.epoch ? 'gone' : 'forged' }

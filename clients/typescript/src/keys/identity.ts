@@ -1,6 +1,7 @@
 // Device identities in MLS credentials (`user/device`), and safety numbers.
 
 import { toHex } from '../ids.js'
+import { decodeUtf8 } from '../utf8.js'
 
 const utf8 = new TextEncoder()
 /** Five-digit groups in a safety number. */
@@ -17,7 +18,7 @@ export function encodeIdentity({ user, device }: DeviceIdentity): Uint8Array { r
  * Returns undefined for a malformed identity. User names may contain slashes; device ids cannot.
  */
 export function parseIdentity(identity: Uint8Array): DeviceIdentity | undefined {
-  const [, user, device] = /^(.+)\/([0-9a-f]{16})$/s.exec(new TextDecoder().decode(identity)) ?? []
+  const [, user, device] = /^(.+)\/([0-9a-f]{16})$/s.exec(decodeUtf8(identity)) ?? []
   return user && device ? { user, device } : undefined
 }
 

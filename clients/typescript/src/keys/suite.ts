@@ -1,5 +1,6 @@
 // The only supported cipher suite, the mandatory one of RFC 9420, built on WebCrypto. The library's
-// own factory would bundle all other suites.
+// own factory would bundle all other suites. The module must load without `crypto`, because a device
+// that has no keys still follows a conversation's handshakes.
 
 import { Aes128Gcm, CipherSuite, DhkemX25519HkdfSha256, HkdfSha256 } from '@hpke/core'
 import { expand, extract } from '@noble/hashes/hkdf.js'
@@ -16,19 +17,18 @@ const HASH_BYTES = 32
  */
 const KEY_BYTES = 32
 
-const { subtle } = crypto
 const copy = (bytes: Uint8Array): Uint8Array<ArrayBuffer> => bytes.slice()
 
 async function aes(key: Uint8Array, nonce: Uint8Array, aad: Uint8Array, bytes: Uint8Array, operation: 'encrypt' | 'decrypt'): Promise<Uint8Array> {
-  const cryptoKey = await subtle.importKey('raw', copy(key), 'AES-GCM', false, [operation])
-  return new Uint8Array(await subtle[operation]({ name: 'AES-GCM', iv: copy(nonce), additionalData: copy(aad) }, cryptoKey, copy(bytes)))
+  const cryptoKey = await crypto.subtle.importKey('raw', copy(key), 'AES-GCM', false, [operation])
+  return new Uint8Array(await crypto.subtle[operation]({ name: 'AES-GCM', iv: copy(nonce), additionalData: copy(aad) }, cryptoKey, copy(bytes)))
 }
 
 /** Imported public keys. A leaf keeps the same unchanged array from one group state to the next. */
 const verifyKeys = new WeakMap<Uint8Array, CryptoKey>()
 
 async function importVerifyKey(key: Uint8Array): Promise<CryptoKey> {
-  const imported = verifyKeys.get(key) ?? await subtle.importKey('raw', copy(key), 'Ed25519', false, ['verify'])
+  const imported = verifyKeys.get(key) ?? await crypto.subtle.importKey('raw', copy(key), 'Ed25519', false, ['verify'])
   verifyKeys.set(key, imported)
   return imported
 }
@@ -57,11 +57,11 @@ export const suite: CiphersuiteImpl = {
     expand: async (secret, info, length) => expand(sha256, secret, info, length),
   },
   signature: {
-    sign: async (key, message) => new Uint8Array(await subtle.sign('Ed25519', await subtle.importKey('pkcs8', copy(key), 'Ed25519', false, ['sign']), copy(message))),
-    verify: async (key, message, signature) => subtle.verify('Ed25519', await importVerifyKey(key), copy(signature), copy(message)),
+    sign: async (key, message) => new Uint8Array(await crypto.subtle.sign('Ed25519', await crypto.subtle.importKey('pkcs8', copy(key), 'Ed25519', false, ['sign']), copy(message))),
+    verify: async (key, message, signature) => crypto.subtle.verify('Ed25519', await importVerifyKey(key), copy(signature), copy(message)),
     async keygen() {
-      const pair = (await subtle.generateKey('Ed25519', true, ['sign', 'verify'])) as CryptoKeyPair
-      const [publicKey, signKey] = await Promise.all([subtle.exportKey('raw', pair.publicKey), subtle.exportKey('pkcs8', pair.privateKey)])
+      const pair = (await crypto.subtle.generateKey('Ed25519', true, ['sign', 'verify'])) as CryptoKeyPair
+      const [publicKey, signKey] = await Promise.all([crypto.subtle.exportKey('raw', pair.publicKey), crypto.subtle.exportKey('pkcs8', pair.privateKey)])
       return { publicKey: new Uint8Array(publicKey), signKey: new Uint8Array(signKey) }
     },
   },

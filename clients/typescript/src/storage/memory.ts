@@ -1,5 +1,6 @@
 // Storage in the process's memory.
 
+import { clone } from './codec.js'
 import { TABLES, type ClientStorage, type KeyRange, type Table, type Transaction } from './storage.js'
 
 /** Rows in key order. */
@@ -19,49 +20,72 @@ class SortedRows {
 
   values({ from, to }: KeyRange, limit = Infinity): unknown[] {
     const end = this.#position(to)
-    return structuredClone(this.#rows.slice(Math.max(this.#position(from), end - limit), end).map(([, value]) => value))
+    return clone(this.#rows.slice(Math.max(this.#position(from), end - limit), end).map(([, value]) => value))
   }
 
-  /** Replaces a range with at most one row. Returns a function that undoes it. */
-  replace({ from, to }: KeyRange, ...rows: [string, unknown][]): () => void {
+  /** Replaces a range with at most one row. Returns the rows that it removed, and a function that undoes it. */
+  replace({ from, to }: KeyRange, ...rows: [string, unknown][]): { removed: [string, unknown][]; undo(): void } {
     const start = this.#position(from)
     const removed = this.#rows.splice(start, this.#position(to) - start, ...rows)
-    return () => {
+    const undo = () => {
       const rest = this.#rows.splice(start).slice(rows.length)
       for (const row of removed.concat(rest)) this.#rows.push(row)
     }
+    return { removed, undo }
   }
 }
 
 const only = (key: string): KeyRange => ({ from: key, to: `${key}\0` })
 
-/** Returns a storage that is lost when the process ends. It is the default outside browsers. */
-export function memoryStorage(): ClientStorage {
-  const tables = Object.fromEntries(TABLES.map((name) => [name, new SortedRows()])) as Record<Table, SortedRows>
-  let previous: Promise<unknown> = Promise.resolve()
+/** The state of a row at the end of a transaction; `value` is undefined if it was deleted. */
+export interface RowChange { table: Table; key: string; value: unknown }
 
-  async function run<T>(body: (transaction: Transaction) => Promise<T>): Promise<T> {
-    const undo: (() => void)[] = []
+/** All tables. Its transactions must run one at a time. */
+export class MemoryTables {
+  readonly #tables = Object.fromEntries(TABLES.map((name) => [name, new SortedRows()])) as Record<Table, SortedRows>
+
+  /** Adds a row outside a transaction, without copying it. */
+  load(table: Table, key: string, value: unknown): void { this.#tables[table].replace(only(key), [key, value]) }
+
+  /** Runs `body` and passes what it changed, if anything, to `commit`. Undoes the changes if either throws. */
+  async run<T>(body: (transaction: Transaction) => Promise<T>, commit?: (changes: RowChange[]) => Promise<void>): Promise<T> {
+    const steps: (() => void)[] = []
+    const changes = new Map<string, RowChange>()
+    const replace = (table: Table, range: KeyRange, ...rows: [string, unknown][]) => {
+      const { removed, undo } = this.#tables[table].replace(range, ...rows)
+      steps.push(undo)
+      if (!commit) return
+      for (const [key] of removed) changes.set(`${table} ${key}`, { table, key, value: undefined })
+      for (const [key, value] of rows) changes.set(`${table} ${key}`, { table, key, value })
+    }
     try {
-      return await body({
-        get: async (table, key) => tables[table].values(only(key))[0],
-        scan: async (table, range, limit) => tables[table].values(range, limit),
-        put: async (table, key, value) => { undo.push(tables[table].replace(only(key), [key, structuredClone(value)])) },
-        delete: async (table, keys) => { undo.push(tables[table].replace(typeof keys === 'string' ? only(keys) : keys)) },
+      const result = await body({
+        get: async (table, key) => this.#tables[table].values(only(key))[0],
+        scan: async (table, range, limit) => this.#tables[table].values(range, limit),
+        put: async (table, key, value) => replace(table, only(key), [key, clone(value)]),
+        delete: async (table, keys) => replace(table, typeof keys === 'string' ? only(keys) : keys),
       })
+      if (changes.size > 0) await commit?.([...changes.values()])
+      return result
     } catch (error) {
-      for (const step of undo.reverse()) step()
+      for (const undo of steps.reverse()) undo()
       throw error
     }
   }
+}
 
-  return {
-    persistent: false,
-    transaction(_mode, body) {
-      const result = previous.then(() => run(body))
-      previous = result.catch(() => {})
-      return result
-    },
-    close() {},
+/** Returns a function that runs each task after the previous one has ended. */
+export function serially(): <T>(task: () => Promise<T>) => Promise<T> {
+  let previous: Promise<unknown> = Promise.resolve()
+  return (task) => {
+    const result = previous.then(task)
+    previous = result.catch(() => {})
+    return result
   }
+}
+
+/** Returns a storage that is lost when the process ends. It is the default outside browsers. */
+export function memoryStorage(): ClientStorage {
+  const [tables, enqueue] = [new MemoryTables(), serially()]
+  return { persistent: false, transaction: (_mode, body) => enqueue(() => tables.run(body)), close() {} }
 }

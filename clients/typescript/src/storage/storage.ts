@@ -26,6 +26,8 @@ export type TransactionMode = 'read' | 'write' | 'durable'
 export interface ClientStorage {
   /** Whether the data outlives the process. */
   readonly persistent: boolean
+  /** Set if the storage is too small or too slow to keep downloaded files. */
+  readonly skipsFileCache?: boolean
   /** Set if other browser tabs can open the same data. Clients with one name share a connection. */
   readonly sharedName?: string
   /**

@@ -1,0 +1,147 @@
+// Completes WebM files that were written as a live stream, as `MediaRecorder` does.
+//
+// Such a file has no sizes, duration or index, and Firefox does not mark its audio frames as key
+// frames. Firefox cannot seek in such audio, and Chromium fails to play it. The ids are those of RFC 9559.
+
+/** The bytes that `isLiveWebm` needs. */
+export const WEBM_HEAD_BYTES = 128
+/** A file is completed in memory, so a larger one stays as it is. */
+export const COMPLETED_BYTES_MAX = 256 << 20
+
+const ID = {
+  ebml: 0x1a45dfa3, segment: 0x18538067, info: 0x1549a966, timestampScale: 0x2ad7b1, duration: 0x4489,
+  tracks: 0x1654ae6b, trackEntry: 0xae, trackNumber: 0xd7, trackType: 0x83,
+  cluster: 0x1f43b675, timestamp: 0xe7, simpleBlock: 0xa3, blockGroup: 0xa0, block: 0xa1, referenceBlock: 0xfb,
+  cues: 0x1c53bb6b, cuePoint: 0xbb, cueTime: 0xb3, cueTrackPositions: 0xb7, cueTrack: 0xf7, cueClusterPosition: 0xf1,
+}
+const [VIDEO_TRACK, AUDIO_TRACK] = [1, 2]
+const KEY_FRAME = 0x80
+/** A day of recording has fewer. It bounds the work that a hostile file causes. */
+const CLUSTERS_MAX = 100_000
+
+type Bytes = Uint8Array<ArrayBuffer>
+/** Offsets in the file. `end` is infinite if the size is unknown. */
+interface Element { id: number; start: number; body: number; end: number }
+/** `keyTime` is the time of the first key frame of the indexed track. */
+interface Cluster { body: number; end: number; time: number; keyTime?: number }
+
+/** Returns whether a file that starts with these bytes is WebM of unknown length. */
+export function isLiveWebm(head: Bytes): boolean {
+  const header = readElement(head, 0)
+  const segment = header?.id === ID.ebml ? readElement(head, header.end) : undefined
+  return segment?.id === ID.segment && segment.end === Infinity
+}
+
+/** Returns a live WebM file with sizes, a duration and an index. Returns any other file as it is. */
+export async function completeWebm(blob: Blob): Promise<Blob> {
+  if (blob.size > COMPLETED_BYTES_MAX || !isLiveWebm(new Uint8Array(await blob.slice(0, WEBM_HEAD_BYTES).arrayBuffer()))) return blob
+  const parts = rewrite(new Uint8Array(await blob.arrayBuffer()))
+  return parts ? new Blob(parts, { type: blob.type }) : blob
+}
+
+function rewrite(bytes: Bytes): Bytes[] | undefined {
+  const header = readElement(bytes, 0)!
+  const clusters: Cluster[] = []
+  const trackTypes = new Map<number, number>()
+  let tracks: Element | undefined
+  let indexedTrack = 0
+  let scaleNs = 1_000_000
+  let duration = 0
+  const numberIn = (parent: Element, id: number) => {
+    const found = findChild(bytes, parent, id)
+    return found && readNumber(bytes, found.body, found.end)
+  }
+  for (const element of elements(bytes, readElement(bytes, header.end)!.body, bytes.length)) {
+    const cluster = clusters.at(-1)
+    if (element.id === ID.info) {
+      scaleNs = numberIn(element, ID.timestampScale) ?? scaleNs
+    } else if (element.id === ID.tracks) {
+      if (tracks) return undefined
+      tracks = element
+      for (const entry of elements(bytes, element.body, element.end)) {
+        if (entry.id !== ID.trackEntry) continue
+        const [track, type] = [numberIn(entry, ID.trackNumber) ?? 0, numberIn(entry, ID.trackType) ?? 0]
+        // A block has one byte for the number of its track, in every recorder.
+        if (track > 0x7f) return undefined
+        trackTypes.set(track, type)
+        if (!indexedTrack || type === VIDEO_TRACK) indexedTrack = track
+      }
+    } else if (element.id === ID.cluster) {
+      if (clusters.push({ body: element.body, end: element.body, time: 0 }) > CLUSTERS_MAX) return undefined
+    } else if (cluster && element.id === ID.timestamp) {
+      cluster.time = readNumber(bytes, element.body, element.end)
+    } else if (cluster && (element.id === ID.simpleBlock || element.id === ID.blockGroup)) {
+      const isSimple = element.id === ID.simpleBlock
+      const block = isSimple ? element : findChild(bytes, element, ID.block)
+      if (!block || block.end - block.body < 4) return undefined
+      // A block starts with its track, a signed time relative to the cluster, and flags.
+      const [track, flagsAt] = [bytes[block.body]! & 0x7f, block.body + 3]
+      const time = cluster.time + ((readNumber(bytes, block.body + 1, flagsAt) << 16) >> 16)
+      if (isSimple && trackTypes.get(track) === AUDIO_TRACK) bytes[flagsAt]! |= KEY_FRAME
+      const isKey = isSimple ? bytes[flagsAt]! & KEY_FRAME : !findChild(bytes, element, ID.referenceBlock)
+      if (isKey && track === indexedTrack) cluster.keyTime ??= Math.max(0, time)
+      duration = Math.max(duration, time + 1)
+      cluster.end = element.end
+    }
+  }
+  if (!tracks || duration === 0) return undefined
+
+  const durationBytes = new Uint8Array(8)
+  new DataView(durationBytes.buffer).setFloat64(0, duration)
+  const head = [...encode(ID.info, [...encodeNumber(ID.timestampScale, scaleNs), ...encode(ID.duration, [durationBytes])]), bytes.subarray(tracks.start, tracks.end)]
+  const filled = clusters.filter(({ body, end }) => end > body).map(({ body, end, keyTime }) => ({ keyTime, parts: encode(ID.cluster, [bytes.subarray(body, end)]) }))
+  const encodeCues = (firstPosition: number) => {
+    let next = firstPosition
+    return encode(ID.cues, filled.flatMap(({ keyTime, parts }) => {
+      const position = [...encodeNumber(ID.cueTrack, indexedTrack), ...encodeNumber(ID.cueClusterPosition, next)]
+      next += lengthOf(parts)
+      return keyTime === undefined ? [] : concat(encode(ID.cuePoint, [...encodeNumber(ID.cueTime, keyTime), ...encode(ID.cueTrackPositions, position)]))
+    }))
+  }
+  // Numbers have a fixed width, so the length of the index does not depend on the positions in it.
+  const cues = encodeCues(lengthOf(head) + lengthOf(encodeCues(0)))
+  return [bytes.subarray(0, header.end), ...encode(ID.segment, [...head, ...cues, ...filled.flatMap(({ parts }) => parts)])]
+}
+
+/** Lists the elements in a range, up to the first that is cut off. A cluster is followed by its children. */
+function* elements(bytes: Bytes, from: number, to: number): Generator<Element> {
+  for (let element = readElement(bytes, from); element && element.body <= to;) {
+    const next = element.id === ID.cluster ? element.body : element.end
+    if (next > to) return
+    yield element
+    element = readElement(bytes, next)
+  }
+}
+
+function findChild(bytes: Bytes, { body, end }: Element, id: number): Element | undefined {
+  for (const child of elements(bytes, body, end)) if (child.id === id) return child
+  return undefined
+}
+
+function readElement(bytes: Bytes, start: number): Element | undefined {
+  // The leading zeros of the first byte give the width of an id or a size (RFC 8794, section 4).
+  const widthAt = (at: number) => (bytes[at] ? Math.clz32(bytes[at]) - 23 : Infinity)
+  const sizeAt = start + widthAt(start)
+  const width = widthAt(sizeAt)
+  const body = sizeAt + width
+  if (body > bytes.length) return undefined
+  const mask = 0xff >> width
+  const first = bytes[sizeAt]! & mask
+  const isUnknown = first === mask && bytes.subarray(sizeAt + 1, body).every((byte) => byte === 0xff)
+  return { id: readNumber(bytes, start, sizeAt), start, body, end: isUnknown ? Infinity : body + readNumber(bytes, sizeAt + 1, body, first) }
+}
+
+function readNumber(bytes: Bytes, from: number, to: number, high = 0): number {
+  let value = high
+  for (let at = from; at < to; at += 1) value = value * 256 + bytes[at]!
+  return value
+}
+
+const lengthOf = (parts: Bytes[]) => parts.reduce((sum, { length }) => sum + length, 0)
+const concat = (parts: Bytes[]): Bytes => Uint8Array.from(parts.flatMap((part) => [...part]))
+const bigEndian = (value: number, width: number): Bytes => Uint8Array.from({ length: width }, (_, at) => Math.floor(value / 256 ** (width - 1 - at)) % 256)
+const encodeNumber = (id: number, value: number) => encode(id, [bigEndian(value, 6)])
+
+function encode(id: number, body: Bytes[]): Bytes[] {
+  return [concat([bigEndian(id, 4 - (Math.clz32(id) >> 3)), Uint8Array.of(1), bigEndian(lengthOf(body), 7)]), ...body]
+}
