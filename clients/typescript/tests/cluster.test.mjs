@@ -2,12 +2,15 @@
 
 import assert from 'node:assert/strict'
 import { generateKeyPairSync, sign } from 'node:crypto'
+import { createReadStream } from 'node:fs'
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { Readable } from 'node:stream'
 import { after, before, describe, test } from 'node:test'
-import { createClient, direct, memoryStorage, SynodError } from '@synod/sdk'
+import { createClient, direct, group, isByBackend, memoryStorage, SynodError } from '@synod/sdk'
 import { createServerClient } from '@synod/sdk/server'
+import { bundle, startApp } from './phone.mjs'
 import { PORT_BASE, REPOSITORY, run, startNode, TIMEOUT_MS, until } from './support.mjs'
 
 const EVENTS = ['message', 'sent', 'updated', 'deleted', 'reaction', 'partial', 'typing', 'presence', 'receipt', 'conversation', 'connection', 'session', 'error']
@@ -32,6 +35,16 @@ async function connect(userId, options = {}) {
   const gets = (type, matches = () => true) => until(() => `${userId} gets ${type} ${matches}; so far ${JSON.stringify(log[type])}`, () => log[type].find(matches))
   await until(`${userId} is online`, () => client.connection.getSnapshot().status === 'online')
   return Object.assign(client, { log, gets })
+}
+
+const bytesOf = async (blob) => Buffer.from(await blob.arrayBuffer())
+const payloads = ({ messages }) => messages.flatMap(({ payload }) => payload)
+const rowOf = async (client, peer) => (await client.conversations.load()).conversations.find(({ id }) => id === client.conversationId(peer))
+
+async function collect(iterable) {
+  const all = []
+  for await (const item of iterable) all.push(item)
+  return all
 }
 
 describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
@@ -205,6 +218,198 @@ describe('the package in Node.js', { timeout: 10 * TIMEOUT_MS }, () => {
     const found = []
     for await (const { userId, state } of synod.users({ prefix: 'kim' })) found.push([userId, state])
     assert.deepEqual(found, [['kim', 'active']])
+  })
+
+  test('the inbox has the unread total, pins, the archive, threads and edits of custom data', async () => {
+    const [mia, ned] = [await connect('mia'), await connect('ned')]
+    const team = await mia.createGroup('Team', ['ned'])
+    const root = await mia.send(team, 'root', { custom: { state: 'open' } })
+    await mia.send(team, 'first reply', { thread: root.seq })
+    for (let at = 0; at < 60; at += 1) await mia.send(team, 'other')
+    await mia.send(team, 'second reply', { thread: root.seq })
+    await until('ned has 63 unread', async () => (await rowOf(ned, team))?.unread === 63)
+    assert.deepEqual(await ned.unreadTotal(), { messages: 63, conversations: 1, capped: false })
+    const first = await ned.listThread(root, { limit: 2 })
+    const second = await ned.listThread(root, { after: first.next })
+    assert.deepEqual([first.messages.map(({ seq }) => seq), first.messages[0].replyCount, second.messages.map(({ seq }) => seq), second.next], [[1, 2], 2, [63], null])
+
+    await mia.updateMessage(root, { custom: { state: 'done' }, mentions: ['ned'] })
+    const { message } = await ned.gets('updated')
+    assert.deepEqual([message.text, message.custom, message.mentions], ['root', { state: 'done' }, ['ned']])
+    await mia.gets('updated', (event) => event.message.custom.state === 'done')
+    await mia.updateMessage(root, { custom: null, mentions: null })
+    await ned.gets('updated', (event) => event.message.text === 'root' && !event.message.custom && !event.message.mentions)
+    await ned.react(root, 'spam')
+    await mia.removeReaction(root, 'ned')
+    await ned.gets('reaction', (event) => event.reaction === '' && event.message.reactions.length === 0)
+
+    await Promise.all([ned.pin(team), ned.archive(team)])
+    const other = await connect('ned')
+    await until('the other device has both flags', async () => (await rowOf(other, team))?.pinned && (await rowOf(other, team)).archived)
+    const thread = await other.thread(team, root.seq).load()
+    assert.deepEqual([thread.root.replyCount, thread.replies.map(({ text }) => text)], [2, ['first reply', 'second reply']])
+    await Promise.all([other.unpin(team), other.unarchive(team)])
+    ned.reconnect()
+    await until('the flags are gone', async () => !(await rowOf(ned, team)).pinned && !(await rowOf(ned, team)).archived)
+  })
+
+  test('posts from before joining a channel are not unread', async () => {
+    const [owner, reader] = [await connect('ola'), await connect('pat')]
+    const news = await owner.createChannel('News')
+    const old = [await owner.send(news, 'one'), await owner.send(news, 'two'), await owner.send(news, 'three')]
+    await owner.addMembers(news.name, ['pat'])
+    await until('the channel is listed and live', async () => {
+      const row = await rowOf(reader, news)
+      return row?.title === 'News' && row.headAt
+    })
+    await owner.send(news, 'four')
+    await reader.gets('message', ({ message }) => message.text === 'four')
+    const { firstUnread, conversation } = await reader.timeline(news).load()
+    assert.deepEqual([firstUnread, conversation.unread], [4, 1])
+    await owner.delete(old[0])
+    await reader.gets('deleted')
+    assert.equal((await rowOf(reader, news)).unread, 1)
+  })
+
+  test('the backend client stores and returns the same bytes, whatever holds them', async () => {
+    await synod.putUser('quin')
+    const quin = synod.asUser('quin')
+    const bytes = Buffer.from([0, 0xff, 0xc3, 0x28, 13, 10])
+    const padded = Uint8Array.from([1, ...bytes, 2])
+    const holders = () => [
+      bytes, padded.subarray(1, -1), new DataView(padded.buffer, 1, 6), Uint8Array.from(bytes).buffer, new Blob([bytes]), new Blob([bytes]).stream(),
+      Readable.from([bytes.subarray(0, 3), bytes.subarray(3)]),
+    ]
+    for (const body of holders()) {
+      const { assetId: id } = await quin.request('post', '/asset', { body })
+      assert.deepEqual(await bytesOf(await quin.request('get', '/asset/{id}', { path: { id } })), bytes)
+    }
+    for (const body of holders()) assert.deepEqual(await bytesOf(await quin.download((await quin.upload(body)).uri)), bytes)
+    for (const type of ['application/json', 'multipart/form-data; boundary=x']) {
+      assert.equal(await (await quin.download((await quin.upload('{ "é": 1.0 }', { type })).uri)).text(), '{ "é": 1.0 }')
+    }
+    for (const body of ['\ud800', Readable.from(['text']), new FormData()]) await assert.rejects(quin.request('post', '/asset', { body }), { field: 'body' })
+    await assert.rejects(quin.send({ receiverId: 'quin', messageText: '', custom: { bytes } }), { field: 'body' })
+    const client = await connect('quin')
+    await assert.rejects(client.send(direct('quin'), '', { custom: { bytes } }), { field: 'custom' })
+    await assert.rejects(client.send(direct('quin'), '', { files: [bytes] }), { field: 'files' })
+  })
+
+  test('the backend administers a group, and reads a report after its message is deleted', async () => {
+    const [rae] = [await connect('rae'), await synod.putUser('sam'), await synod.putUser('tom')]
+    const { cursor } = await synod.request('get', '/v1/admin/events')
+    const sam = synod.asUser('sam')
+    const { groupId } = await sam.createGroup({ groupId: 'club-1', name: 'Club', members: ['rae'] })
+    await until('the group is listed', () => rowOf(rae, group(groupId)))
+    await synod.updateGroup(groupId, { name: 'Chess', custom: { level: 2 } })
+    await synod.addMembers(groupId, ['tom'])
+    await synod.setRole(groupId, 'rae', 'owner')
+    const { change, conversation } = await rae.gets('conversation', (event) => event.change?.what.kind === 'role')
+    assert.ok(isByBackend(change, conversation))
+    await synod.removeMember(groupId, 'tom')
+    assert.deepEqual((await collect(synod.members(groupId))).map(({ userId, role }) => [userId, role]), [['rae', 'owner'], ['sam', 'owner']])
+    assert.deepEqual((await collect(synod.groups({ prefix: 'club-' }))).map(({ name }) => name), ['Chess'])
+    assert.deepEqual((await synod.getGroup(groupId)).custom, { level: 2 })
+    const missing = new Set(['conversation.updated', 'member.updated'])
+    for await (const { type } of synod.events({ cursor })) if (missing.delete(type) && missing.size === 0) break
+
+    const { uri } = await sam.upload(new File(['evidence'], "l'été (1).txt"))
+    const { canonicalId } = await sam.send({ groupId, messageText: 'look', attachmentURI: [uri] })
+    await sam.edit(canonicalId, { custom: { edited: true } })
+    await sam.react(canonicalId, 'spam')
+    await synod.removeReaction(canonicalId, 'sam')
+    await rae.report((await rae.gets('message')).message, 'spam')
+    await synod.deleteMessage(canonicalId)
+    const report = (await collect(synod.reports())).find((found) => found.canonicalId === canonicalId)
+    assert.deepEqual([report.messageText, report.custom, report.reactions, report.files[0].name], ['look', { edited: true }, [], "l'été (1).txt"])
+    assert.equal(await (await synod.downloadReportFile(report.id, report.files[0].uri)).text(), 'evidence')
+    await synod.deleteGroup(groupId)
+    await rae.gets('conversation', ({ type }) => type === 'left')
+  })
+
+  test('an import names a bad line of any part, resumes, and leaves nothing unread', async () => {
+    const message = (at) => ({ type: 'message', senderId: 'uma', groupId: 'old', messageId: `m${at}`, timestamp: new Date(at * 1_000).toISOString(), messageText: `é ${at}` })
+    const lines = [
+      { type: 'user', userId: 'uma' }, { type: 'user', userId: 'vic' }, { type: 'group', groupId: 'old', name: 'Old', members: ['uma', 'vic'] },
+      ...Array.from({ length: 1_200 }, (_, at) => message(at + 1)),
+    ]
+    await assert.rejects(synod.import(lines.with(1_100, { ...message(1), timestamp: 'never' })), { code: 'invalid_line', line: 1_101, field: 'timestamp' })
+    await assert.rejects(synod.import([JSON.stringify(lines[0]), '', '{}\n{}']), { code: 'invalid_line', line: 3 })
+    await assert.rejects(synod.import([lines[0], { ...message(1), messageText: 'x'.repeat(1 << 20) }]), { code: 'invalid_line', line: 2 })
+    const file = join(directory, 'history.jsonl')
+    await writeFile(file, lines.map((line) => JSON.stringify(line)).join('\n'))
+    const progress = []
+    const counts = await synod.import(createReadStream(file, { highWaterMark: 777 }), { onProgress: (stored) => progress.push(stored) })
+    assert.deepEqual([counts, progress], [{ users: 0, groups: 0, messages: 103, skipped: 1_100 }, [1_000, 1_203]])
+    const { messages, conversation, firstUnread } = await (await connect('vic')).timeline(group('old')).load()
+    assert.deepEqual([messages.at(-1).text, messages.at(-1).at, conversation.unread, firstUnread], ['é 1200', 1_200_000, 0, undefined])
+  })
+
+  test('the example converts a Slack export that `synod import` stores', async () => {
+    const file = join(directory, 'slack.jsonl')
+    await writeFile(file, await run(join(REPOSITORY, 'clients/examples/slack-import'), process.execPath, ['convert.js', 'sample']))
+    assert.match(await node.command('import', file), /4 users, 2 groups and 6 messages/)
+    const { conversationId, members } = await synod.getGroup('C01')
+    assert.equal(members.find(({ role }) => role === 'owner').userId, 'U02BEN')
+    const ann = synod.asUser('U01ANN')
+    const stored = payloads(await ann.listMessages(conversationId))
+    assert.deepEqual(stored.map(({ senderId, messageText, threadId }) => [senderId, messageText, threadId]), [
+      ['U02BEN', '@Ann Åberg Q&A in #general: is 1 < 2? &lt; @here', undefined],
+      ['B01', 'Build 7 passed', undefined],
+      ['U01ANN', 'Yes 👍 proof (https://example.com/?a=1&b=2)', stored[0].canonicalId],
+      ['U03CY', '[File: plan.pdf]', undefined],
+    ])
+    assert.equal(Date.parse(stored[0].serverTimestamp), 1_709_285_000_000)
+    const previews = async () => (await ann.listConversations()).conversations.map(({ lastMessage }) => lastMessage.messageText).sort()
+    await until('all conversations are listed', async () => (await previews()).length === 3)
+    assert.deepEqual(await previews(), ['Lunch?', 'Only for us', '[File: plan.pdf]'])
+  })
+
+  test('the client runs without the globals that React Native lacks, and its outbox survives being killed', async (t) => {
+    const [script, items, errors, friend] = [await bundle(), new Map(), [], await connect('wes')]
+    const TEXT = '\ufeffGrüße, 世界 👩🏽‍💻 100%'
+    await synod.putUser('xia', { password: 'a long password' })
+    async function launch(options) {
+      const app = startApp(script, items, options)
+      t.after(app.kill)
+      const client = await app.sdk.createClient({ url: node.plainUrl, storage: app.sdk.keyValueStorage(app.asyncStorage) })
+      client.on('error', (error) => errors.push(error))
+      const texts = async (peer = direct('wes')) => [...(await client.timeline(peer).load()).messages].map(({ text }) => text)
+      return { ...app, client, texts }
+    }
+
+    const first = await launch()
+    for (const name of ['crypto', 'TextDecoder', 'structuredClone', 'indexedDB', 'window', 'document', 'navigator']) assert.equal(first.evaluate(`typeof ${name}`), 'undefined')
+    await first.client.signIn('xia', 'a long password')
+    await first.client.send(direct('wes'), TEXT, { custom: { città: 'Köln' } })
+    const { message } = await friend.gets('message')
+    assert.deepEqual([message.text, message.custom], [TEXT, { città: 'Köln' }])
+    await friend.send(direct('xia'), `${TEXT}!`)
+    await until('the answer arrives', async () => (await first.texts())[1] === `${TEXT}!`)
+    await assert.rejects(first.client.encrypt(direct('wes')), { code: 'crypto_unavailable' })
+    await assert.rejects(first.client.keyBackup.create(), { code: 'crypto_unavailable' })
+    first.kill()
+
+    const offline = await launch({ isOffline: true })
+    assert.deepEqual([offline.client.userId, await offline.texts()], ['xia', [TEXT, `${TEXT}!`]])
+    await offline.client.enqueue(direct('wes'), 'written offline ✈')
+    offline.kill()
+
+    const last = await launch()
+    await friend.gets('message', (event) => event.message.text === 'written offline ✈')
+    assert.equal((await last.client.listDevices()).length, 1)
+
+    // An encrypted group is unreadable and refuses sends, but holds up nothing else.
+    await connect('yan')
+    const secret = await friend.createGroup('Secret', ['xia', 'yan'])
+    await until('yan has published keys', () => friend.encrypt(secret).then(() => true, (error) => assert.equal(error.code, 'no_reader')))
+    await friend.send(secret, 'hidden')
+    await until('the encrypted message arrives', async () => (await last.client.timeline(secret).load()).messages.some(({ encryption }) => encryption === 'before'))
+    await assert.rejects(last.client.send(secret, 'plain'), { code: 'crypto_unavailable' })
+    await last.client.send(direct('wes'), 'bye')
+    assert.deepEqual(await last.texts(), [TEXT, `${TEXT}!`, 'written offline ✈', 'bye'])
+    await last.client.close()
+    assert.deepEqual(errors, [])
   })
 
   test('the process exits after close, whether connected or still connecting', async () => {

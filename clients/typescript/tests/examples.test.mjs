@@ -12,7 +12,8 @@ import { PORT_BASE, REPOSITORY, run, start, startNode, TIMEOUT_MS } from './supp
 
 const [NODE_PORT, APP_PORT, WEBHOOK_PORT] = [PORT_BASE + 10, PORT_BASE + 15, PORT_BASE + 16]
 const SDK = join(REPOSITORY, 'clients/typescript')
-const FILES = (await run(join(REPOSITORY, 'clients/examples'), 'git', ['ls-files', ':!README.md'])).trim().split('\n')
+/** The Slack example is not part of that guide. cluster.test.mjs runs it. */
+const FILES = (await run(join(REPOSITORY, 'clients/examples'), 'git', ['ls-files', ':!README.md', ':!slack-import'])).trim().split('\n')
 
 test('the guide has every file of the examples, word for word', async () => {
   const guide = await readFile(join(REPOSITORY, 'docs/guides/add-chat.md'), 'utf8')

@@ -64,7 +64,7 @@ export async function startNode(directory, port, extraConfig = '') {
     await until(() => `the node is ready:\n${node.output}`, () => fetch(`${plainUrl}/readyz`).then(({ ok }) => ok, () => false))
     await synod(...claim.split(' '))
     const apiKey = (await synod('api-key', 'create', 'my-app')).trim()
-    return { stop: node.stop, apiKey, plainUrl, url: `https://127.0.0.1:${port}`, ca: await readFile(join(directory, 'data/identity/ca.pem')) }
+    return { stop: node.stop, command: synod, apiKey, plainUrl, url: `https://127.0.0.1:${port}`, ca: await readFile(join(directory, 'data/identity/ca.pem')) }
   } catch (error) {
     await node.stop()
     throw error

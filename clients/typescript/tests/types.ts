@@ -14,6 +14,10 @@ await synod.putUser('ann', { displayName: 'Ann', custom: { plan: 'pro' } })
 ;(await synod.asUser('ann').send({ receiverId: 'ben', messageText: 'hi', custom: { order: 1 } })).canonicalId.length
 ;(await synod.asUser('ann').request('get', '/v1/groups/{group}', { path: { group: 'g' } })).members.length
 for await (const event of synod.events()) if (event.type === 'message.created') event.data.messageText.length
+await synod.asUser('ann').request('post', '/asset', { body: new Uint8Array(1) })
+;(await synod.asUser('ann').request('get', '/asset/{id}', { path: { id: 'a' } })).size.toFixed()
+await synod.import([{ type: 'user', userId: 'u1' }])
+for await (const { type } of synod.events()) if (type === 'member.updated' || type === 'conversation.updated') break
 
 // @ts-expect-error A token callback needs the user's id.
 await createClient({ url: 'https://a', token: () => '' })
