@@ -8,6 +8,7 @@
   import ApiKeys from './screens/ApiKeys.svelte'
   import Audit from './screens/Audit.svelte'
   import Backups from './screens/Backups.svelte'
+  import Groups from './screens/Groups.svelte'
   import Metrics from './screens/Metrics.svelte'
   import Nodes from './screens/Nodes.svelte'
   import Overview from './screens/Overview.svelte'
@@ -19,7 +20,7 @@
   import { t } from './text'
 
   const CLUSTER = { overview: Overview, nodes: Nodes, shards: Shards, metrics: Metrics, backups: Backups, settings: Settings, audit: Audit }
-  const APPLICATION = { users: Users, reports: Reports, keys: ApiKeys, webhooks: Webhooks }
+  const APPLICATION = { users: Users, groups: Groups, reports: Reports, keys: ApiKeys, webhooks: Webhooks }
   const SCREENS = { ...CLUSTER, ...APPLICATION }
   type Name = keyof typeof SCREENS
 

@@ -62,6 +62,17 @@ export class Api {
     throw new ApiError(0, t(method === 'get' ? 'error.unreachable' : 'error.unknownOutcome'))
   }
 
+  /** Returns a file from the node that answered last. It may be large, so there is no timeout. Rejects with an `ApiError`. */
+  async download<Path extends keyof paths>(path: Path, options: Pick<RequestOptions<Path, 'get'>, 'path'>): Promise<Blob> {
+    const url = this.#current + buildTarget(path, options.path ?? {}, {})
+    const unreachable = () => { throw new ApiError(0, t('error.unreachable')) }
+    const response = await fetch(url, { cache: 'no-store', headers: { authorization: `Bearer ${this.#token}` } }).catch(unreachable)
+    if (response.ok) return response.blob().catch(unreachable)
+    if (response.status === 401) this.#onRejected()
+    const { detail, title } = await response.json().catch(unreachable)
+    throw new ApiError(response.status, detail || title)
+  }
+
   #readOrigins(): Set<string> {
     const first = this.#failures % Math.max(1, this.#nodes.length)
     const fallbacks = [...this.#nodes.slice(first), ...this.#nodes.slice(0, first)].slice(0, FALLBACKS_MAX)

@@ -11,6 +11,7 @@ const CHANGES_MAX = 8
 /** The catalogue has `ask.ACTION.title`, `.text`, `.action` and `.done` for each. */
 export type Action =
   | 'drain' | 'undrain' | 'suspend' | 'unsuspend' | 'signOut' | 'dismiss' | 'deleteMessage' | 'revoke' | 'deleteWebhook' | 'retry' | 'discard'
+  | 'removeReaction' | 'deleteGroup' | 'removeMember'
 /** An action that waits for the operator's confirmation. `values` name its object in the texts. */
 export interface Question { action: Action; values: Record<string, string | number>; run: () => Promise<void> }
 

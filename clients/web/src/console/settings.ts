@@ -15,6 +15,7 @@ const SWITCH = { choices: [true, false] }
 export const SETTINGS: Record<SettingName, Setting> = {
   open_registration: SWITCH,
   user_search: SWITCH,
+  push_content: SWITCH,
   start_direct: { choices: ['anyone', 'contacts', 'backend'] },
   create_group: { choices: ['anyone', 'backend'] },
   start_encryption: { choices: ['anyone', 'nobody'] },

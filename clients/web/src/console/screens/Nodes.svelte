@@ -9,9 +9,10 @@
 
   const { model }: { model: Model } = $props()
   const columns = [
-    t('nodes.node'), t('column.state'), t('nodes.version'), t('nodes.address'), t('nodes.zone'), t('nodes.shards'), t('nodes.leads'), t('nodes.connections'), t('nodes.disk'),
+    t('nodes.node'), t('column.state'), t('nodes.version'), t('nodes.shards'), t('nodes.leads'), t('nodes.connections'), t('nodes.disk'),
   ]
 
+  const replaceCommand = (node: number) => `synod node replace ${node}`
   const setState = (node: number, body: { state: 'draining' | 'ready'; from?: 'draining' }) =>
     model.api.call('post', '/v1/cluster/nodes/{node}/state', { path: { node }, body })
   const drain = (node: number) => model.ask('drain', { node }, () => setState(node, { state: 'draining' }), model.cluster)
@@ -24,25 +25,27 @@
       <Table {columns} rows={view.overview.nodes} key={({ node }) => node} hasActions>
         {#snippet row(node)}
           {@const report = reportOf(view, node.node)}
-          <td class="nowrap"><strong>{nodeName(node.node)}</strong></td>
+          <td class="name">
+            <strong>{nodeName(node.node)}</strong>
+            <p class="soft"><code>{node.client}</code></p>
+            {#if node.zone}<p class="soft small foreign">{t('nodes.zone', { zone: node.zone })}</p>{/if}
+          </td>
           <td>
             <NodeState {view} {node} />
             {#if node.state === 'ready' && report?.notReady.length}<p class="soft small">{report.notReady[0]}</p>{/if}
             {#if node.silentSeconds}
-              <p class="soft small">{t('nodes.silent', { time: formatDuration(node.silentSeconds) })} <code>{`synod node replace ${node.node}`}</code></p>
+              <p class="soft small">{t('nodes.silent', { time: formatDuration(node.silentSeconds) })} <code>{replaceCommand(node.node)}</code></p>
             {/if}
           </td>
-          <td class="nowrap">
+          <td>
             {#if report}{report.version}<p class="soft small">{t('nodes.uptime', { time: formatDuration(report.uptimeSeconds) })}</p>{:else}–{/if}
           </td>
-          <td class="address"><code>{node.client}</code></td>
-          <td class="foreign">{node.zone ?? '–'}</td>
           <td>{formatNumber(node.votes.length)}</td>
           <td>{formatNumber(countLed(view, node.node))}</td>
           <td>{report ? formatNumber(report.connections) : '–'}</td>
           <td class:problem={report?.disk.low || report?.disk.slow}>
             {#if report}{t(report.disk.low ? 'nodes.diskLow' : report.disk.stalled ? 'nodes.diskStalled' : report.disk.slow ? 'nodes.diskSlow' : 'nodes.diskGood')}{:else}–{/if}
-            {#if report?.disk.freeBytes != null}<p class="soft small nowrap">{t('nodes.free', { size: formatSize(report.disk.freeBytes) })}</p>{/if}
+            {#if report?.disk.freeBytes != null}<p class="soft small">{t('nodes.free', { size: formatSize(report.disk.freeBytes) })}</p>{/if}
           </td>
           <td>
             <div class="actions">
@@ -57,5 +60,5 @@
 </Polled>
 
 <style>
-  .address { min-width: 9rem; }
+  .name { min-width: 9rem; }
 </style>

@@ -1,13 +1,17 @@
-<!-- Reported messages, oldest first, and what a moderator can do about each. -->
+<!--
+  Reported messages, oldest first, and what a moderator can do about each. Their content is hostile:
+  it is shown only as text, no address in it is a link, and a file can only be saved.
+-->
 <script lang="ts">
-  import { SvelteSet } from 'svelte/reactivity'
-  import type { Schemas } from '../api'
+  import { SvelteMap, SvelteSet } from 'svelte/reactivity'
+  import { safeFileName, saveBlob } from '../../ui/download'
+  import { attempt, type Schemas } from '../api'
   import type { Model } from '../model.svelte'
   import Badge from '../parts/Badge.svelte'
   import Pager from '../parts/Pager.svelte'
   import Polled from '../parts/Polled.svelte'
   import { Poll } from '../poll.svelte'
-  import { formatTime, t } from '../text'
+  import { formatList, formatSize, formatTime, t } from '../text'
 
   type Report = Schemas['Report']
 
@@ -15,6 +19,10 @@
   let cursors = $state<string[]>([])
   /** The ids of the messages that were deleted from this screen. A report does not say whether its message still exists. */
   const deleted = new SvelteSet<string>()
+  /** The same for reactions, by the message's id and the user. */
+  const removed = new SvelteSet<string>()
+  /** By the report's id and the file's URI. Empty while the file downloads, and then why that failed. */
+  const downloads = new SvelteMap<string, string>()
   const poll = new Poll((query) => model.api.call('get', '/v1/admin/reports', { query }), undefined, () => ({ after: cursors.at(-1), limit: 20 }))
 
   const dismiss = ({ id, reporterId, senderId }: Report) =>
@@ -23,6 +31,19 @@
     model.ask('suspend', { user }, () => model.api.call('put', '/v1/admin/users/{user}/suspension', { path: { user } }), poll)
   const deleteMessage = ({ canonicalId: id, senderId: user }: Report) =>
     model.ask('deleteMessage', { id, user }, () => model.api.call('delete', '/v1/admin/messages/{id}', { path: { id } }).then(() => deleted.add(id)), poll)
+  const removeReaction = ({ canonicalId: id }: Report, user: string) => model.ask('removeReaction', { id, user },
+    () => model.api.call('delete', '/v1/admin/messages/{id}/reactions/{user}', { path: { id, user } }).then(() => removed.add(`${id} ${user}`)), poll)
+
+  const fileName = (name: string) => safeFileName(name) || t('reports.file')
+  const prettyJson = (value: unknown) => JSON.stringify(value, null, 2)
+
+  async function download({ id }: Report, { uri, name }: Schemas['Attachment']) {
+    const [key, asset] = [`${id} ${uri}`, new URL(uri, location.origin).pathname.split('/').at(-1)!]
+    downloads.set(key, '')
+    const problem = await attempt(async () => saveBlob(await model.api.download('/v1/admin/reports/{id}/files/{asset}', { path: { id, asset } }), fileName(name)))
+    if (problem) downloads.set(key, problem)
+    else downloads.delete(key)
+  }
 </script>
 
 <Polled {poll}>
@@ -39,7 +60,36 @@
           <blockquote dir="auto" tabindex="0">{report.messageText}</blockquote>
         {/if}
         <dl class="facts">
-          {#each report.attachments as name}<dt>{t('reports.attachment')}</dt><dd class="foreign">{name}</dd>{/each}
+          {#if report.senderName}<dt>{t('reports.senderName')}</dt><dd class="foreign">{report.senderName}</dd>{/if}
+          {#each report.files as file}
+            {@const state = downloads.get(`${report.id} ${file.uri}`)}
+            <dt>{t('reports.file')}</dt>
+            <dd class="actions">
+              <span class="foreign"><bdi>{fileName(file.name)}</bdi> <span class="soft small">{formatList([file.type, formatSize(file.size)])}</span></span>
+              <button disabled={state === ''} onclick={() => download(report, file)}>{t('reports.download')}</button>
+              {#if state}<span class="problem" role="alert">{state}</span>{/if}
+            </dd>
+          {/each}
+          {#each report.attachments.filter((name) => !report.attachmentURI.includes(name) && !report.files.some((file) => file.name === name)) as name}
+            <dt>{t('reports.attachment')}</dt><dd class="foreign">{fileName(name)}</dd>
+          {/each}
+          {#each report.attachmentURI as uri}<dt>{t('reports.uri')}</dt><dd class="foreign"><code>{uri}</code></dd>{/each}
+          {#if report.mentions.length > 0}<dt>{t('reports.mentions')}</dt><dd class="foreign">{formatList(report.mentions)}</dd>{/if}
+          {#if report.custom}
+            <dt>{t('reports.custom')}</dt>
+            <!-- svelte-ignore a11y_no_noninteractive_tabindex (a keyboard must be able to scroll it) -->
+            <dd><pre tabindex="0"><code>{prettyJson(report.custom)}</code></pre></dd>
+          {/if}
+          {#each report.reactions as { userId, reaction }}
+            <dt>{t('reports.reaction')}</dt>
+            <dd class="actions">
+              <span class="foreign"><bdi>{reaction}</bdi> <span class="soft small">{t('reports.reactionBy', { user: userId })}</span></span>
+              {#if removed.has(`${report.canonicalId} ${userId}`)}<Badge tone="good">{t('reports.reactionRemoved')}</Badge>
+              {:else if !deleted.has(report.canonicalId)}
+                <button class="bad" onclick={() => removeReaction(report, userId)}>{t('ask.removeReaction.action')}</button>
+              {/if}
+            </dd>
+          {/each}
           <dt>{t('reports.reporter')}</dt><dd class="foreign">{report.reporterId}</dd>
           <dt>{t('reports.reason')}</dt><dd class="foreign">{report.reason || '–'}</dd>
           <dt>{t('column.created')}</dt><dd>{formatTime(report.createdAt)}</dd>
@@ -58,7 +108,10 @@
 </Polled>
 
 <style>
-  blockquote {
+  .facts { align-items: baseline; }
+  dd.actions { align-items: baseline; justify-content: start; gap: 0.2rem 0.7rem; }
+  dd span { min-width: 0; }
+  blockquote, pre {
     max-height: 24rem; margin: 0; padding: 0.6rem 0.9rem; overflow: auto; border-radius: 0.6rem; overflow-wrap: anywhere; white-space: pre-wrap;
     /* A shadow shows that the text continues, since scrollbars may be hidden. The first layer scrolls with the text and covers it at the end. */
     background:

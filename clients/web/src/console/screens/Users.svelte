@@ -6,6 +6,7 @@
   import Badge from '../parts/Badge.svelte'
   import Pager from '../parts/Pager.svelte'
   import Polled from '../parts/Polled.svelte'
+  import PrefixSearch from '../parts/PrefixSearch.svelte'
   import Table from '../parts/Table.svelte'
   import { Poll } from '../poll.svelte'
   import { formatTime, t } from '../text'
@@ -13,21 +14,12 @@
   const TONES = { active: 'good', suspended: 'degraded', deleted: 'notice' } as const
   /** A search visits every shard, so it is repeated rarely and not for every key press. */
   const INTERVAL_MS = 30_000
-  const TYPING_PAUSE_MS = 250
 
   const { model }: { model: Model } = $props()
-  let typed = $state('')
   let prefix = $state('')
   let cursors = $state<string[]>([])
   let deleting = $state<{ user: string; erase: boolean }>()
   const poll = new Poll((query) => model.api.call('get', '/v1/admin/users', { query }), INTERVAL_MS, () => ({ prefix, after: cursors.at(-1), limit: 50 }))
-
-  $effect(() => {
-    const wanted = typed.trim()
-    if (wanted === prefix) return
-    const timer = setTimeout(() => { prefix = wanted; cursors = [] }, TYPING_PAUSE_MS)
-    return () => clearTimeout(timer)
-  })
 
   const suspend = (user: string) =>
     model.ask('suspend', { user }, () => model.api.call('put', '/v1/admin/users/{user}/suspension', { path: { user } }), poll)
@@ -43,9 +35,7 @@
   }
 </script>
 
-<div class="toolbar">
-  <input type="search" bind:value={typed} aria-label={t('users.search')} placeholder={t('users.search')} autocapitalize="none" maxlength="255" />
-</div>
+<PrefixSearch label={t('users.search')} {prefix} search={(wanted) => { prefix = wanted; cursors = [] }} />
 <Polled {poll}>
   {#snippet children({ users, next })}
     <div class="card">
