@@ -6,8 +6,9 @@
   import { untrack } from 'svelte'
   import BackupDialog from './encryption/BackupDialog.svelte'
   import type { Chat } from './chat.svelte'
-  import { formatProblem } from './format'
+  import { formatProblem, formatUnread } from './format'
   import JoinDialog from './invitations/JoinDialog.svelte'
+  import { unreadTotal } from './sidebar/inbox'
   import Sidebar from './sidebar/Sidebar.svelte'
   import SignIn from './account/SignIn.svelte'
   import ConversationView from './conversation/ConversationView.svelte'
@@ -16,11 +17,15 @@
 
   const { chat }: { chat: Chat } = $props()
   setPeople(untrack(() => chat.people))
-  const unread = $derived(chat.conversations.reduce((sum, row) => sum + (row.muted ? 0 : row.unread), 0))
+  const unread = $derived(unreadTotal(chat.conversations))
   const title = $derived(chat.open ? t('app.titleOpen', { conversation: chat.titleOf(chat.open) }) : t('app.title'))
+  const badge = $derived(unread.count)
+
+  // The icon of an installed app shows the number. A browser may lack the call, or refuse it.
+  $effect(() => { navigator.setAppBadge?.(badge).catch(() => {}) })
 </script>
 
-<svelte:head><title>{unread > 0 ? t('app.titleUnread', { unread, title }) : title}</title></svelte:head>
+<svelte:head><title>{unread.count > 0 ? t('app.titleUnread', { unread: formatUnread(unread), title }) : title}</title></svelte:head>
 
 {#if chat.me}
   <main class="page" class:reading={chat.open}>

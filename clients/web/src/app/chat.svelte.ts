@@ -44,7 +44,7 @@ export class Chat {
   /** The token of the invitation link that the page was opened with. */
   invitation = $state('')
   /** What the user has yet to confirm. */
-  asking = $state.raw<{ action: 'delete' | 'report'; message: Message } | undefined>()
+  asking = $state.raw<{ action: 'delete' | 'report' | 'removeReaction'; message: Message } | undefined>()
   accountDeleted = $state(false)
   /** Text for screen readers. */
   announcement = $state('')

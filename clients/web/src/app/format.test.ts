@@ -22,6 +22,14 @@ test('an initial is a whole grapheme cluster', () => {
   expect(['🇩🇪 Berlin', '👩🏽‍💻 team', 'e\u0301cole', ''].map(initial)).toEqual(['🇩🇪', '👩🏽‍💻', 'E\u0301', ''])
 })
 
+test('a date of another year names its year', () => {
+  const now = Date.UTC(2026, 5, 10)
+  for (const format of [formatDay, formatShortDate]) {
+    expect(format(Date.UTC(2019, 5, 10), now)).toContain('2019')
+    expect(format(Date.UTC(2026, 2, 10), now)).not.toContain('2026')
+  }
+})
+
 test('a device whose clock is behind shows plain dates', () => {
   const [at, skew] = [Date.UTC(2026, 5, 10), 400 * 86_400_000]
   for (const format of [formatDay, formatShortDate]) expect(format(at, at - skew)).toBe(format(at, at + skew))

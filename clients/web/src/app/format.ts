@@ -1,20 +1,26 @@
 // Formatting of times, sizes, problems and messages for display.
 
 import { assetId, mediaInfo, type Attachment, type Message, type Problem, type Presence } from '@synod/sdk'
+import { safeFileName } from '../ui/download'
 import { isTextKey, t } from './i18n'
 import { plainText, type UserNames } from './message/markup'
+import type { UnreadCount } from './sidebar/inbox'
 
 const clock = new Intl.DateTimeFormat(undefined, { hour: '2-digit', minute: '2-digit' })
 const weekday = new Intl.DateTimeFormat(undefined, { weekday: 'short' })
 const date = new Intl.DateTimeFormat(undefined, { day: 'numeric', month: 'short' })
+const dateWithYear = new Intl.DateTimeFormat(undefined, { dateStyle: 'medium' })
 const dateTime = new Intl.DateTimeFormat(undefined, { dateStyle: 'full', timeStyle: 'short' })
 const long = new Intl.DateTimeFormat(undefined, { weekday: 'long', day: 'numeric', month: 'long' })
+const longWithYear = new Intl.DateTimeFormat(undefined, { dateStyle: 'full' })
 const relative = new Intl.RelativeTimeFormat(undefined, { numeric: 'auto' })
 const numbers = new Intl.NumberFormat()
 const list = new Intl.ListFormat(undefined, { style: 'narrow' })
 const graphemes = new Intl.Segmenter()
 
 const DAY_MS = 86_400_000
+/** A larger number does not fit a badge. */
+const UNREAD_SHOWN_MAX = 9_999
 /** UTF-16 code units that fit the 256 bytes of a group's name in any script. */
 export const NAME_LENGTH_MAX = 85
 
@@ -23,16 +29,22 @@ export const formatDateTime = (at: number): string => dateTime.format(at)
 export const formatNumber = (number: number): string => numbers.format(number)
 export const formatList = (items: string[]): string => list.format(items)
 
+export function formatUnread({ count, capped }: UnreadCount): string {
+  return capped || count > UNREAD_SHOWN_MAX ? t('sidebar.moreThan', { count: Math.min(count, UNREAD_SHOWN_MAX) }) : formatNumber(count)
+}
+
+const isSameYear = (one: number, other: number) => new Date(one).getFullYear() === new Date(other).getFullYear()
+
 /** Formats a time compactly, for lists. */
 export function formatShortDate(at: number, now = Date.now()): string {
   if (at === 0) return ''
   if (new Date(at).toDateString() === new Date(now).toDateString()) return clock.format(at)
-  return at < now && now - at < 6 * DAY_MS ? weekday.format(at) : date.format(at)
+  return at < now && now - at < 6 * DAY_MS ? weekday.format(at) : (isSameYear(at, now) ? date : dateWithYear).format(at)
 }
 
 export function formatDay(at: number, now = Date.now()): string {
   const days = Math.round((new Date(at).setHours(12, 0, 0, 0) - new Date(now).setHours(12, 0, 0, 0)) / DAY_MS)
-  return days === 0 || days === -1 ? capitalize(relative.format(days, 'day')) : long.format(at)
+  return days === 0 || days === -1 ? capitalize(relative.format(days, 'day')) : (isSameYear(at, now) ? long : longWithYear).format(at)
 }
 
 export function formatPresence(presence: Presence | undefined, now = Date.now()): string {
@@ -86,10 +98,7 @@ export function fileMetadata(uri: string, attachments: Attachment[] = []): { nam
   return { name: cleanFileName(name), type: type.split(';')[0]!.trim().toLowerCase(), size: Number(size) || 0 }
 }
 
-/** Removes the characters that could disguise a file's extension. A name that is too long keeps its end. */
-export function cleanFileName(name: string): string {
-  return name.replace(/[\p{Cc}\p{Bidi_Control}]/gu, '').slice(-255) || t('attachment.unnamed')
-}
+export const cleanFileName = (name: string): string => safeFileName(name) || t('attachment.unnamed')
 
 function capitalize(text: string): string { return text.charAt(0).toUpperCase() + text.slice(1) }
 

@@ -6,6 +6,7 @@
   import { canRecordVoice, SynodError, type Conversation, type FileToSend, type Message } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
+  import { editedMentions } from './edited-mentions'
   import FileTray from './FileTray.svelte'
   import MentionSuggestions from './MentionSuggestions.svelte'
   import { SelectedFiles } from './selected-files.svelte'
@@ -38,6 +39,8 @@
   let picker: HTMLInputElement
   let saveTimer: ReturnType<typeof setTimeout> | undefined
   const tooLong = $derived(text.length * 3 > TEXT_BYTES_MAX && new TextEncoder().encode(text).length > TEXT_BYTES_MAX)
+  /** An encrypted edit carries only the text. */
+  const isEncrypted = $derived(conversation.encrypted === true || conversation.encryptionRequested === true)
   const empty = $derived(!text.trim() && (files.isEmpty || editing !== undefined))
 
   export function focus() { area?.focus() }
@@ -66,6 +69,8 @@
     saveTimer = setTimeout(saveDraft, 400)
     if (!editing && conversation.kind !== 'channel') chat.client.setTyping(peer)
   }
+  /** A reply joins the thread of the message that it answers, or starts one there. */
+  function threadOf(repliedTo: Message | undefined) { return thread ?? repliedTo?.thread ?? repliedTo?.seq }
   function stopTyping() { chat.client.setTyping(peer, false) }
 
   async function send(event?: Event) {
@@ -83,21 +88,30 @@
     cancel()
     stopTyping()
     try {
-      if (edited) return await chat.client.edit(edited, body)
+      if (edited) return await saveEdit(edited, body)
       await chat.client.enqueue(peer, body, {
-        replyTo: repliedTo?.seq ?? 0, thread: thread ?? repliedTo?.thread, files: attached, mentions: suggestions?.mentionsIn(body),
+        replyTo: repliedTo?.seq ?? 0, thread: threadOf(repliedTo), files: attached, mentions: suggestions?.mentionsIn(body),
       })
       sent()
     } catch (error) {
-      if (error instanceof SynodError) return chat.showError(error)
-      console.error('synod: the store write failed', error)
-      problem = t('composer.noStorage')
+      if (error instanceof SynodError) {
+        chat.showError(error)
+        if (!edited || !error.retryable) return
+      } else {
+        console.error('synod: the store write failed', error)
+        problem = t('composer.noStorage')
+      }
       replying = repliedTo
       editing = edited
       files.items = [...attached, ...files.items]
       await tick()
       text = edited || !text ? body : `${body}\n${text}`
     }
+  }
+  /** An edit of the text alone is queued. One that changes the mentions needs a connection. */
+  function saveEdit(message: Message, body: string): Promise<void> {
+    const mentions = isEncrypted ? undefined : editedMentions(message, body, suggestions?.mentionsIn(body) ?? [])
+    return mentions ? chat.client.updateMessage(message, { text: body, mentions }) : chat.client.edit(message, body)
   }
   function cancel() {
     replying = undefined
@@ -112,7 +126,7 @@
   async function sendVoiceNote(note: FileToSend | undefined) {
     if (matchMedia('(hover: hover)').matches) focus()
     if (!note) return
-    const options = { replyTo: replying?.seq ?? 0, thread: thread ?? replying?.thread, files: [note] }
+    const options = { replyTo: replying?.seq ?? 0, thread: threadOf(replying), files: [note] }
     replying = undefined
     try {
       await chat.client.enqueue(peer, '', options)
@@ -125,7 +139,7 @@
 </script>
 
 <form onsubmit={send}>
-  {#if peer.kind === 'group'}<MentionSuggestions bind:this={suggestions} {chat} {conversation} {area} {text} disabled={editing !== undefined} />{/if}
+  {#if peer.kind === 'group'}<MentionSuggestions bind:this={suggestions} {chat} {conversation} {area} {text} disabled={editing !== undefined && isEncrypted} />{/if}
   {#if replying || editing}
     <p class="about small">
       <MessagePreview who={editing ? t('composer.editing') : t('composer.replyingTo', { name: replying ? chat.nameOf(replying.sender) : '' })} what={messageSummary((editing ?? replying)!, chat)} />

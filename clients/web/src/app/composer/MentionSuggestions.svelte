@@ -4,6 +4,7 @@
 -->
 <script lang="ts">
   import { MENTIONS_MAX, type Conversation } from '@synod/sdk'
+  import { fitAbove } from '../../ui/menu'
   import type { Chat } from '../chat.svelte'
   import { mentionedIn } from '../message/markup'
   import { matchPeople } from '../people/matching'
@@ -15,7 +16,6 @@
     chat: Chat; conversation: Conversation; area: HTMLTextAreaElement | undefined
     /** The text in `area`. */
     text: string
-    /** An edit cannot change whom a message mentions. */
     disabled: boolean
   }
   const { chat, conversation, area, text, disabled }: Props = $props()
@@ -88,10 +88,10 @@
 <svelte:document onselectionchange={trackCaret} oninput={trackCaret} onfocusin={trackCaret} onclick={trackCaret} />
 
 {#if options.length > 0}
-  <div class="anchor"><div class="popup"><PeopleList {id} label={t('mentions.options')} users={options} {active} {choose} /></div></div>
+  <div class="anchor"><div class="popup" {@attach fitAbove}><PeopleList {id} label={t('mentions.options')} users={options} {active} {choose} /></div></div>
 {/if}
 
 <style>
   .anchor { position: relative; }
-  .popup { position: absolute; bottom: 0.4rem; z-index: 2; width: min(24rem, 100%); padding: 0.3rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%); }
+  .popup { position: absolute; bottom: 0.4rem; z-index: 2; display: grid; grid-template: minmax(0, 1fr) / minmax(0, 1fr); width: min(24rem, 100%); padding: 0.3rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%); }
 </style>

@@ -6,7 +6,7 @@
   import Bubble from '../message/Bubble.svelte'
   import type { Chat } from '../chat.svelte'
   import Icon from '../../ui/Icon.svelte'
-  import { formatDay, formatNumber } from '../format'
+  import { formatDay, formatUnread } from '../format'
   import { t } from '../i18n'
   import { firstBelow, firstVisible, isOnScreen, shownMessages, topOf } from './viewport'
 
@@ -33,6 +33,7 @@
   /** The last scroll position that was set or observed. */
   let lastScrollTop = 0
   const unread = $derived(Math.max(0, Math.min(conversation.unread, conversation.last - seen)))
+  const capped = $derived(conversation.unreadCapped === true && unread === conversation.unread)
 
   const distanceToEnd = () => log.scrollHeight - log.scrollTop - log.clientHeight
   function scrollTo(top: number) {
@@ -179,8 +180,8 @@
 {#if !atBottom || unread > 0}
   <div class="corner">
     <button class="icon down" onclick={showNewest}>
-      <span class="sr-only">{unread > 0 ? t('log.toNewestUnread', { count: unread }) : t('log.toNewest')}</span>
-      {#if unread > 0}<span class="count" aria-hidden="true">{formatNumber(unread)}</span>{/if}<Icon name="down" />
+      <span class="sr-only">{unread > 0 ? t('log.toNewestUnread', { count: unread, capped }) : t('log.toNewest')}</span>
+      {#if unread > 0}<span class="count" aria-hidden="true">{formatUnread({ count: unread, capped })}</span>{/if}<Icon name="down" />
     </button>
   </div>
 {/if}

@@ -1,6 +1,6 @@
 // Builds the list of items shown in a conversation, as a pure function of the stored data.
 
-import { deliveryState, type Change, type Message, type NewDevice, type PartialMessage, type PendingMessage, type TimelineSnapshot } from '@synod/sdk'
+import { deliveryState, isByBackend, type Change, type Message, type NewDevice, type PartialMessage, type PendingMessage, type TimelineSnapshot } from '@synod/sdk'
 import { formatDuration, formatList } from '../format'
 import { t } from '../i18n'
 
@@ -37,7 +37,7 @@ export interface TimelineInput extends Pick<TimelineSnapshot, 'conversation' | '
 export function timeline(input: TimelineInput): TimelineItem[] {
   const { me, conversation, messages, dividerSeq, labelOf = (user) => user } = input
   const bySeq = new Map(messages.map((message) => [message.seq, message]))
-  const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, me, labelOf) }))
+  const notes = input.changes.map((change) => ({ after: change.after, key: `note ${change.number}`, text: describeChange(change, conversation, me, labelOf) }))
   const items: TimelineItem[] = []
   const keys = new Set<string>()
   let before: Message | undefined
@@ -117,14 +117,16 @@ function dayOf(at: number): string { return new Date(at).toDateString() }
 
 const ROLE_KEYS = [undefined, 'timeline.madeMember', 'timeline.madeAdmin', 'timeline.madeOwner'] as const
 
-function describeChange({ by, what }: Change, me: string, labelOf: (user: string) => string): string {
+function describeChange(change: Change, conversation: TimelineInput['conversation'], me: string, labelOf: (user: string) => string): string {
+  const { by, what } = change
   const isCrowd = what.kind === 'added' && what.members.length > LABELLED_MEMBERS_MAX
   const name = (user: string) => (user === me ? t('timeline.you') : isCrowd ? user : labelOf(user))
-  const actor = { own: by === me, actor: labelOf(by) }
+  const isAdministrator = isByBackend(change, conversation)
+  const actor = isAdministrator ? { own: false, actor: t('timeline.administrator') } : { own: by === me, actor: labelOf(by) }
   switch (what.kind) {
     case 'renamed': return t('timeline.renamed', { ...actor, name: what.name })
     case 'added': return t('timeline.added', { ...actor, members: formatList(what.members.map(name)) })
-    case 'removed': return what.member === by ? t('timeline.left', actor) : t('timeline.removed', { ...actor, member: name(what.member) })
+    case 'removed': return what.member === by && !isAdministrator ? t('timeline.left', actor) : t('timeline.removed', { ...actor, member: name(what.member) })
     case 'role': return t(ROLE_KEYS[what.role] ?? 'timeline.madeOther', { ...actor, member: name(what.member) })
     case 'retention':
       if (what.seconds === 0) return t('timeline.keepsForever', actor)

@@ -5,8 +5,8 @@
   import type { Chat } from '../chat.svelte'
   import ContactSection from './ContactSection.svelte'
   import GroupSection from './GroupSection.svelte'
+  import InboxSection from './InboxSection.svelte'
   import LeaveSection from './LeaveSection.svelte'
-  import MuteSection from '../notifications/MuteSection.svelte'
   import PagedSheet from '../../ui/PagedSheet.svelte'
   import RetentionPage from './RetentionPage.svelte'
   import { t } from '../i18n'
@@ -22,7 +22,7 @@
   {/if}
 
   <RetentionPage {chat} {conversation} />
-  {#if conversation.peer.kind === 'group' || conversation.last > 0}<MuteSection {chat} {conversation} />{/if}
+  {#if conversation.peer.kind === 'group' || conversation.last > 0}<InboxSection {chat} {conversation} />{/if}
 
   {#if conversation.peer.kind === 'group'}
     <LeaveSection {chat} {conversation} />

@@ -4,6 +4,7 @@
   import type { Chat } from '../chat.svelte'
   import Confirm from '../../ui/Confirm.svelte'
   import Icon from '../../ui/Icon.svelte'
+  import { revealMenu } from '../../ui/menu'
   import UserRow from '../common/UserRow.svelte'
   import { mayRemove, ROLES } from './members'
   import { t } from '../i18n'
@@ -42,7 +43,7 @@
     {/if}
   </UserRow>
   {#if open}
-    <div>
+    <div {@attach revealMenu}>
       {#each group.role === 'owner' ? ROLES.filter((other) => other !== role) : [] as other (other)}
         <button onclick={() => choose(other)}>{t(`members.make.${other}`)}</button>
       {/each}
@@ -61,5 +62,5 @@
 </li>
 
 <style>
-  div { display: flex; flex-wrap: wrap; margin-bottom: 0.4rem; padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); }
+  div { display: flex; flex-wrap: wrap; margin-bottom: 0.4rem; scroll-margin-block: 0.5rem; padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); }
 </style>

@@ -4,6 +4,7 @@
   import Avatar from '../common/Avatar.svelte'
   import type { Chat } from '../chat.svelte'
   import SafetyNumber from './SafetyNumber.svelte'
+  import { revealMenu } from '../../ui/menu'
   import Sheet from '../../ui/Sheet.svelte'
   import UserName from '../common/UserName.svelte'
   import { observe } from '../common/observe'
@@ -46,7 +47,7 @@
                 <span class="cut"><UserName user={member.userId} /></span>
                 <span class="small {member.state}">{t(`verification.state.${member.state}`)}</span>
               </button>
-              {#if isExpanded}<div class="about member"><SafetyNumber {chat} {conversation} {member} /></div>{/if}
+              {#if isExpanded}<div class="about member" {@attach revealMenu}><SafetyNumber {chat} {conversation} {member} /></div>{/if}
             </li>
           {/each}
         </ul>

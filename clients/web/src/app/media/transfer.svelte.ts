@@ -3,12 +3,10 @@
 import { onDestroy } from 'svelte'
 import type { Attachment } from 'svelte/attachments'
 import { SynodError, type Client, type DownloadOptions } from '@synod/sdk'
+import { saveBlob } from '../../ui/download'
 import { formatProblem } from '../format'
 import { t } from '../i18n'
 import type { AttachedFile } from './files'
-
-/** The browser has begun to read a saved file by then. */
-const SAVE_URL_LIFETIME_MS = 30_000
 
 /** One download at a time. Create it while a component initialises; it is cancelled with the component. */
 export class Transfer {
@@ -57,10 +55,7 @@ export class Transfer {
 
 /** Downloads a file to the user's disk. It is never opened, whatever its type. */
 export async function saveFile(client: Client, { uri, name }: AttachedFile, options: DownloadOptions): Promise<void> {
-  const blob = await client.download(uri, options)
-  const href = URL.createObjectURL(blob.slice(0, blob.size, 'application/octet-stream'))
-  Object.assign(document.createElement('a'), { href, download: name }).click()
-  setTimeout(() => URL.revokeObjectURL(href), SAVE_URL_LIFETIME_MS)
+  saveBlob(await client.download(uri, options), name)
 }
 
 /** Calls `onNear` when the element first comes within a screen of the visible part of the log. */

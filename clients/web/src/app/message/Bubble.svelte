@@ -38,7 +38,7 @@
       <p class="sender small"><Avatar user={stored.sender} size="tiny" /><UserName user={stored.sender} /></p>
     {/if}
     {#if isForwarded(item.message)}<p class="forwarded small soft"><Icon name="forward" size={14} /> {t('bubble.forwarded')}</p>{/if}
-    {#if item.message.replyTo > 0 && !deleted}
+    {#if item.message.replyTo > 0 && !deleted && !(inThread && item.message.replyTo === item.message.thread)}
       <button class="quote small" onclick={() => chat.seek({ conversation: conversation.id, seq: item.message.replyTo })}>
         {#if item.repliedTo}<MessagePreview who={chat.nameOf(item.repliedTo.sender)} what={messageSummary(item.repliedTo, chat)} />{:else}{t('bubble.earlierMessage')}{/if}
       </button>

@@ -8,6 +8,7 @@
   import type { Chat } from '../chat.svelte'
   import ForwardDialog from './ForwardDialog.svelte'
   import Icon from '../../ui/Icon.svelte'
+  import { revealMenu } from '../../ui/menu'
   import ModerationButtons from '../moderation/ModerationButtons.svelte'
   import { formatList, formatNumber, formatProblem } from '../format'
   import { t } from '../i18n'
@@ -33,7 +34,7 @@
   async function toggle() {
     open = !open
     await tick()
-    if (open) tools?.querySelector('button')?.focus()
+    if (open) tools?.querySelector('button')?.focus({ preventScroll: true })
     else more?.focus()
   }
   function finish(change: Promise<void>) {
@@ -60,7 +61,7 @@
   </div>
 {/if}
 {#if open && stored}
-  <div class="tools" bind:this={tools} role="toolbar" tabindex="-1" aria-label={t('actions.label')} onkeydown={(event) => { if (event.key === 'Escape') void toggle() }}>
+  <div class="tools" bind:this={tools} {@attach revealMenu} role="toolbar" tabindex="-1" aria-label={t('actions.label')} onkeydown={(event) => { if (event.key === 'Escape') void toggle() }}>
     {#if (stored.encryption ?? 'opened') === 'opened'}
       {#each REACTIONS as text (text)}<button onclick={() => react(text)} aria-label={t('actions.react', { reaction: text })}>{text}</button>{/each}
     {/if}
@@ -99,6 +100,12 @@
   .reactions button { padding: 0.1rem 0.55rem; border: 1px solid var(--line); background: var(--panel); border-radius: 1rem; }
   .reactions button[aria-pressed='true'] { border-color: var(--accent); background: var(--own); }
   .tools:has(button + button) { padding: 0.25rem; border: 1px solid var(--line); border-radius: var(--round); background: var(--panel); }
+  /* The button that leads to the newest message floats over the end of the log. */
+  [role='toolbar'] { scroll-margin-block: 0.5rem 5rem; }
+  /* The log may be lower than the menu, as on a phone that is turned or shows its keyboard. */
+  @media (max-height: 30rem) {
+    [role='toolbar'] { position: fixed; inset: auto 0.5rem 0.5rem; z-index: 3; max-height: calc(100dvh - 1rem); overflow-y: auto; box-shadow: 0 0.3rem 1.2rem rgb(0 0 0 / 18%); }
+  }
   .tools .problem { padding: 0 0.5rem; }
   /* Delay the button, so that the layout does not shift for messages that are sent immediately. */
   .late { animation: late 0s 1.5s backwards; }

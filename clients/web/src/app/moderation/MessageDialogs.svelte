@@ -1,10 +1,11 @@
-<!-- Asks before a message is deleted or reported. The dialogs are outside the log, which may drop the message meanwhile. -->
+<!-- Asks before a message is deleted or reported, or a reaction is removed. The dialogs are outside the log, which may drop the message meanwhile. -->
 <script lang="ts">
   import { onDestroy } from 'svelte'
   import type { Conversation, Message } from '@synod/sdk'
   import type { Chat } from '../chat.svelte'
   import Confirm from '../../ui/Confirm.svelte'
   import QuotedMessage from './QuotedMessage.svelte'
+  import ReactionsDialog from './ReactionsDialog.svelte'
   import ReportDialog from './ReportDialog.svelte'
   import { t } from '../i18n'
 
@@ -23,6 +24,8 @@
 {#each chat.asking ? [chat.asking] : [] as { action, message } (message)}
   {#if action === 'report'}
     <ReportDialog {chat} {message} {close} />
+  {:else if action === 'removeReaction'}
+    <ReactionsDialog {chat} {message} {close} />
   {:else}
     <Confirm title={t('deletion.ask')} action={t('deletion.action')} confirm={() => remove(message)} {close}>
       <QuotedMessage {chat} {message} />

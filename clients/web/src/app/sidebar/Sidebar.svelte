@@ -10,8 +10,10 @@
   import Settings from '../settings/Settings.svelte'
   import Icon from '../../ui/Icon.svelte'
   import MessagePreview from '../common/MessagePreview.svelte'
-  import { formatShortDate, formatDateTime, formatNumber, messageSummary } from '../format'
+  import { formatShortDate, formatDateTime, messageSummary } from '../format'
   import { plainText } from '../message/markup'
+  import { pinnedFirst, unreadTotal } from './inbox'
+  import UnreadBadge from './UnreadBadge.svelte'
   import { containsText } from './search'
   import { t } from '../i18n'
 
@@ -22,9 +24,16 @@
   let server = $state<SearchResult['server']>()
   let indexing = $state(false)
   let problem = $state('')
-  const names = $derived(chat.conversations.filter((row) => !query.trim() || containsText(chat.searchableTitleOf(row), query.trim())))
+  const archived = $derived(chat.conversations.filter((row) => row.archived))
+  let wantsArchive = $state(false)
+  const showsArchive = $derived(wantsArchive && archived.length > 0)
+  /** A search covers both lists. */
+  const names = $derived(pinnedFirst(chat.conversations.filter((row) => {
+    return query.trim() ? containsText(chat.searchableTitleOf(row), query.trim()) : (row.archived ?? false) === showsArchive
+  })))
   const waiting = $derived(chat.waiting.filter((message) => message.status !== 'failed').length)
 
+  $effect(() => { if (archived.length === 0) wantsArchive = false })
   /** Debounced search. It is repeated while the server indexes a large history. */
   $effect(() => {
     const term = query.trim()
@@ -55,6 +64,11 @@
     return { who, what: messageSummary(lastMessage, chat) }
   }
 
+  /** Returns the time of the message in the preview. An imported one is older than its conversation. */
+  function previewTime({ id, lastMessage, at }: Conversation): number {
+    return chat.waiting.findLast((message) => message.conversation === id)?.at ?? lastMessage?.at ?? at
+  }
+
   function titleOf(message: Message): string {
     const row = chat.conversations.find(({ id }) => id === message.conversation)
     return row ? chat.titleOf(row) : message.peer.name
@@ -76,8 +90,15 @@
   {/if}
   <input type="search" bind:value={query} placeholder={t('search.placeholder')} aria-label={t('search.label')} />
   <div class="scroll">
+    {#if archived.length > 0 && !query.trim()}
+      <button class="archive" onclick={() => { wantsArchive = !showsArchive }} aria-pressed={showsArchive}>
+        <Icon name={showsArchive ? 'back' : 'archive'} /><span class="cut">{t('sidebar.archived', { count: archived.length })}</span>
+        {#if !showsArchive}<UnreadBadge unread={unreadTotal(archived)} />{/if}
+      </button>
+    {/if}
     <ul>
       {#each names as row (row.id)}
+        {@const at = previewTime(row)}
         <li>
           <Boundary what="conversation">
             <a href="#{row.peer.kind === 'group' ? '+' : '@'}{encodeURIComponent(row.peer.name)}" aria-current={chat.open?.id === row.id ? 'page' : undefined}>
@@ -85,18 +106,19 @@
                 online={chat.online && chat.presence[row.peer.name]?.online} />
               <span class="cut title" class:unread={row.unread > 0}><ConversationName conversation={row} /></span>
               <span class="when small soft">
+                {#if row.pinned}<Icon name="pin" size={14} /><span class="sr-only">{t('sidebar.pinned')}</span>{/if}
                 {#if row.muted}<Icon name="muted" size={14} /><span class="sr-only">{t('notifications.muted')}</span>{/if}
-                <time datetime={new Date(row.at).toISOString()}>{formatShortDate(row.at)}</time>
+                <time datetime={new Date(at).toISOString()}>{formatShortDate(at)}</time>
               </span>
               <span class="small soft preview">
                 {#if chat.typing.get(row.id)}<em>{t('sidebar.typing')}</em>{:else if row.draft && chat.open?.id !== row.id}<span class="draft"><MessagePreview who={t('sidebar.draft')} what={row.draft} /></span>{:else}<MessagePreview {...preview(row)} />{/if}
               </span>
-              {#if row.unread > 0}<span class="count" class:muted={row.muted}><span aria-hidden="true">{row.unread > 9_999 ? t('sidebar.moreThan', { count: 9_999 }) : formatNumber(row.unread)}</span><span class="sr-only">{t('sidebar.unread', { count: row.unread })}</span></span>{/if}
+              <UnreadBadge unread={{ count: row.unread, capped: row.unreadCapped ?? false }} muted={row.muted} />
             </a>
           </Boundary>
         </li>
       {:else}
-        {#if !query}<li class="none soft">{t('sidebar.empty')} <button class="main" onclick={() => { sheet = 'new' }}>{t('sidebar.startOne')}</button></li>{/if}
+        {#if !query && archived.length === 0}<li class="none soft">{t('sidebar.empty')} <button class="main" onclick={() => { sheet = 'new' }}>{t('sidebar.startOne')}</button></li>{/if}
       {/each}
     </ul>
     {#if found}
@@ -138,8 +160,9 @@
   a > :global(.avatar) { grid-row: span 2; }
   .unread { font-weight: 700; }
   .preview { grid-column: 2; min-width: 0; }
-  .count { justify-self: end; min-width: 1.4rem; padding: 0 0.4rem; border-radius: 1rem; background: var(--accent); color: var(--on-accent); font-size: 0.78rem; font-weight: 700; text-align: center; }
-  .count.muted { background: var(--soft); color: var(--panel); }
+  .archive { display: flex; align-items: center; gap: 0.8rem; width: 100%; padding: 0.5rem 0.6rem; border-radius: var(--round); font-weight: 600; text-align: start; }
+  .archive > :global(svg) { width: 2.6rem; color: var(--soft); }
+  .archive .cut { flex: 1; }
   .when { position: relative; display: flex; align-items: center; justify-self: end; gap: 0.3rem; }
   .away.partial { margin-inline: 0.3rem; padding: 0.4rem 0.8rem; }
   em, .draft :global(bdi) { color: var(--accent); font-style: normal; }

@@ -10,7 +10,8 @@
   const seq = $derived('seq' in message ? message.seq : 0)
   const count = $derived(chat.view?.replyCounts[seq] ?? 0)
   const thread = $derived('seq' in message && message.deleted ? undefined : message.thread)
-  const root = $derived(thread ? chat.view?.messages.find((other) => other.seq === thread) : undefined)
+  /** The bubble already quotes a root that the message replies to. */
+  const root = $derived(thread && thread !== message.replyTo ? chat.view?.messages.find((other) => other.seq === thread) : undefined)
 </script>
 
 {#if thread}
