@@ -3,7 +3,7 @@
 
 import assert from 'node:assert/strict'
 import { after, before, describe, test } from 'node:test'
-import { axe, DESKTOP, openBrowser, PHONE, screenshot } from './support/browser.mjs'
+import { axe, DESKTOP, openBrowser, PHONE, readDownload, screenshot } from './support/browser.mjs'
 import { startDemo } from './support/demo.mjs'
 import { Person } from './support/people.mjs'
 import { TIMEOUT_MS, until } from './support/until.mjs'
@@ -117,6 +117,10 @@ describe('the console', { timeout: 600_000 }, () => {
     await inspect('setting')
     await button('Save and erase').click()
     await sees('1 day', row('message_retention'))
+    await button('Change', row('push_content')).click()
+    await dialog().getByLabel('Value').selectOption('On')
+    await button('Save').click()
+    await row('push_content').getByText('On', { exact: true }).waitFor()
     await inspect('settings')
 
     await open('Metrics')
@@ -148,7 +152,14 @@ describe('the console', { timeout: 600_000 }, () => {
     await button('Close').click()
     const user = 'mal/+=..'
     await Promise.all([demo.backend.putUser(user, { displayName: HOSTILE }), demo.backend.putUser('victim')])
-    const { canonicalId } = await demo.backend.asUser(user).send({ receiverId: 'victim', messageText: HOSTILE })
+    const sender = demo.backend.asUser(user)
+    const { accessToken } = await demo.backend.createSession(user)
+    const headers = { authorization: `Bearer ${accessToken}`, 'content-type': 'text/html', 'content-disposition': 'attachment; filename=page.html' }
+    const { uri } = await (await fetch(new URL('/asset', demo.links.alice), { method: 'POST', headers, body: HOSTILE })).json()
+    const { canonicalId } = await sender.send({
+      receiverId: 'victim', messageText: HOSTILE, attachmentURI: [uri, 'https://scam.example/'], custom: { note: HOSTILE }, mentions: ['victim'],
+    })
+    await sender.react(canonicalId, '<b>scam.example</b>')
     await demo.backend.asUser('victim').request('post', '/v1/reports', { body: { canonicalId, reason: HOSTILE } })
     await sees('Last failure')
     await inspect('webhooks')
@@ -157,12 +168,21 @@ describe('the console', { timeout: 600_000 }, () => {
 
     await open('Reports')
     assert.equal(await page.getByRole('blockquote').textContent(), HOSTILE)
+    const fact = (name) => page.locator(`dt:text-is("${name}") + dd`).last().textContent()
+    assert.deepEqual(await Promise.all(['Sender’s name', 'Address', 'Mentions'].map(fact)), [HOSTILE.replace('\u202e', ''), 'https://scam.example/', 'victim'])
+    assert.deepEqual(JSON.parse(await fact('Custom data')), { note: HOSTILE })
+    assert.match(await fact('Reaction'), /^<b>scam.example<\/b>/)
+    assert.equal(await page.getByRole('article').locator('a, img, b').count(), 0)
     await inspect('reports')
+    await act(page, 'Remove reaction', user)
+    await sees('Removed', page.getByRole('article'))
+    assert.deepEqual((await sender.request('get', '/v1/messages/{id}', { path: { id: canonicalId } })).reactions ?? [], [])
     await act(page, 'Delete message', canonicalId)
     const message = await demo.backend.asUser('victim').request('get', '/v1/messages/{id}', { path: { id: canonicalId } })
     assert.doesNotMatch(JSON.stringify(message), /onerror/)
     await sees('Message deleted', page.getByRole('article'))
     assert.ok(await button('Delete message').isDisabled())
+    assert.equal(await readDownload(page, () => button('Download').click()), HOSTILE)
     await act(page, 'Suspend sender', user)
     await act(page, 'Dismiss', 'victim')
     await sees('There are no reports')
@@ -191,6 +211,39 @@ describe('the console', { timeout: 600_000 }, () => {
     await sees('victim')
   })
 
+  scenario('an operator pages through groups, and renames one, changes its members and deletes it', async () => {
+    const owner = demo.backend.asUser('founder')
+    await Promise.all(['founder', 'heir', 'guest'].map((user) => demo.backend.putUser(user)))
+    await Promise.all(Array.from({ length: 51 }, (_, at) => owner.createGroup({ groupId: `team-${10 + at}`, name: `Team ${10 + at}`, members: [] })))
+    await open('Groups')
+    await row('lobby').waitFor()
+    await page.getByRole('searchbox').fill('team-')
+    await row('lobby').waitFor({ state: 'detached' })
+    await button('Next').click()
+    await button('Rename', row('team-60')).click()
+    await dialog().getByLabel('Name').fill(HOSTILE)
+    await button('Rename', dialog()).click()
+    await sees('<img src=x', row('team-60'))
+    await inspect('groups')
+
+    await button('Members', row('team-60')).click()
+    await button('Add members').click()
+    await dialog().getByLabel('User ids').fill('heir, guest')
+    await button('Add').click()
+    await button('Set role', row('heir')).click()
+    await dialog().getByRole('combobox').selectOption('Owner')
+    await button('Set role', dialog()).click()
+    await sees('Owner', row('heir'))
+    await inspect('members')
+    await act(row('founder'), 'Remove', 'founder')
+    await row('founder').waitFor({ state: 'detached' })
+    const { members } = await demo.backend.asUser('heir').getGroup('team-60')
+    assert.deepEqual(members.map(({ userId, role }) => `${userId} ${role}`).sort(), ['guest member', 'heir owner'])
+    await button('All groups').click()
+    await act(row('team-60'), 'Delete', 'team-60')
+    await sees('No group has such an id')
+  })
+
   scenario('alice and bob chat through their links while the console shows the death of the node that served them', async () => {
     for (const link of Object.values(demo.links)) assert.ok(demo.output().includes(link), `the demo prints ${link}`)
     linked = await openProfile()
@@ -215,6 +268,9 @@ describe('the console', { timeout: 600_000 }, () => {
       await sees(/Node [23] now leads/, on)
     }
     await inspect('degraded', linked)
+    await open('Nodes', linked)
+    await sees('synod node replace 1', linked)
+    await inspect('silent-node', linked)
 
     await alice.goto('about:blank')
     await alice.goto(demo.links.alice)

@@ -1,12 +1,15 @@
-// Chromium, and checks of a page's appearance. `CHROMIUM` names the program.
+// The browsers, and checks of a page's appearance. `CHROMIUM` and `FIREFOX` name the programs.
 
 import assert from 'node:assert/strict'
-import { existsSync } from 'node:fs'
-import { readFile } from 'node:fs/promises'
+import { existsSync, rmSync } from 'node:fs'
+import { mkdtemp, readdir, readFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { chromium } from 'playwright-core'
+import { chromium, firefox } from 'playwright-core'
+import { until } from './until.mjs'
 
 const CHROMIUM = process.env.CHROMIUM ?? '/usr/bin/chromium'
+const FIREFOX = process.env.FIREFOX ?? '/usr/bin/firefox-esr'
 const AXE = new URL('../../../node_modules/axe-core/axe.min.js', import.meta.url)
 export const DESKTOP = { width: 1100, height: 760 }
 export const PHONE = { width: 375, height: 700 }
@@ -22,8 +25,51 @@ const DISABLED_FEATURES = [
   'AimEnabled', 'GlobalMediaControls', 'LensOverlay', 'MediaRouter', 'OptimizationHints', 'Translate',
 ]
 
-/** Starts the browser. Its microphone is a synthetic one. */
-export async function openBrowser() {
+/** Starts `chromium` or `firefox`. Its microphone is a synthetic one. */
+export function openBrowser(name = 'chromium') { return { chromium: openChromium, firefox: openFirefox }[name]() }
+
+let firefoxDownloads
+
+/** Drives a stock Firefox through WebDriver BiDi. Pages have the system's colour scheme. */
+async function openFirefox() {
+  if (!existsSync(FIREFOX)) throw new Error('Firefox not found: apt-get install firefox-esr')
+  const firefoxUserPrefs = {
+    'media.navigator.streams.fake': true, 'media.navigator.permission.disabled': true, 'media.autoplay.default': 0, 'dom.ipc.processPrelaunch.enabled': false,
+  }
+  firefoxDownloads = await mkdtemp(join(tmpdir(), 'synod-downloads-'))
+  process.once('exit', () => rmSync(firefoxDownloads, { recursive: true, force: true }))
+  const browser = await firefox.launch({ channel: 'moz-firefox', executablePath: FIREFOX, downloadsPath: firefoxDownloads, firefoxUserPrefs })
+  // Playwright sends this command for every context, and Firefox ESR does not have it.
+  const session = browser._connection.toImpl(browser)._browserSession
+  const send = session.send.bind(session)
+  session.send = async (method, parameters) => (method === 'emulation.setMediaFeaturesOverride' ? {} : send(method, parameters))
+  return browser
+}
+
+const isFirefox = (page) => page.context().browser().browserType() === firefox
+
+/** Firefox is started with the permission, and cannot be given it later. */
+export async function allowMicrophone(page) { if (!isFirefox(page)) await page.context().grantPermissions(['microphone']) }
+
+/** Runs an action that saves a file, which must not be empty, and returns the file's text. */
+export async function readDownload(page, action) {
+  if (!isFirefox(page)) {
+    const [download] = await Promise.all([page.waitForEvent('download'), action()])
+    return readFile(await download.path(), 'utf8')
+  }
+  // Playwright gets no event when Firefox saves a blob. The file is empty until its `.part` is complete.
+  const before = await readdir(firefoxDownloads)
+  await action()
+  return until('the file is saved', async () => {
+    const name = (await readdir(firefoxDownloads)).find((name) => !before.includes(name) && !name.endsWith('.part'))
+    return name && readFile(join(firefoxDownloads, name), 'utf8').catch(() => '')
+  })
+}
+
+/** Returns the colour schemes that a page can be given. `undefined` leaves it as it is. */
+const colorSchemesOf = (page) => (isFirefox(page) ? [undefined] : ['dark', 'light'])
+
+async function openChromium() {
   if (!existsSync(CHROMIUM)) throw new Error('Chromium not found: apt-get install chromium')
   const args = ['--no-sandbox', '--disable-gpu', '--use-fake-device-for-media-stream', `--disable-features=${DISABLED_FEATURES}`]
   return chromium.launch({ executablePath: CHROMIUM, args })
@@ -40,29 +86,30 @@ export async function axe(page, where = page.url()) {
 }
 
 /**
- * Writes `<name>-<desktop|phone>-<light|dark>.png` to the directory that `SYNOD_SCREENSHOTS` names.
+ * Writes `<name>-<desktop|phone>-<light|dark|firefox>.png` to the directory that `SYNOD_SCREENSHOTS` names.
  * Does nothing without that variable.
  */
 export async function screenshot(page, name) {
   const directory = process.env.SYNOD_SCREENSHOTS
   if (!directory) return
+  // These would add a style sheet, which the content security policy refuses in Firefox.
+  const options = isFirefox(page) ? { caret: 'initial' } : { animations: 'disabled' }
   const original = page.viewportSize()
   for (const [size, viewport] of Object.entries({ desktop: DESKTOP, phone: PHONE })) {
     await page.setViewportSize(viewport)
-    for (const colorScheme of ['light', 'dark']) {
-      await page.emulateMedia({ colorScheme })
-      await page.screenshot({ path: join(directory, `${name}-${size}-${colorScheme}.png`), animations: 'disabled' })
+    for (const colorScheme of colorSchemesOf(page)) {
+      if (colorScheme) await page.emulateMedia({ colorScheme })
+      await page.screenshot({ path: join(directory, `${name}-${size}-${colorScheme ?? 'firefox'}.png`), ...options })
     }
   }
-  await page.emulateMedia({ colorScheme: 'light' })
   await page.setViewportSize(original)
 }
 
 /** Checks a screen with axe in both themes, and takes its screenshots. */
 export async function inspect(page, name) {
-  for (const colorScheme of ['dark', 'light']) {
-    await page.emulateMedia({ colorScheme })
-    await axe(page, `${name}, ${colorScheme}`)
+  for (const colorScheme of colorSchemesOf(page)) {
+    if (colorScheme) await page.emulateMedia({ colorScheme })
+    await axe(page, `${name}, ${colorScheme ?? 'Firefox'}`)
   }
   await screenshot(page, name)
 }

@@ -7,7 +7,9 @@
 // share the cluster, so each needs user names of its own and must undo changes of settings.
 
 import assert from 'node:assert/strict'
+import { readdirSync } from 'node:fs'
 import { createRequire } from 'node:module'
+import { basename } from 'node:path'
 import { after, before, describe, test } from 'node:test'
 import { openBrowser } from './browser.mjs'
 import { startCluster } from './cluster.mjs'
@@ -17,7 +19,7 @@ import { openApp, passwordOf } from './people.mjs'
 import { startProxy } from './proxy.mjs'
 import { until } from './until.mjs'
 
-export { axe, DESKTOP, PHONE, screenshot } from './browser.mjs'
+export { axe, DESKTOP, inspect, PHONE, screenshot } from './browser.mjs'
 export { passwordOf } from './people.mjs'
 export { until } from './until.mjs'
 
@@ -131,17 +133,20 @@ export async function goOnline() {
   for (const { context } of people) await context.setOffline(false)
 }
 
-/** Runs the scenarios that `files` declare, or only those in the files named by `selected`. */
-export async function runScenarios(files, selected) {
+/** Runs all scenarios in `chromium` or `firefox`, or only those of the subjects in `selected`. */
+export async function runScenarios(selected, browserName) {
+  const directory = new URL('../scenarios/', import.meta.url)
+  const files = new Map(readdirSync(directory).sort().map((file) => [basename(file, '.mjs'), new URL(file, directory)]))
+  for (const subject of selected) if (!files.has(subject)) throw new Error(`no subject ${subject}: choose from ${[...files.keys()]}`)
   for (const [subject, url] of files) {
     await import(url)
     for (const declared of scenarios) declared.subject ??= subject
   }
   assertDistinctUsers()
   const chosen = scenarios.filter(({ subject }) => selected.length === 0 || selected.includes(subject))
-  describe('the chat page', () => {
+  describe(`the chat page in ${browserName}`, () => {
     before(async () => {
-      browser = await openBrowser()
+      browser = await openBrowser(browserName)
       cluster = await startCluster()
       proxy = await startProxy(cluster.ports)
     })

@@ -7,7 +7,9 @@ export async function playFrom(element, seconds) {
   await until('the metadata is loaded', () => element.evaluate((media) => media.readyState > 0 && Number.isFinite(media.duration)))
   await element.evaluate((media, seconds) => { media.currentTime = seconds; media.play().catch(() => {}) }, seconds)
   await until(`it plays from ${seconds} s`, () => element.evaluate((media, seconds) => {
-    return !media.error && !media.seeking && media.currentTime > seconds + 0.1 && media.currentTime < seconds + 25
+    // Firefox reports an error on a machine without sound output, and goes on playing.
+    const hasFailed = media.error && !media.error.message.includes('OnMediaSinkAudioError')
+    return !hasFailed && !media.seeking && media.currentTime > seconds + 0.1 && media.currentTime < seconds + 25
   }, seconds))
 }
 

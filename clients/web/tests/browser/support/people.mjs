@@ -1,13 +1,14 @@
 // Page objects for browser tests: each `Person` is a user with a browser context. Every action
 // waits for its expected result.
 
-import { readFile } from 'node:fs/promises'
-import { DESKTOP } from './browser.mjs'
+import { DESKTOP, readDownload } from './browser.mjs'
 import { TIMEOUT_MS, until } from './until.mjs'
 
 const PROGRESS = ['sent', 'delivered', 'read']
 /** A node's search index may lag, and the app queries only once per input. */
 const SEARCH_TIMEOUT_MS = 5_000
+/** The hash of the empty style sheet that Playwright adds for a screenshot in Firefox, and that the page refuses. */
+const SCREENSHOT_STYLE = 'sha256-YjaKGiklmzC6wjXA513HAMmzus8VE61XCOT+SmwNZWA='
 
 export const passwordOf = (name) => `${name} has a long password`
 
@@ -39,7 +40,7 @@ export class Person {
   }
 
   #listen(page) {
-    page.on('pageerror', (error) => this.errors.push(String(error)))
+    page.on('pageerror', (error) => { if (!String(error).includes(SCREENSHOT_STYLE)) this.errors.push(String(error)) })
     page.on('console', (line) => { if (/Content Security Policy|synod:/.test(line.text())) this.errors.push(line.text()) })
   }
 
@@ -138,10 +139,7 @@ export class Person {
   }
 
   /** Downloads an attachment and returns its text. */
-  async download(name) {
-    const [download] = await Promise.all([this.page.waitForEvent('download'), this.page.getByRole('button', { name }).click()])
-    return readFile(await download.path(), 'utf8')
-  }
+  download(name) { return readDownload(this.page, () => this.page.getByRole('button', { name }).click()) }
 
   /** Presses Tab until an element with this name has the focus. */
   async tabsTo(name, key = 'Tab') {
