@@ -217,6 +217,7 @@ const CLUSTER_CASES: &[JsonCase<'static>] = &[
     ("shard explain", "1", "synod/explanation/v1"),
     ("shard transfer", "1 --to 1", "synod/shard/v1"),
     ("shard split", "1 --dry-run", "synod/shard-split/v1"),
+    ("shard repair", "", "synod/repair/v1"),
     ("shard freeze", "1", "synod/shard/v1"),
     ("rebalance plan", "", "synod/plan/v1"),
     ("rebalance apply", "", "synod/plan-applied/v1"),
@@ -333,6 +334,9 @@ fn every_json_command_prints_one_object_with_its_schema() {
     check(("user suspend", "dave --ctx synod", "synod/user/v1"));
     check(("user unsuspend", "dave --ctx synod", "synod/user/v1"));
     check(("user delete", "dave --ctx synod", "synod/user/v1"));
+    std::fs::write(format!("{dir}/import"), r#"{"type":"user","userId":"erin"}"#)
+        .expect("writable");
+    check(("import", &format!("{dir}/import --ctx synod"), "synod/import/v1"));
     let sent = check(("send", "bob hello --ctx synod", "synod/sent/v1"));
     let id = sent["canonicalId"].as_str().expect("an id");
     check(("trace msg", &format!("{id} --ctx synod"), "synod/trace/v1"));

@@ -224,12 +224,15 @@ async fn send_to_an_offline_user(config: Config, receiver: &RecordingServer) -> 
     SentMessages { to: user("ben"), sender, receipts }
 }
 
-/// An HTTP server that records the path of each request.
+/// An HTTP server that records each request.
 #[derive(Clone)]
 pub(crate) struct RecordingServer {
     pub(crate) address: SocketAddr,
-    requests: Arc<Mutex<Vec<(String, Vec<u8>)>>>,
+    requests: Arc<Mutex<Vec<RecordedRequest>>>,
 }
+
+/// A path and a body.
+type RecordedRequest = (String, Vec<u8>);
 
 impl RecordingServer {
     pub(crate) async fn start() -> Self {

@@ -158,6 +158,7 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     }
     let expected = json!({
         "profile": 1, "membership": 3, "message": MESSAGES + 2, "file": 2, "keyBackup": 1, "end": 1,
+        "settings": 1, "device": 1, "reaction": 2,
     });
     assert_eq!(json!(counts), expected);
     assert!(export.contains("secret of the past") && !export.contains("stays"));

@@ -33,6 +33,7 @@ fn unread_total_counts_news_in_unmuted_conversations_and_flags_are_per_user() {
     };
     let path =
         format!("/v1/conversations/{}", newest("bob")["conversationId"].as_str().expect("an id"));
+    assert_eq!(newest("bob")["read"], 3, "what preceded the join counts as read");
     let flags = |user| ["pinned", "archived"].map(|flag| newest(user)[flag] == true);
     for flag in ["pin", "archive", "mute"] {
         backend.ok(Some("bob"), &format!("PUT {path}/{flag}"), json!({}));

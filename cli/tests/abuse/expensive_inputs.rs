@@ -559,6 +559,7 @@ async fn operator_routes(inputs: &mut Inputs<'_>) {
         "PATCH /v1/cluster/shards/{group}",
         "POST /v1/cluster/shards/{group}/split",
         "POST /v1/cluster/plan",
+        "POST /v1/cluster/repair",
         "POST /v1/cluster/upgrade",
         "POST /v1/cluster/authority",
         "POST /v1/cluster/token-keys",

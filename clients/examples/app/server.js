@@ -6,15 +6,15 @@ import session from 'express-session'
 
 const { SYNOD_URL = 'http://127.0.0.1:7403', SYNOD_API_KEY, PORT = 3000 } = process.env
 
-// Stands in for your user database.
+// Stands in for your user database. Chat ids are opaque: others see them, and they never change.
 const users = [
-  { id: 'ann@example.com', name: 'Ann', password: 'ann-password' },
-  { id: 'ben@example.com', name: 'Ben', password: 'ben-password' },
+  { id: 'u-7f3a', email: 'ann@example.com', name: 'Ann', password: 'ann-password' },
+  { id: 'u-91c2', email: 'ben@example.com', name: 'Ben', password: 'ben-password' },
 ]
 
 // Chat: give each user an account. Repeating this is harmless.
 const synod = createServerClient({ url: SYNOD_URL, apiKey: SYNOD_API_KEY })
-const people = [...users.map(({ id, name }) => ({ id, name })), { id: 'bot', name: 'Bot' }, { id: 'support@example.com', name: 'Support' }]
+const people = [...users.map(({ id, name }) => ({ id, name })), { id: 'bot', name: 'Bot' }, { id: 'support', name: 'Support' }]
 for (const { id, name } of people) await synod.putUser(id, { displayName: name })
 
 const app = express()
@@ -25,7 +25,7 @@ app.get('/', (request, response) => response.sendFile('index.html', { root: '.' 
 app.get('/me', (request, response) => response.json({ userId: request.session.userId, people, chatUrl: SYNOD_URL }))
 app.post('/logout', (request, response) => request.session.destroy(() => response.end()))
 app.post('/login', (request, response) => {
-  const user = users.find(({ id, password }) => id === request.body.email && password === request.body.password)
+  const user = users.find(({ email, password }) => email === request.body.email && password === request.body.password)
   if (!user) return response.status(401).send('Wrong email or password.')
   request.session.regenerate(() => {
     request.session.userId = user.id

@@ -8,7 +8,7 @@ import httpx
 from standardwebhooks import Webhook, WebhookVerificationError
 
 PORT = int(os.environ.get("PORT", 3001))
-SUPPORT = "support@example.com"
+SUPPORT = "support"
 
 synod = httpx.Client(
     base_url=os.environ.get("SYNOD_URL", "http://127.0.0.1:7403"),

@@ -234,19 +234,19 @@ mod tests {
 
     #[test]
     fn marker_encoding_is_stable() {
-        assert_eq!(encode(&FJALL), "synod-tables 8 fjall plain\n");
+        assert_eq!(encode(&FJALL), "synod-tables 9 fjall plain\n");
         let encrypted = Marker { engine: Engine::Sled, encrypted: true };
-        assert_eq!(encode(&encrypted), "synod-tables 8 sled encrypted\n");
+        assert_eq!(encode(&encrypted), "synod-tables 9 sled encrypted\n");
         assert_eq!(decode(&encode(&encrypted)), Ok(encrypted));
     }
 
     #[test]
     fn truncated_or_newer_marker_is_rejected() {
-        for text in ["", "synod-tables 8 fjall plain", "synod-tables 8 fjall\n", "x\n", "\n"] {
+        for text in ["", "synod-tables 9 fjall plain", "synod-tables 9 fjall\n", "x\n", "\n"] {
             assert_eq!(decode(text), Err(MarkerError::Damaged), "{text:?}");
         }
-        let future = decode("synod-tables 9 fjall plain zoned\n");
-        assert_eq!(future, Err(MarkerError::Version(9)));
+        let future = decode("synod-tables 99 fjall plain zoned\n");
+        assert_eq!(future, Err(MarkerError::Version(99)));
     }
 
     #[test]

@@ -1,31 +1,19 @@
 //! WebTransport over HTTP/3: one session at `/chat` with one stream is accepted, and anything else
 //! is closed with a specific code.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use quinn::{Connection, RecvStream, SendStream, crypto::rustls::QuicClientConfig};
+use quinn::{Connection, RecvStream, SendStream};
 use transport::{CloseReason, DialError, TransportError, client_listener::Limits, dial};
 use web_transport_proto::{
     ConnectRequest, ConnectResponse, Settings, error_from_http3, http::StatusCode,
 };
 
-use super::insecure_verifier::AcceptAnyCertificate;
-use super::support::{EchoServer, frames, start, start_with_limits, wait_for};
+use super::support::{EchoServer, frames, raw_quic_connection, start, start_with_limits, wait_for};
 
 /// Opens an HTTP/3 connection without sending anything on it.
 async fn raw_h3_connection(server: &EchoServer) -> (quinn::Endpoint, Connection) {
-    let mut config = rustls::ClientConfig::builder_with_provider(transport::tls::provider())
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate))
-        .with_no_client_auth();
-    config.alpn_protocols = vec![b"h3".to_vec()];
-    let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(config).unwrap()));
-    let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
-    let connection =
-        endpoint.connect_with(config, server.address, "localhost").unwrap().await.unwrap();
-    (endpoint, connection)
+    raw_quic_connection(server.address, "h3").await
 }
 
 /// Exchanges HTTP/3 settings. The caller must keep the returned streams open.

@@ -5,6 +5,7 @@ use std::{collections::VecDeque, future::Future, net::SocketAddr, sync::Arc, tim
 use bytes::Bytes;
 use futures::FutureExt;
 use hyper_util::rt::TokioIo;
+use quinn::crypto::rustls::QuicClientConfig;
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use tokio::{io::AsyncWriteExt, net::TcpStream, sync::mpsc};
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -233,4 +234,22 @@ pub(crate) async fn tungstenite_client_h2(
     assert_eq!(response.status(), 200);
     let upgraded = hyper::upgrade::on(response).await.unwrap();
     WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Client, None).await
+}
+
+/// Opens a QUIC connection without sending anything on it, and without keep-alives of its own.
+pub(crate) async fn raw_quic_connection(
+    address: SocketAddr,
+    alpn: &str,
+) -> (quinn::Endpoint, quinn::Connection) {
+    let mut config = rustls::ClientConfig::builder_with_provider(transport::tls::provider())
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(super::insecure_verifier::AcceptAnyCertificate))
+        .with_no_client_auth();
+    config.alpn_protocols = vec![alpn.into()];
+    let config = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(config).unwrap()));
+    let endpoint = quinn::Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
+    let connection = endpoint.connect_with(config, address, "localhost").unwrap().await.unwrap();
+    (endpoint, connection)
 }

@@ -14,8 +14,8 @@ use tokio_tungstenite::tungstenite::Message;
 use transport::{Encoding, TransportError, client_listener::Limits, dial};
 
 use super::support::{
-    frames, raw_tls_stream, raw_websocket, start_with, start_with_limits, tungstenite_client,
-    wait_for,
+    frames, raw_quic_connection, raw_tls_stream, raw_websocket, start_with, start_with_limits,
+    tungstenite_client, wait_for,
 };
 
 const SHORT: Duration = Duration::from_millis(200);
@@ -123,6 +123,33 @@ async fn client_that_answers_pings_stays_connected() {
 async fn vanished_quic_client_times_out() {
     assert_vanished_peer_times_out(false).await;
     assert_vanished_peer_times_out(true).await;
+}
+
+#[tokio::test]
+async fn quic_connection_survives_a_suspension_and_a_new_address() {
+    let limits = Limits::default();
+    let suspension = limits.keepalive_timeout + Duration::from_secs(1);
+    let mut server = start_with_limits(limits).await;
+    let address = server.address;
+    let client = async move {
+        let (endpoint, connection) = raw_quic_connection(address, "synod/1").await;
+        let (mut send, mut receive) = connection.open_bi().await.unwrap();
+        let mut echo = async |frame: &[u8; 5]| {
+            send.write_all(frame).await.unwrap();
+            let mut echoed = [0; 5];
+            receive.read_exact(&mut echoed).await.unwrap();
+            assert_eq!(&echoed, frame);
+        };
+        echo(b"\0\0\0\x01a").await;
+        // Blocks the client's whole runtime, so that it acknowledges no packet.
+        std::thread::sleep(suspension);
+        endpoint.rebind(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
+        echo(b"\0\0\0\x01b").await;
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    tokio::task::spawn_blocking(move || runtime.block_on(client)).await.unwrap();
+    server.next_opened().await;
+    assert!(server.has_no_new_connection());
 }
 
 /// Runs with a WebTransport client if `is_browser`, and otherwise with native QUIC.

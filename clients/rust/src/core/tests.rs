@@ -280,6 +280,11 @@ fn message(seq: u64) -> frames::Message {
     }
 }
 
+/// With a token, the next connection resumes, and does not compare histories.
+fn resume_token() -> ServerFrame {
+    ServerFrame::Resume(frames::Resume { token: "token".into(), reset: false })
+}
+
 fn deliver(seqs: &[u64]) -> ServerFrame {
     let messages = seqs.iter().map(|seq| message(*seq)).collect();
     ServerFrame::Deliver(frames::Deliver { messages, catching_up: false })

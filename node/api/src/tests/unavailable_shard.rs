@@ -54,7 +54,7 @@ async fn list_names_the_conversations_of_an_unavailable_shard() {
         let list = get_ok(&state, &token, "/v1/conversations").await;
         assert_eq!(names(&list["conversations"], "userId"), ["dave", "bob"], "{outage:?}");
         let id = with_alice("carol").to_string();
-        let carol = json!({ "conversationId": id, "userId": "carol", "muted": false });
+        let carol = json!({ "conversationId": id, "userId": "carol", "muted": false, "pinned": false, "archived": false });
         assert_eq!(list["unavailable"], json!([carol]), "{outage:?}");
 
         let (mut listed, mut unavailable, mut after) = (Vec::new(), Vec::new(), String::new());

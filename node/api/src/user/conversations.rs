@@ -114,7 +114,9 @@ fn parse_cursor(text: &str) -> Result<SortKey, Problem> {
 
 fn list_entry(user: &UserId, summary: ConversationSummary, entry: &ListEntry) -> api::Conversation {
     let ConversationSummary { id, view, custom, unread, last_message } = summary;
-    let (head, progress) = (&view.head, view.user_progress(user));
+    let head = &view.head;
+    // Clients count unread messages from `read` on, so it covers what is not news.
+    let progress = view.user_progress(user).at_least(view.news_after(user).unwrap_or_default());
     let (kind, peer, group_id, name) = match &head.kind {
         ConversationKind::Direct { low, high } => {
             let peer = if user == low { high } else { low };

@@ -233,13 +233,12 @@ impl ConversationRead for ReadChannelPositions {
         let Some((mut position, _)) = position(shard, &self.0, id, DeviceStart::default())? else {
             return Ok(None);
         };
-        let view = shard.view(id, &[&self.0.user])?;
-        let Some((member, progress)) = view.and_then(|mut view| view.members.remove(&self.0.user))
-        else {
-            return Ok(None);
-        };
-        position.next = position.next.max(member.joined_at.next());
-        position.cursor = Watermarks { delivered: progress.read, read: progress.read };
+        let user = &self.0.user;
+        let Some(view) = shard.view(id, &[user])? else { return Ok(None) };
+        let Some(news_after) = view.news_after(user) else { return Ok(None) };
+        let read = view.user_progress(user).read.max(news_after);
+        position.next = position.next.max(news_after.next());
+        position.cursor = Watermarks { delivered: read, read };
         Ok(Some(position))
     }
 }

@@ -99,13 +99,13 @@ fn all_cases() -> Vec<RestCase> {
     cases.extend(conversation_cases());
     cases.extend(channel_cases());
     cases.extend(safety_cases());
+    cases.extend(inbox_cases());
     cases.extend(deletion_cases());
     // The last of these removes a member from the group.
     cases.extend(group_cases());
     cases.extend(history_cases());
     cases.extend(message_cases());
     cases.extend(search_cases());
-    cases.extend(inbox_cases());
     cases.push(case("GET", "/v1/conversations", "mine", AccessRule::Authenticated, |_, _| {
         without_body("/v1/conversations")
     }));

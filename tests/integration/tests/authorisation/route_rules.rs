@@ -199,6 +199,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "POST /v1/cluster/shards/{group}/split",
             "GET /v1/cluster/plan",
             "POST /v1/cluster/plan",
+            "POST /v1/cluster/repair",
             "GET /v1/cluster/upgrade",
             "POST /v1/cluster/upgrade",
             "GET /v1/cluster/settings",

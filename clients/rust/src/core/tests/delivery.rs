@@ -153,6 +153,20 @@ fn own_messages_do_not_confirm_unprocessed_ones() {
 }
 
 #[test]
+fn client_without_a_store_notices_that_the_history_stepped_back() {
+    for (last_seq, is_rewritten) in [(2, false), (1, true)] {
+        let (mut harness, conn) = Harness::connected(2);
+        harness.receive(conn, deliver(&[1, 2]));
+        harness.disconnect(conn);
+        let next = harness.welcome();
+        let reads = take_history_requests(&mut harness, next);
+        harness.receive(next, page(&reads[0], &[last_seq], last_seq));
+        let is_notice = |it: &ClientEvent| matches!(it, ClientEvent::HistoryRewritten { .. });
+        assert_eq!(harness.incoming().iter().any(is_notice), is_rewritten);
+    }
+}
+
+#[test]
 fn seqs_missing_from_history_are_skipped() {
     let (mut harness, conn) = Harness::connected(2);
     harness.receive(conn, deliver(&[1]));
@@ -168,6 +182,7 @@ fn seqs_missing_from_history_are_skipped() {
 #[test]
 fn gap_is_retried_after_a_reconnect_and_on_a_lagging_node() {
     let (mut harness, conn) = Harness::connected(2);
+    harness.receive(conn, resume_token());
     harness.receive(conn, deliver(&[1]));
     harness.receive(conn, deliver(&[4]));
     harness.advance(ms(31));

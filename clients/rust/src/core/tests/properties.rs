@@ -243,6 +243,7 @@ proptest! {
     fn every_message_is_received_once_and_in_order(arrivals in arrivals(), losses in any::<u32>()) {
         let (mut harness, mut conn) = Harness::connected(2);
         let mut received = Vec::new();
+        harness.receive(conn, resume_token());
         harness.receive(conn, deliver(&[1]));
         let mut highest = 1;
         for (at, (from, arrives)) in arrivals.iter().enumerate() {
@@ -253,6 +254,7 @@ proptest! {
             if losses >> (at % 32) & 1 == 1 && at % 5 == 0 {
                 harness.disconnect(conn);
                 conn = harness.welcome();
+                harness.receive(conn, resume_token());
             }
             harness.advance(ms(7));
             received.extend(harness.received());

@@ -259,7 +259,7 @@ async fn unread_count_is_exact_up_to_its_limit_and_capped_beyond() {
         );
     }
     assert_eq!(unread(), (998, false));
-    send(&bob, "alice", 50..5050);
+    send(&bob, "alice", 50..5500);
     assert_eq!(unread(), (0, true), "one count reads a bounded number of own messages");
 }
 
