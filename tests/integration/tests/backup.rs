@@ -415,8 +415,7 @@ async fn point_in_time_restore_reaches_any_time_after_a_backup() {
     let mut item = chat.message("carl", "m2", "before the moment");
     (item["attachment"], item["attachmentURI"]) = (json!(true), json!(uri));
     let last = chat.send_ok(item).await;
-    // Log entries have millisecond timestamps.
-    tokio::time::sleep(Duration::from_millis(20)).await;
+    let moment_ms = moment_between_writes().await;
     let path = format!("/v1/messages/{}", last["canonicalId"].as_str().expect("a canonical id"));
     anna.request_ok("DELETE", &path, None).await;
     let after = chat.send_text_ok("carl", "m3", "after the moment").await;
@@ -424,7 +423,7 @@ async fn point_in_time_restore_reaches_any_time_after_a_backup() {
     old.stop_all().await;
 
     let newest = backup_source(&old, 1);
-    let moment = RestoreSource { to_ms: Some(timestamp_ms(&last["timestamp"])), ..newest.clone() };
+    let moment = RestoreSource { to_ms: Some(moment_ms), ..newest.clone() };
     let (then, now) = (vec!["before the moment"], vec!["", "after the moment"]);
     for (source, name, expected_texts) in [(&moment, "then", then), (&newest, "now", now)] {
         let mut new = start_from_backup(source, name, 1).await;
@@ -443,6 +442,18 @@ async fn point_in_time_restore_reaches_any_time_after_a_backup() {
         assert_eq!(next["sequence"], json!(expected_texts.len() + 1));
         new.stop_all().await;
     }
+}
+
+/// Returns a time after every acknowledged write and before every later one. A message's own
+/// timestamp is no such time: it is taken before the message is committed.
+#[expect(clippy::disallowed_methods, reason = "the nodes stamp entries with the real clock")]
+async fn moment_between_writes() -> u64 {
+    // Log entries have millisecond timestamps.
+    let pause = || tokio::time::sleep(Duration::from_millis(10));
+    pause().await;
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+    pause().await;
+    u64::try_from(now.expect("after 1970").as_millis()).expect("small")
 }
 
 /// Splits a shard in half through node 1, and waits until the new shard has a leader.
@@ -483,10 +494,7 @@ async fn point_in_time_restore_works_before_between_and_after_shard_splits() {
     // The second split divides the shard that the first one created.
     for shard in [Some(1), Some(2), None] {
         futures::future::join_all(senders.iter_mut().map(MessageSender::send_next)).await;
-        let last = senders.iter().filter_map(|one| one.acks.last());
-        moments.extend(last.map(|sent| timestamp_ms(&sent["timestamp"])).max());
-        // Log entries have millisecond timestamps.
-        tokio::time::sleep(Duration::from_millis(20)).await;
+        moments.push(moment_between_writes().await);
         if let Some(shard) = shard {
             split_shard(&old, &operator, shard).await;
         }
