@@ -64,7 +64,7 @@ scenario('imported history is read, and has its own dates, authors and threads',
   assert.doesNotMatch(await row.textContent(), /unread/)
   assert.equal(await page.title(), 'Synod')
   await row.click()
-  const [log, panel] = [page.getByRole('log', { name: 'Messages', exact: true }), page.getByRole('region', { name: 'Thread' })]
+  const [log, panel] = [page.getByRole('log', { name: 'Messages', exact: true }), page.getByRole('log', { name: 'Messages of the thread' })]
   await log.getByRole('heading', { name: /Monday,? 4 March 2019/ }).waitFor()
   await log.getByRole('article').first().filter({ hasText: 'Frances Former' }).getByText('09:15').waitFor()
   assert.equal(await log.getByText('New messages').count(), 0)

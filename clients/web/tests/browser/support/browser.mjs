@@ -30,7 +30,11 @@ export function openBrowser(name = 'chromium') { return { chromium: openChromium
 
 let firefoxDownloads
 
-/** Drives a stock Firefox through WebDriver BiDi. Pages have the system's colour scheme. */
+/**
+ * Drives a stock Firefox through WebDriver BiDi. Pages have the system's colour scheme. Do not find
+ * an element by the name that `aria-labelledby` gives it: on any page, Firefox crashes when axe or
+ * `allTextContents` then reads that name again.
+ */
 async function openFirefox() {
   if (!existsSync(FIREFOX)) throw new Error('Firefox not found: apt-get install firefox-esr')
   const firefoxUserPrefs = {
