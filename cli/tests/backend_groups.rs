@@ -125,7 +125,11 @@ fn report_keeps_what_was_seen_until_it_is_closed_and_reactions_can_be_removed() 
     );
     let download = format!("GET {}", report["files"][0]["uri"].as_str().expect("a URI"));
     assert_eq!(backend.ok(None, &download, json!({})), json!({ "evidence": 1 }));
+    let charged =
+        || backend.ok(Some("eve"), "GET /v1/users/me/storage", json!({}))["fileBytes"] != 0;
+    assert!(charged(), "a file that a report keeps still counts against the quota");
     backend.ok(None, "DELETE /v1/admin/reports/1", json!({}));
+    crate::synod::eventually("the quota is released", || !charged());
     assert_eq!(backend.call(None, &download, json!({})).0, 404);
 
     backend.ok(Some("ann"), "PUT /v1/groups/team/bans/eve", json!({}));

@@ -129,6 +129,10 @@ fn bad_line_is_named_and_only_those_before_it_are_stored() {
         backend.ok(Some("bob"), "GET /v1/unread", json!({})),
         json!({ "messages": 1, "conversations": 1 })
     );
+    cluster.run_ok(&["settings", "set", "open_registration=true"]);
+    backend.ok(Some("guest"), "POST /v1/groups", json!({ "groupId": "squatted" }));
+    let group = json!({ "type": "group", "groupId": "squatted", "name": "S", "members": ["ann"] });
+    assert_eq!(backend.import(&[group]).1["field"], "groupId", "a stranger gets no history");
     let file = home.dir.path().join("bad.jsonl");
     std::fs::write(&file, "\n".repeat(1200) + "{").expect("writable");
     let refused = cluster.run_plain(&["import", file.to_str().expect("UTF-8")]);

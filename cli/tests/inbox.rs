@@ -94,6 +94,12 @@ fn thread_is_listed_with_its_count_and_an_edit_changes_what_it_names() {
     backend.ok(Some("ann"), &format!("DELETE /v1/messages/{root}"), json!({}));
     let trail = backend.ok(Some("bob"), &format!("GET /v1/messages/{root}"), json!({})).to_string();
     assert!(!trail.contains("votes") && !trail.contains("mentions"), "{trail}");
+
+    backend.ok(Some("ann"), "POST /v1/groups/team/members", json!({ "members": ["eve"] }));
+    let thread = format!("/v1/messages/{root}/replies?limit=1");
+    assert_eq!(backend.call(Some("eve"), &format!("GET {thread}"), json!({})).0, 404);
+    backend.send("bob", "team", "after the join", json!({ "threadId": root }));
+    assert_eq!(backend.messages("eve", &thread)[0]["messageText"], "after the join");
 }
 
 #[test]

@@ -14,8 +14,8 @@ use crate::outcome::{Conflict, Outcome, Refusal};
 use crate::slot::ConversationId;
 
 impl ConversationHead {
-    /// Returns whether messages may still be imported: none has been sent live. That includes the
-    /// handshake which turns encryption on.
+    /// Returns whether messages may still be imported: none has been sent live. The handshake that
+    /// turns encryption on counts as a live message.
     pub fn accepts_import(&self) -> bool {
         self.imported == self.last_seq && !self.deleted
     }

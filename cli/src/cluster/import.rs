@@ -106,7 +106,9 @@ fn explain(error: RestError, lines_before: u64) -> Failure {
             let Failure { exit, message } = error.into();
             Failure::new(
                 exit,
-                format!("{message}. Run the command again to resume after line {lines_before}"),
+                format!(
+                    "{message}. The first {lines_before} lines are stored. Run the command again, which skips them"
+                ),
             )
         }
     }

@@ -239,7 +239,7 @@ export class Client {
     return this.#rest.thread(conversation, seq, page, this.#requireUser())
   }
 
-  /** Asks the cluster for the number of an app's badge. It also covers conversations that `conversations` lacks. */
+  /** Fetches the unread totals for an app's badge. They also cover conversations that `conversations` lacks. */
   async unreadTotal(): Promise<UnreadTotal> {
     const { messages, conversations, capped = false } = await this.#rest.call<Omit<UnreadTotal, 'capped'> & { capped?: boolean }>('GET', '/v1/unread')
     return { messages, conversations, capped }

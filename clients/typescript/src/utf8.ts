@@ -9,7 +9,7 @@ const ESCAPES = Array.from({ length: 256 }, (_, byte) => `%${byte.toString(16).p
 /** Uses the one UTF-8 decoder that ECMAScript has. It throws if the bytes are invalid. */
 function decodeAsUri(bytes: Uint8Array): string { return decodeURIComponent(Array.from(bytes, (byte) => ESCAPES[byte]).join('')) }
 
-/** Decodes UTF-8. The result has U+FFFD if the bytes are invalid. */
+/** Decodes UTF-8. Invalid bytes become U+FFFD; without `TextDecoder`, so does the whole text. */
 export function decodeUtf8(bytes: Uint8Array): string {
   if (typeof TextDecoder !== 'undefined') return new TextDecoder().decode(bytes)
   try {

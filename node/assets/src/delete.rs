@@ -19,6 +19,7 @@ const PENDING_REMOVALS_MAX: usize = 4096;
 
 impl AssetService {
     /// Deletes an asset of `owner` and releases its quota. Returns `false` if there is no such asset.
+    /// One that a report holds stays charged, or reporting one's own files would evade the quota.
     ///
     /// # Errors
     /// `not_allowed` for another user's asset, or a routing or storage error.
@@ -38,9 +39,9 @@ impl AssetService {
             Outcome::Refused(Refusal::NoSuchAsset) => {}
             outcome => require_accepted(&outcome)?,
         }
-        // Awaited so that the owner's next upload finds the space. `discard` tries again.
-        let _ = self.release_quota(owner, id).await;
         if self.is_known_absent(id).await {
+            // Awaited so that the owner's next upload finds the space. `discard` tries again.
+            let _ = self.release_quota(owner, id).await;
             self.discard(id, owner).await;
         }
         Ok(true)

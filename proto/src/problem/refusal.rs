@@ -102,7 +102,7 @@ impl From<&Refusal> for Problem {
                 "you were removed from the group after this invitation was created; ask for a new one".to_owned()
             }
             Refusal::LastOwner => {
-                "you are the channel's last owner; make another member an owner or admin first, or delete the channel".to_owned()
+                "the channel's last owner has no successor; make another member an owner or admin first, or delete the channel".to_owned()
             }
             Refusal::NoSuchAsset => "there is no such asset".to_owned(),
             Refusal::NoKeyBackup => "you have no key backup".to_owned(),

@@ -56,7 +56,7 @@ export function clone<T>(value: T): T {
 export async function serialize(value: unknown): Promise<string> {
   const blobs: Blob[] = []
   const encoded = encode(value, blobs)
-  // React Native's `Blob` throws here. What could not be read back must not be written.
+  // A probe: React Native cannot build a `Blob` from bytes, so it throws here instead of storing an unreadable row.
   if (blobs.length > 0) void new Blob([new Uint8Array(1)])
   const contents = await Promise.all(blobs.map(async (blob) => [blob.type, base64Encode(new Uint8Array(await blob.arrayBuffer()))]))
   return JSON.stringify([encoded, contents])

@@ -177,6 +177,7 @@ pub(crate) async fn add_members(
     if request.members.is_empty() {
         return Err(invalid_field("members", "must not be empty").into());
     }
+    // The shard knows whether this is a channel, and applies its lower limit.
     let members = state.parse_members(&request.members, false).await?;
     state.lists.check_group_list_capacity(id, &by, &members).await?;
     let users = Vec::from_iter(members.clone());
@@ -261,7 +262,8 @@ pub(crate) async fn remove_member(
 }
 
 impl ApiState {
-    /// Records `act` in the audit log, and applies `command`. `users` and `is_applied` are as for
+    /// Records `act` in the audit log, and applies `command`. Before it removes the last owner, it hands
+    /// the group to an active member. `users` and `is_applied` are as for
     /// [`Self::check_applied`]; a command that accepts its own repetition needs neither.
     async fn manage_group(
         &self,

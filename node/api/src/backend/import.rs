@@ -12,11 +12,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api_types::import::{ImportCounts, ImportLine};
+use api_types::scalars::Name;
 use axum::Json;
 use axum::extract::{Request, State};
 use chat::{
-    AccountState, AccountUpdate, Command, ConversationId, GroupId, HistoryVisibility, UserCommand,
-    UserId,
+    AccountState, AccountUpdate, Command, ConversationId, GroupId, HistoryVisibility, Outcome,
+    Refusal, Seq, UserCommand, UserId,
 };
 use cluster_config::ApiScope;
 use futures::TryStreamExt as _;
@@ -33,7 +34,7 @@ use transport::client_listener::REQUEST_BODY_BYTES_MAX as LINE_BYTES_MAX;
 use self::line::{GroupLine, Line, MessageLine};
 use crate::ApiState;
 use crate::caller::{Backend, require_further_scope};
-use crate::extract::{body_chunks, invalid_field};
+use crate::extract::{body_chunks, invalid_field, parse_user_id};
 use crate::problems::ApiError;
 use crate::proposals::require_accepted;
 
@@ -88,7 +89,7 @@ pub(crate) async fn import(
     Ok(Json(import.counts))
 }
 
-/// Converts the reason why line `number` is refused. A passing failure stays as it is.
+/// Turns the refusal of line `number` into `invalid_line`. Retryable and internal errors stay as they are.
 fn bad_line(number: u64, problem: Problem) -> Problem {
     if problem.code.retryable() || problem.code == ProblemCode::Internal {
         return problem;
@@ -197,6 +198,7 @@ impl<'a> Import<'a> {
         let (id, ids) = (ConversationId::group(&group), [UserId::from(&group)]);
         match read_keys(&state.shards, Recency::Linearizable, &ReadName, &ids).await?.pop() {
             Some(NameOwner::Group) => {
+                state.check_not_squatted(id, &members).await?;
                 self.counts.skipped += 1;
                 return Ok(());
             }
@@ -219,9 +221,38 @@ impl<'a> Import<'a> {
             channel,
         };
         let proposed = state.propose_to_conversation(id, &command).await?;
-        state.check_applied(id, (&ids[0], &[]), &proposed, |_| true).await?;
+        if matches!(proposed.outcome, Outcome::Refused(Refusal::NameTaken)) {
+            // Perhaps by an earlier attempt of this command, or by a concurrent import.
+            let detail = "a group was created during the import; send the same lines again";
+            return Err(Problem::new(ProblemCode::UnknownOutcome, detail));
+        }
+        require_accepted(&proposed.outcome)?;
         state.lists.add_group_to_lists(&group, &members).await;
         self.counts.groups += 1;
+        Ok(())
+    }
+}
+
+impl ApiState {
+    /// While registration is open, any user can take the id of a group that is yet to be imported, and
+    /// would get its history. So an existing group without messages may have only the `listed` members.
+    async fn check_not_squatted(&self, id: ConversationId, listed: &[Name]) -> Result<(), Problem> {
+        if !self.cluster.settings().open_registration {
+            return Ok(());
+        }
+        let head = self.shards.head(id).await?;
+        let Some(head) = head.filter(|head| head.last_seq == Seq(0) && !head.deleted) else {
+            return Ok(());
+        };
+        let listed = listed.iter().map(|name| parse_user_id("members", name));
+        let listed = listed.collect::<Result<BTreeSet<UserId>, _>>()?;
+        // Of a channel, these are only the owners and admins.
+        let members = self.shards.members(id).await?;
+        let count = head.channel.map_or(members.len() as u64, |channel| channel.member_count);
+        if count > listed.len() as u64 || members.keys().any(|user| !listed.contains(user)) {
+            let reason = "belongs to a group that has other members; choose another id";
+            return Err(invalid_field("groupId", reason));
+        }
         Ok(())
     }
 }

@@ -86,15 +86,20 @@ impl Query for ReadThread {
 
     fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         let CanonicalId { conversation: id, seq: root } = self.root;
-        // Replies outlive a first message that has expired.
-        let visible = history::visible_history(shard, &self.user, id)?
-            .filter(|visible| (visible.expired.0..=visible.last_seq).contains(&root))
-            .ok_or_else(|| Problem::new(ProblemCode::NotFound, "no such message"))?;
+        let not_found = || Problem::new(ProblemCode::NotFound, "no such message");
+        let visible = history::visible_history(shard, &self.user, id)?.ok_or_else(not_found)?;
+        // Replies are listed even if the first message has expired, or precedes the user's join.
+        let hidden_up_to = Seq(visible.visible_from.0.saturating_sub(1));
+        if !(visible.expired.0..=visible.last_seq).contains(&root)
+            && shard.replies((id, root), hidden_up_to, 1)?.is_empty()
+        {
+            return Err(not_found().into());
+        }
         let after = self
             .after
             .clone()
             .map(|after| visible.resolve(shard, &MessageRef::Id(after), "after_id"));
-        let after = after.transpose()?.unwrap_or(Seq(0)).min(visible.last_seq);
+        let after = after.transpose()?.unwrap_or(Seq(0)).min(visible.last_seq).max(hidden_up_to);
         let mut seqs = Vec::from_iter((root > after).then_some(root));
         seqs.extend(shard.replies((id, root), after, self.limit + 1)?);
         seqs.retain(|seq| visible.contains(*seq));

@@ -346,8 +346,8 @@ impl FindPending {
 pub(super) struct CheckNotification {
     pub(super) user: UserId,
     pub(super) conversation: ConversationId,
-    /// If set, the notification is obsolete once this message has been delivered to the user in the
-    /// foreground or is no longer visible to them, and once no undelivered message is left.
+    /// If set, the notification is obsolete if this message has been delivered to the user in the
+    /// foreground, if it is no longer visible to them, or if no undelivered message is left.
     pub(super) while_pending: Option<Seq>,
     pub(super) with_preview: bool,
 }

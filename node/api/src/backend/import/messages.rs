@@ -73,9 +73,10 @@ async fn store_batches(
     mut batches: Vec<ConversationBatch>,
 ) -> Result<(), Problem> {
     // First, so that no message is stored which its sender's export or erasure would miss.
-    let outsiders = batches.iter().flat_map(|batch| batch.senders(&batch.outsiders));
+    let outsiders = batches.iter().flat_map(|batch| batch.participations_of(&batch.outsiders));
     record_participation(state, outsiders.collect()).await?;
-    let mut senders: Vec<_> = batches.iter().flat_map(|it| it.senders(&it.all_senders)).collect();
+    let mut senders: Vec<_> =
+        batches.iter().flat_map(|it| it.participations_of(&it.all_senders)).collect();
     while !batches.is_empty() {
         let mut commits = Vec::new();
         for batch in batches.split_off(batches.len().saturating_sub(CONCURRENCY)) {
@@ -83,7 +84,8 @@ async fn store_batches(
         }
         try_join_all(commits).await?;
     }
-    // A sender who was deleted meanwhile may have been erased too early. This starts that again.
+    // The erasure of a sender who was deleted during this batch may have missed these messages.
+    // Recording their participation restarts it.
     let owners = read_owners(state, senders.iter().map(|(user, _)| user.clone()).collect()).await?;
     senders.retain(|(user, _)| owners[user].is_deleted_user());
     record_participation(state, senders).await
@@ -179,7 +181,7 @@ impl ConversationBatch {
         })
     }
 
-    fn senders(&self, users: &BTreeSet<UserId>) -> Vec<(UserId, ConversationId)> {
+    fn participations_of(&self, users: &BTreeSet<UserId>) -> Vec<(UserId, ConversationId)> {
         users.iter().map(|user| (user.clone(), self.id)).collect()
     }
 
@@ -271,7 +273,7 @@ impl KeyRead for PlanImport {
                 outsiders.insert(sender.clone());
             }
         }
-        Ok(Plan { after: planner.stored, steps, refusal, outsiders })
+        Ok(Plan { after: planner.last_stored_seq, steps, refusal, outsiders })
     }
 }
 
@@ -286,9 +288,10 @@ struct Planner<'a> {
     replica: &'a ShardReader,
     head: Option<ConversationHead>,
     /// The last seq before the batch.
-    stored: Seq,
+    last_stored_seq: Seq,
     /// The last seq and its time, including the planned lines.
-    last: (Seq, Timestamp),
+    last_planned_seq: Seq,
+    last_planned_at: Timestamp,
     /// Several senders may have used one id.
     planned: BTreeMap<&'a MessageId, Vec<Planned<'a>>>,
 }
@@ -297,7 +300,14 @@ impl<'a> Planner<'a> {
     fn new(replica: &'a ShardReader, head: Option<ConversationHead>) -> Self {
         let with_messages = head.as_ref().filter(|head| head.last_seq > Seq(0));
         let last = with_messages.map(|head| (head.last_seq, head.last_at)).unwrap_or_default();
-        Self { replica, head, stored: last.0, last, planned: BTreeMap::new() }
+        Self {
+            replica,
+            head,
+            last_stored_seq: last.0,
+            last_planned_seq: last.0,
+            last_planned_at: last.1,
+            planned: BTreeMap::new(),
+        }
     }
 
     fn plan(&mut self, checked: &'a CheckedLine) -> Result<Result<Step, Problem>, StoreError> {
@@ -319,8 +329,9 @@ impl<'a> Planner<'a> {
             };
             (reply_to, thread) = (Some(parent), its_thread.or(Some(parent)));
         }
-        self.last = (self.last.0.next(), line.sent_at);
-        self.planned.entry(&line.id).or_default().push(Planned { line, seq: self.last.0, thread });
+        let seq = self.last_planned_seq.next();
+        (self.last_planned_seq, self.last_planned_at) = (seq, line.sent_at);
+        self.planned.entry(&line.id).or_default().push(Planned { line, seq, thread });
         Ok(Ok(Step::Store { reply_to, thread }))
     }
 
@@ -334,7 +345,7 @@ impl<'a> Planner<'a> {
                 "timestamp",
                 "cannot be kept: the conversation has live messages, which an import must precede",
             ),
-            _ if line.sent_at < self.last.1 => {
+            _ if line.sent_at < self.last_planned_at => {
                 ("timestamp", "is before that of the conversation's previous message; sort by time")
             }
             _ => return None,
@@ -383,7 +394,7 @@ impl<'a> Planner<'a> {
         conversation: ConversationId,
         id: &MessageId,
     ) -> Result<Vec<(DeviceId, Seq)>, StoreError> {
-        if self.stored == Seq(0) {
+        if self.last_stored_seq == Seq(0) {
             return Ok(Vec::new());
         }
         let records = self.replica.dedup_records(conversation, id)?.into_iter();
