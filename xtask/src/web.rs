@@ -2,7 +2,7 @@
 //! application, ending with tests against a real cluster.
 //!
 //! The application's build output is committed, so that building a node needs no Node.js. This task
-//! checks that it is up to date. Unlike `cargo test`, it needs Node.js and Chromium; CI runs both.
+//! checks that it is up to date. Unlike `cargo test`, it needs Node.js, Chromium and Firefox.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -16,7 +16,7 @@ const PREVIEW_CHARS_MAX: usize = 140;
 pub(super) struct PushContent {
     /// The user's unread messages in the conversation.
     pub(super) unread: u64,
-    /// The newest of them that no device has received in the foreground, if `push_content` is on.
+    /// The newest undelivered message that the notification covers, if `push_content` is on.
     pub(super) message: Option<MessagePreview>,
     /// The user's unread messages in all conversations that they have not muted.
     pub(super) badge: Option<u64>,

@@ -247,7 +247,7 @@ impl PushJob {
             user: self.user.clone(),
             conversation: delivery.notification.conversation,
             while_pending: (!is_webhook).then_some(delivery.notification.seq),
-            with_preview,
+            preview_up_to: with_preview.then_some(delivery.notification.seq),
         };
         let content = match self.context.shards.query(query).await {
             // Notifications are sent in order, so waiting would delay those of other shards.

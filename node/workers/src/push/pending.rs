@@ -349,7 +349,9 @@ pub(super) struct CheckNotification {
     /// If set, the notification is obsolete if this message has been delivered to the user in the
     /// foreground, if it is no longer visible to them, or if no undelivered message is left.
     pub(super) while_pending: Option<Seq>,
-    pub(super) with_preview: bool,
+    /// If set, the preview is of the newest undelivered message up to this one. A later message may
+    /// still be deleted before it is notified.
+    pub(super) preview_up_to: Option<Seq>,
 }
 
 impl Query for CheckNotification {
@@ -377,7 +379,11 @@ impl Query for CheckNotification {
         }
         let unread = history::unread_count(shard, id, (&view, user), CountFor::Push)?.count;
         let mut content = PushContent { unread, ..PushContent::default() };
-        if let Some(message) = newest.filter(|_| self.with_preview) {
+        if let Some(before) = self.preview_up_to.map(Seq::next)
+            && let range =
+                (MessageRange { after, before: Some(before), limit: SCAN_MESSAGES_MAX, direction })
+            && let Some(message) = find_message(shard, id, range, |message| message.notifies(user))?
+        {
             let mut patches =
                 history::patches(shard, id, &view.head, std::slice::from_ref(&message))?;
             let group_name = match view.head.kind {
@@ -467,7 +473,7 @@ mod tests {
                 user: user(name),
                 conversation: id,
                 while_pending: None,
-                with_preview: false,
+                preview_up_to: None,
             };
             state.shards.query(query).map_ok(|content| content.map(|content| content.unread))
         };
