@@ -128,10 +128,8 @@ impl FromRequestParts<Arc<ApiState>> for Caller {
         match Authentication::of(request)? {
             Credential::User(verified) => Ok(Self(verified.identity().clone())),
             Credential::ApiKey { key, acts_as, .. } => {
-                require_scope(
-                    key,
-                    request.extensions.get().copied().unwrap_or(ApiScope::Messages),
-                )?;
+                let scopes = request.extensions.get::<&[ApiScope]>().copied();
+                require_scopes(key, scopes.unwrap_or(&[ApiScope::Messages]))?;
                 if request.extensions.get::<NeedsSession>().is_some() {
                     let detail = "this route acts on the caller's own session, and an API key has \
                                   none; use /v1/admin/users/{id} or the user's token";
@@ -160,7 +158,7 @@ fn named_user(headers: &HeaderMap) -> Result<chat::UserId, Problem> {
     }
 }
 
-/// The caller of a route under `/v1/admin`: an API key with the route's scope, or an operator.
+/// The caller of a route under `/v1/admin`: an API key with the route's scopes, or an operator.
 pub struct Backend {
     /// The name for the audit log: `key:NAME`, or the operator's name.
     pub actor: String,
@@ -175,7 +173,7 @@ impl Backend {
     ) -> Result<Self, Problem> {
         let token = bearer_token(headers).unwrap_or_default();
         let key = state.api_keys.verify(token).await?;
-        require_scope(&key, ApiScope::Users)?;
+        require_scopes(&key, &[ApiScope::Users])?;
         Ok(Self { actor: format!("key:{}", key.name) })
     }
 }
@@ -194,12 +192,12 @@ impl FromRequestParts<Arc<ApiState>> for Backend {
             bearer_token(&request.headers).ok_or_else(|| refuse(ProblemCode::Unauthenticated))?;
         match Authentication::of(request) {
             Ok(Credential::ApiKey { key, .. }) => {
-                let Some(scope) = request.extensions.get::<ApiScope>().copied() else {
+                let Some(scopes) = request.extensions.get::<&[ApiScope]>() else {
                     return Err(
                         Problem::new(ProblemCode::Internal, "the route has no scope").into()
                     );
                 };
-                require_scope(key, scope)?;
+                require_scopes(key, scopes)?;
                 Ok(Self { actor: format!("key:{}", key.name) })
             }
             Err(problem) if is_api_key(token) => Err(problem.into()),
@@ -215,18 +213,10 @@ impl FromRequestParts<Arc<ApiState>> for Backend {
     }
 }
 
-/// Checks a second scope of a route whose [`Backend`] was accepted. An operator has all scopes.
-pub(crate) fn require_further_scope(request: &Extensions, scope: ApiScope) -> Result<(), Problem> {
-    match request.get().and_then(|Authentication(result)| result.as_deref().ok()) {
-        Some(Credential::ApiKey { key, .. }) => require_scope(key, scope),
-        _ => Ok(()),
-    }
-}
-
-fn require_scope(key: &ApiKey, scope: ApiScope) -> Result<(), Problem> {
-    if key.scopes.contains(&scope) {
+fn require_scopes(key: &ApiKey, scopes: &[ApiScope]) -> Result<(), Problem> {
+    let Some(scope) = scopes.iter().find(|scope| !key.scopes.contains(scope)) else {
         return Ok(());
-    }
+    };
     let detail = format!("this route requires an API key with the scope `{scope}`");
     Err(Problem::new(ProblemCode::InsufficientScope, detail))
 }

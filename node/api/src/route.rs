@@ -20,9 +20,9 @@ pub(crate) struct Route {
     pub(crate) path: String,
     /// The rate limit that requests are charged to.
     pub(crate) class: RequestClass,
-    /// The scope that an API key needs. Every route under `/v1/admin` has one; on the others,
+    /// The scopes that an API key needs. Every route under `/v1/admin` has some; on the others,
     /// `None` means `messages`.
-    pub(crate) scope: Option<ApiScope>,
+    pub(crate) scopes: Option<&'static [ApiScope]>,
     /// The handler runs on its connection's task instead of moving to the background runtime.
     pub(crate) is_inline: bool,
     /// Whether the route acts on the caller's own session, so that API keys are refused.
@@ -54,7 +54,7 @@ impl Route {
             method,
             path: path.clone(),
             class,
-            scope: None,
+            scopes: None,
             is_inline: false,
             needs_session: false,
             handler,
@@ -63,9 +63,9 @@ impl Route {
         }
     }
 
-    /// Sets the scope that an API key needs.
-    pub(crate) fn with_scope(self, scope: ApiScope) -> Self {
-        Self { scope: Some(scope), handler: self.handler.route_layer(Extension(scope)), ..self }
+    /// Sets the scopes that an API key needs, all of them.
+    pub(crate) fn with_scopes(self, scopes: &'static [ApiScope]) -> Self {
+        Self { scopes: Some(scopes), handler: self.handler.route_layer(Extension(scopes)), ..self }
     }
 
     /// Refuses API keys, because the route acts on the caller's own session.

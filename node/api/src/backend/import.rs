@@ -19,7 +19,6 @@ use chat::{
     AccountState, AccountUpdate, Command, ConversationId, GroupId, HistoryVisibility, Outcome,
     Refusal, Seq, UserCommand, UserId,
 };
-use cluster_config::ApiScope;
 use futures::TryStreamExt as _;
 use futures::future::try_join_all;
 use proto::row::Account;
@@ -33,7 +32,7 @@ use transport::client_listener::REQUEST_BODY_BYTES_MAX as LINE_BYTES_MAX;
 
 use self::line::{GroupLine, Line, MessageLine};
 use crate::ApiState;
-use crate::caller::{Backend, require_further_scope};
+use crate::caller::Backend;
 use crate::extract::{body_chunks, invalid_field, parse_user_id};
 use crate::problems::ApiError;
 use crate::proposals::require_accepted;
@@ -71,7 +70,6 @@ pub(crate) async fn import(
     backend: Backend,
     request: Request,
 ) -> Result<Json<ImportCounts>, ApiError> {
-    require_further_scope(request.extensions(), ApiScope::Messages)?;
     state.audit(&backend, "import users, groups and messages").await?;
     let mut import = Import::new(&state);
     let (mut chunks, mut text) = (body_chunks(request.into_body()), Vec::new());

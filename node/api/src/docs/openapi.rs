@@ -135,7 +135,7 @@ fn add_common_components(components: &mut Value) {
         |description| json!({ "type": "http", "scheme": "bearer", "description": description });
     components["securitySchemes"] = json!({
         "bearer": { "type": "http", "scheme": "bearer", "bearerFormat": "JWT" },
-        "apiKey": bearer("A key from `synod api-key create`, with the listed scope."),
+        "apiKey": bearer("A key from `synod api-key create`, with the listed scopes."),
         "operator": bearer("An operator's token."),
         "actAs": {
             "type": "apiKey",
@@ -180,7 +180,7 @@ fn complete_operation(route: &Route, operation: &mut Value, document: &mut Value
     if operation["security"] == json!([{}]) {
         operation["security"] = json!([]);
     } else {
-        let scopes = [route.scope.unwrap_or(ApiScope::Messages)];
+        let scopes = route.scopes.unwrap_or(&[ApiScope::Messages]);
         operation["security"] = match route.is_admin() {
             true => json!([{ "apiKey": scopes }, { "operator": [] }]),
             false if route.needs_session => json!([{ "bearer": [] }]),

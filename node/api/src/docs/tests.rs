@@ -40,7 +40,7 @@ fn every_endpoint_has_a_summary_a_tag_and_a_successful_response() {
         let label = format!("{} {}", route.method, route.path);
         let operation = document.pointer(&operation_pointer(route)).expect("documented");
         let summary = operation["summary"].as_str().unwrap_or_default();
-        assert!(!route.is_admin() || route.scope.is_some(), "{label} needs a scope");
+        assert!(!route.is_admin() || route.scopes.is_some(), "{label} needs a scope");
         assert!(
             !summary.is_empty() && !summary.contains('\n') && !summary.ends_with('.'),
             "{label}: a summary is a short imperative without a final period"

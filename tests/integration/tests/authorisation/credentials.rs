@@ -75,8 +75,8 @@ impl Credential {
             (Rule::Public, _) | (Rule::Operator | Rule::Backend(_), Operator) => None,
             (Rule::Operator, _) | (_, Invalid | Operator) => Some("unauthenticated"),
             (Rule::Backend(_), User(_)) => Some("not_allowed"),
-            (Rule::Backend(scope), Key(scopes)) => {
-                (!scopes.contains(&scope)).then_some("insufficient_scope")
+            (Rule::Backend(needed), Key(scopes)) => {
+                needed.iter().any(|scope| !scopes.contains(scope)).then_some("insufficient_scope")
             }
             (_, User(_)) if self.act_as.is_some() => Some("not_allowed"),
             (_, User(refusal)) => *refusal,
@@ -215,7 +215,7 @@ fn documented_security(rule: Rule) -> Value {
         Rule::Public => json!([]),
         Rule::User(scope) => json!([{ "bearer": [] }, { "apiKey": [scope], "actAs": [] }]),
         Rule::OwnSession => json!([{ "bearer": [] }]),
-        Rule::Backend(scope) => json!([{ "apiKey": [scope] }, { "operator": [] }]),
+        Rule::Backend(scopes) => json!([{ "apiKey": scopes }, { "operator": [] }]),
         Rule::Operator => json!([{ "operator": [] }]),
     }
 }

@@ -10,8 +10,8 @@ pub(crate) enum Rule {
     User(&'static str),
     /// Only a user's token.
     OwnSession,
-    /// An API key with this scope, or an operator's token.
-    Backend(&'static str),
+    /// An API key with all of these scopes, or an operator's token.
+    Backend(&'static [&'static str]),
     /// Only an operator's token.
     Operator,
 }
@@ -125,10 +125,10 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "DELETE /v1/sessions/current",
         ],
     ),
+    (Rule::Backend(&["users", "messages"]), &["POST /v1/admin/import"]),
     (
-        Rule::Backend("users"),
+        Rule::Backend(&["users"]),
         &[
-            "POST /v1/admin/import",
             "GET /v1/admin/groups",
             "GET /v1/admin/groups/{group}",
             "PATCH /v1/admin/groups/{group}",
@@ -150,7 +150,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
         ],
     ),
     (
-        Rule::Backend("moderation"),
+        Rule::Backend(&["moderation"]),
         &[
             "GET /v1/admin/hooks/before-send",
             "PUT /v1/admin/hooks/before-send",
@@ -163,7 +163,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
         ],
     ),
     (
-        Rule::Backend("events"),
+        Rule::Backend(&["events"]),
         &[
             "GET /v1/admin/events",
             "GET /v1/admin/webhooks",
