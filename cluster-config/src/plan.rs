@@ -85,6 +85,23 @@ pub fn plan(config: &ClusterConfig, limits: PlanLimits) -> Vec<Command> {
     commands
 }
 
+/// Like [`plan`], but treats shards without a reachable quorum as frozen. Their moves cannot finish,
+/// and would use up the budget that the repair of other shards needs.
+pub fn plan_reachable(
+    config: &ClusterConfig,
+    limits: PlanLimits,
+    is_reachable: impl Fn(NodeId) -> bool,
+) -> Vec<Command> {
+    let mut reachable = config.clone();
+    for (group, shard) in &mut reachable.shards {
+        let voters = config.replicas(*group);
+        if voters.iter().filter(|node| is_reachable(**node)).count() * 2 <= voters.len() {
+            (shard.frozen, shard.moving) = (true, None);
+        }
+    }
+    plan(&reachable, limits)
+}
+
 /// Returns the desired voters of each group, preferred leader first.
 fn desired_voters(config: &ClusterConfig) -> BTreeMap<GroupId, Vec<NodeId>> {
     let mut loads = NodeLoads::from_config(config);

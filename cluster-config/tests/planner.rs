@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cluster_config::{
     Addresses, AdmissionState, Capacity, ClusterConfig, ClusterId, Command, GroupId, Node, NodeId,
     NodeSpec, NodeState, Outcome, PlanLimits, Refusal, SLOTS, Setting, Shard, TokenKey, apply,
-    place_shards, plan, preview_plan,
+    place_shards, plan, plan_reachable, preview_plan,
 };
 use proptest::prelude::*;
 
@@ -305,6 +305,27 @@ fn move_is_redirected_only_if_its_target_is_lost() {
     let redirected = shard_moves(&config);
     let [Command::MoveShard { to, .. }] = redirected.as_slice() else { panic!("{redirected:?}") };
     assert_eq!(*to, [NodeId(1), NodeId(2), NodeId(5)]);
+}
+
+#[test]
+fn shards_without_a_quorum_do_not_delay_the_repair_of_others() {
+    let mut config = bootstrap(&uniform_nodes(6), 3, 3);
+    let nodes = |ids: [u64; 3]| ids.map(NodeId).to_vec();
+    for (shard, voters) in config.shards.values_mut().zip([[1, 2, 3], [1, 2, 4], [1, 3, 4]]) {
+        shard.replicas = nodes(voters);
+    }
+    // These two moves began before the second node was lost.
+    config.shards.get_mut(&GroupId(1)).expect("present").moving = Some(nodes([2, 3, 5]));
+    config.shards.get_mut(&GroupId(2)).expect("present").moving = Some(nodes([2, 4, 6]));
+    for lost in [1, 2] {
+        config.nodes.get_mut(&NodeId(lost)).expect("present").state = NodeState::Lost;
+    }
+    let commands = plan_reachable(&config, PlanLimits::default(), |node| node.0 > 2);
+    let moved = commands.iter().filter_map(|command| match command {
+        Command::MoveShard { group, .. } if !group.is_meta() => Some(*group),
+        _ => None,
+    });
+    assert_eq!(moved.collect::<Vec<_>>(), [GroupId(3)]);
 }
 
 #[test]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use cluster_config::{ClusterConfig, Command, NodeState, Outcome, PlanLimits, plan};
+use cluster_config::{ClusterConfig, Command, NodeState, Outcome, PlanLimits, plan_reachable};
 use raft::{GroupId, NodeId};
 use runtime::timing::DRAIN_GRACE_PERIOD;
 use tokio::time::{Instant, timeout};
@@ -167,7 +167,7 @@ async fn next_commands(
     if !config.settings.rebalance {
         return Vec::new();
     }
-    plan(config, PlanLimits::default())
+    plan_reachable(config, PlanLimits::default(), is_reachable)
 }
 
 impl UnreachableNodes {
