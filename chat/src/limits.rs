@@ -126,6 +126,10 @@ pub const PASSWORD_HASH_BYTES_MAX: usize = 512;
 /// Maximum number of conversations per user. The whole list is read when a device connects.
 pub const CONVERSATIONS_MAX: usize = 10_000;
 
+/// Maximum length of a user's conversation list. [`CONVERSATIONS_MAX`] is checked before a
+/// conversation commits an addition, so the list needs room for those that passed concurrently.
+pub const LIST_ENTRIES_MAX: usize = CONVERSATIONS_MAX + 1_000;
+
 /// Maximum number of users that one user blocks. The whole list is returned in one response.
 pub const BLOCKS_MAX: usize = 1000;
 

@@ -16,7 +16,7 @@ use crate::chain::Digest;
 use crate::custom::CustomData;
 use crate::event::ListTarget;
 use crate::id::{DeviceId, UserId};
-use crate::limits::CONVERSATIONS_MAX;
+use crate::limits::LIST_ENTRIES_MAX;
 use crate::number::{ChangeNumber, Seq, Timestamp};
 use crate::outcome::{CommitInfo, Outcome, Refusal};
 use crate::push::{PushCommand, PushId, PushRegistration};
@@ -806,8 +806,8 @@ fn add_to_list(
         entry.joined = joined;
         return accepted(at, None, list_entry_changed(id));
     }
-    if user.conversations.len() >= CONVERSATIONS_MAX {
-        return refused(Refusal::TooManyConversations { limit: CONVERSATIONS_MAX as u64 });
+    if user.conversations.len() >= LIST_ENTRIES_MAX {
+        return refused(Refusal::TooManyConversations { limit: LIST_ENTRIES_MAX as u64 });
     }
     user.conversations.insert(id, ConversationListEntry::new(to.clone(), at, joined));
     let event = UserEvent::AddedToList { conversation: id, to: to.clone() };

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{CONVERSATIONS_MAX, ENCRYPTED_MEMBERS_MAX, MEMBERS_MAX};
+use super::{ENCRYPTED_MEMBERS_MAX, LIST_ENTRIES_MAX, MEMBERS_MAX};
 use crate::{
     Body, ChangeNumber, Command, Conversation, ConversationId, DeviceId, EncryptedPayload, Epoch,
     GrantEpoch, GroupId, Handshake, HistoryVisibility, ListTarget, MessageId, MlsContent, Outcome,
@@ -123,14 +123,14 @@ fn conversation_limit_is_enforced_and_a_removal_frees_capacity() {
         password_hash: "hash".to_owned(),
         origin: crate::AccountOrigin::Password,
     });
-    for number in 0..CONVERSATIONS_MAX {
+    for number in 0..LIST_ENTRIES_MAX {
         assert!(matches!(run(&add(number)), Outcome::Accepted(_)), "{number}");
     }
-    let limit = CONVERSATIONS_MAX as u64;
+    let limit = LIST_ENTRIES_MAX as u64;
     let refused = Outcome::Refused(Refusal::TooManyConversations { limit });
-    assert_eq!(run(&add(CONVERSATIONS_MAX)), refused);
+    assert_eq!(run(&add(LIST_ENTRIES_MAX)), refused);
     run(&UserCommand::RemoveFromList { conversation: id(0), left: ChangeNumber(0) });
-    assert!(matches!(run(&add(CONVERSATIONS_MAX)), Outcome::Accepted(_)));
+    assert!(matches!(run(&add(LIST_ENTRIES_MAX)), Outcome::Accepted(_)));
 }
 
 #[test]

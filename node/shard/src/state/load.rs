@@ -17,7 +17,7 @@ pub(super) const ROWS_MAX: usize = 1 << 20;
 
 const _: () = assert!(ROWS_MAX > 16 * chat::limits::MEMBERS_MAX * chat::limits::DEVICES_MAX);
 const _: () = assert!(
-    ROWS_MAX > 4 * chat::limits::CONVERSATIONS_MAX * (1 + chat::limits::REGISTRATIONS_MAX),
+    ROWS_MAX > 4 * chat::limits::LIST_ENTRIES_MAX * (1 + chat::limits::REGISTRATIONS_MAX),
     "each conversation needs a list entry and one push mark per registration"
 );
 

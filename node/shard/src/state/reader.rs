@@ -418,7 +418,7 @@ impl ShardReader {
     }
 
     /// Returns a user's conversation list, at most
-    /// [`CONVERSATIONS_MAX`](chat::limits::CONVERSATIONS_MAX) entries.
+    /// [`LIST_ENTRIES_MAX`](chat::limits::LIST_ENTRIES_MAX) entries.
     pub fn list_entries(
         &self,
         user: &UserId,
