@@ -280,9 +280,7 @@ impl DeliveryTracker {
         state.last_change = state.last_change.max(position.last_change);
         state.advance_unconfirmed(position.next, position.next_change);
         state.cursor.raise(position.cursor);
-        // Restore the remembered cursor, except in a channel. Leaving a channel resets the stored
-        // cursor, so the remembered one could be higher, and reads up to it would not be written.
-        if let Some(cursor) = self.untracked_cursors.remove(&id).filter(|_| !state.is_channel) {
+        if let Some(cursor) = self.untracked_cursors.remove(&id) {
             state.cursor.raise(cursor);
         }
         self.advance(id);
@@ -293,9 +291,7 @@ impl DeliveryTracker {
     pub(crate) fn untrack(&mut self, id: ConversationId) {
         if let Some(state) = self.conversations.remove(&id) {
             *bounded_entry(&mut self.left, id) = state.next;
-            if !state.is_channel {
-                *bounded_entry(&mut self.untracked_cursors, id) = state.cursor;
-            }
+            *bounded_entry(&mut self.untracked_cursors, id) = state.cursor;
         }
         self.own.remove(&id);
         self.catch_up_targets.remove(&id);

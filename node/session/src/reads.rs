@@ -18,7 +18,7 @@ use proto::{Problem, ProblemCode};
 use serde::{Deserialize, Serialize};
 use shard::read::history::scan::{MessageScan, PAGE_BYTES_MAX, read_change_page};
 use shard::read::history::{self, DeliveryStatuses, Direction, MessageRange, SendCounters};
-use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Shards};
+use shard::read::query::{LocalShard, Query, QueryError, QueryServer, Recency, Shards};
 
 use super::deliveries::StoredPage;
 use super::status_resend::{ReadMissedStatus, ReadNewestConfirmed};
@@ -176,13 +176,15 @@ impl Query for ReadOwnMessages {
 /// Returns the conversation's view for `user` if they have ever sent a message in it.
 ///
 /// # Errors
-/// If the user's or the conversation's shard cannot be read.
+/// If the conversation's shard cannot be read.
 pub(crate) async fn read_sender_view(
     shards: &Shards,
     id: ConversationId,
     user: &UserId,
 ) -> Result<Option<ConversationView>, Problem> {
-    let devices = shards.query(ReadDeviceIds(user.clone())).await?;
+    // A stale list could lack the device that sent. Without a list, every device's row is read.
+    let devices = shards.query_with(Recency::Linearizable, ReadDeviceIds(user.clone())).await;
+    let devices = devices.ok().flatten();
     shards.query(ReadSenderView { id, user: user.clone(), devices }).await
 }
 
@@ -191,13 +193,13 @@ struct ReadDeviceIds(UserId);
 
 impl Query for ReadDeviceIds {
     const NAME: &'static str = "session_device_ids";
-    type Output = BTreeSet<DeviceId>;
+    type Output = Option<BTreeSet<DeviceId>>;
 
     fn slot(&self) -> u16 {
         self.0.slot()
     }
 
-    fn run(&self, shard: &LocalShard) -> Result<BTreeSet<DeviceId>, QueryError> {
+    fn run(&self, shard: &LocalShard) -> Result<Self::Output, QueryError> {
         Ok(history::device_ids(shard, &self.0)?)
     }
 }
@@ -206,7 +208,7 @@ impl Query for ReadDeviceIds {
 struct ReadSenderView {
     id: ConversationId,
     user: UserId,
-    devices: BTreeSet<DeviceId>,
+    devices: Option<BTreeSet<DeviceId>>,
 }
 
 impl Query for ReadSenderView {
@@ -218,7 +220,8 @@ impl Query for ReadSenderView {
     }
 
     fn run(&self, shard: &LocalShard) -> Result<Option<ConversationView>, QueryError> {
-        let found = SendCounters::read_with_view(shard, self.id, &self.user, Some(&self.devices))?;
+        let found =
+            SendCounters::read_with_view(shard, self.id, &self.user, self.devices.as_ref())?;
         Ok(found.filter(|(_, counters)| counters.total() > 0).map(|(view, _)| view))
     }
 }

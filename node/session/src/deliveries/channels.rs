@@ -107,8 +107,9 @@ impl DeliveryTracker {
         if !continues {
             (position.next, position.next_change) = (start.next(), last_change.next());
         }
-        let (kind, read) = (Arc::clone(&position.kind), position.cursor.read.min(start));
+        let kind = Arc::clone(&position.kind);
         self.merge_position(id, position);
+        let read = self.cursor(id).read.min(start);
         match &*kind {
             ConversationKind::Group { group, .. } if !continues => {
                 let group = group.clone();

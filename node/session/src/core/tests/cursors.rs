@@ -107,9 +107,8 @@ async fn earlier_confirmation_in_a_channel_does_not_lower_the_cursor() {
     assert_eq!(script.expect_cursor(), marks(8, 2));
 }
 
-/// Leaving a channel deletes the read marker.
 #[tokio::test]
-async fn read_is_written_again_after_rejoining_a_channel() {
+async fn channel_that_is_loaded_from_a_lagging_replica_keeps_its_read_marker() {
     for was_tracked in [true, false] {
         let mut script = Script::open(&[]);
         if was_tracked {
@@ -118,6 +117,7 @@ async fn read_is_written_again_after_rejoining_a_channel() {
         script.confirm_at_leader(9, marks(9, 9));
         script.session.handle_position(conversation(), None);
         script.load_channel(0);
-        script.confirm_at_leader(3, marks(3, 3));
+        script.confirm(3, READ);
+        assert_eq!(script.expect_cursor(), marks(9, 9));
     }
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chat::limits::ENDED_DEVICES_MAX;
 use chat::{
     ConversationId, ConversationView, DeviceId, MemberHistory, OrderNumber, SenderState, UserId,
 };
@@ -14,17 +15,24 @@ use store::StoreError;
 use super::view_of_loaded;
 use crate::state::ShardReader;
 
-/// Returns the devices of `user` that may have send counters. Reads the user's shard.
+/// Returns the devices of `user` that may have send counters, or `None` if so many have ended that
+/// some may be forgotten. Reads the user's shard.
 ///
 /// # Errors
 /// On a storage error.
-pub fn device_ids(replica: &ShardReader, user: &UserId) -> Result<BTreeSet<DeviceId>, StoreError> {
+pub fn device_ids(
+    replica: &ShardReader,
+    user: &UserId,
+) -> Result<Option<BTreeSet<DeviceId>>, StoreError> {
     let mut devices = BTreeSet::from([DeviceId::backend(user)]);
     devices.extend(replica.devices(user)?.into_iter().map(|(device, _)| device));
     if let Some(account) = replica.user(user)? {
+        if account.cleanup.ended.len() >= ENDED_DEVICES_MAX {
+            return Ok(None);
+        }
         devices.extend(account.cleanup.ended.into_keys());
     }
-    Ok(devices)
+    Ok(Some(devices))
 }
 
 /// The number of messages that one user has sent in a conversation, by device.

@@ -352,7 +352,7 @@ fn send_counter_reads_do_not_depend_on_group_size() {
         let (reader, member) = (shard.reader(), user("m0"));
         let devices = history::device_ids(&reader, &member).expect("no error");
         tables.take_rows_read();
-        let read = SendCounters::read_with_view(&reader, team(), &member, Some(&devices));
+        let read = SendCounters::read_with_view(&reader, team(), &member, devices.as_ref());
         assert!(read.expect("no error").is_some());
         assert_eq!(tables.take_rows_read(), 9, "among {others} others");
     }
