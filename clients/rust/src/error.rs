@@ -13,7 +13,8 @@ pub use transport::{Certainty, Retry};
 /// The message was not stored, or it is unknown whether it was.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum SendError {
-    /// The cluster refused the message permanently. It was not stored.
+    /// The cluster refused the message permanently. It was not stored, unless a paused node or a
+    /// proxy holds an earlier attempt back for more than 10 s after its connection has closed.
     #[error("{} ({})", .0.detail, .0.code)]
     Refused(Problem),
     /// Every attempt within the send timeout was refused with a transient error. The message was

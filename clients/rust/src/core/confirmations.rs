@@ -86,6 +86,15 @@ impl ConfirmationTracker {
         }
     }
 
+    /// Moves the deadline of every waiter to `until`.
+    pub(super) fn postpone_deadlines(&mut self, until: Duration) {
+        for (_, ticket, conversation) in std::mem::take(&mut self.deadlines) {
+            self.deadlines.insert((until, ticket, conversation));
+            let waiters = self.conversations.get_mut(&conversation).map(|it| &mut it.waiters);
+            waiters.into_iter().flatten().for_each(|waiter| waiter.deadline = until);
+        }
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.deadlines.len() >= CONFIRM_TICKETS_MAX
     }

@@ -96,11 +96,12 @@ impl Core {
     }
 
     /// Handles a connection that has moved data without completing a frame. If requests are waiting
-    /// behind a slow transfer, the timeouts of sends and history reads restart.
+    /// behind a slow transfer, their timeouts restart.
     pub(crate) fn on_progress(&mut self, now: Duration, id: ConnectionId) {
         if self.connections.get(id).is_some_and(|conn| conn.mark_progress(now)) {
             self.outbox.postpone_deadlines(now + self.send_timeout);
             self.reads.postpone_deadlines(now + self.request_timeout);
+            self.confirmations.postpone_deadlines(now + self.request_timeout);
         }
     }
 

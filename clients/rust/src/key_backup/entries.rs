@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use chat::{CanonicalId, Seq, UserId};
 use proto::frames::{self, BackedUpContact, BackedUpMessage};
+use sha2::{Digest as _, Sha256};
 
 use super::key::BackupKey;
 use crate::store::index::initial_mark;
@@ -20,7 +21,7 @@ const BATCH_BYTES_MAX: usize = 256 * 1024;
 /// The nonce and the tag of an entry.
 const OVERHEAD_BYTES: usize = 28;
 /// The cluster's limit on an entry id.
-pub(super) const ENTRY_ID_BYTES_MAX: usize = 160;
+const ENTRY_ID_BYTES_MAX: usize = 160;
 pub(super) const MESSAGE_PREFIX: &str = "m/";
 pub(super) const CONTACT_PREFIX: &str = "v/";
 
@@ -45,6 +46,22 @@ pub(super) fn encrypt(
 ) -> KeyBackupEntry {
     let data = key.encrypt(user, &id, entropy::random_bytes(), &content.encode_to_vec());
     KeyBackupEntry { id, data: Base64(STANDARD.encode(data)) }
+}
+
+/// Returns the entry of `contact` in the backup of `user`.
+pub(super) fn encrypt_contact(
+    key: &BackupKey,
+    user: &UserId,
+    contact: &UserId,
+    content: &BackedUpContact,
+) -> KeyBackupEntry {
+    let (mut id, mut content) = (format!("{CONTACT_PREFIX}{contact}"), content.clone());
+    if id.len() > ENTRY_ID_BYTES_MAX {
+        // No user id contains a space.
+        id = format!("{CONTACT_PREFIX} {}", hex::encode(Sha256::digest(contact.as_str())));
+        content.user = contact.to_string();
+    }
+    encrypt(key, user, id, &content)
 }
 
 fn decrypt<T: prost::Message + Default>(
@@ -73,8 +90,10 @@ pub(super) fn decrypt_contact(
     user: &UserId,
     entry: &KeyBackupEntry,
 ) -> Option<(UserId, BackedUpContact)> {
-    let contact = UserId::parse(entry.id.strip_prefix(CONTACT_PREFIX)?).ok()?;
-    Some((contact, decrypt(key, user, entry)?))
+    let mut content: BackedUpContact = decrypt(key, user, entry)?;
+    let long_id = Some(std::mem::take(&mut content.user)).filter(|id| !id.is_empty());
+    let contact = long_id.as_deref().or(entry.id.strip_prefix(CONTACT_PREFIX))?;
+    Some((UserId::parse(contact).ok()?, content))
 }
 
 /// Returns the first due messages that fit in one request, and whether more may be due.

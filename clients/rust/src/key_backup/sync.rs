@@ -12,8 +12,8 @@ use serde_json::json;
 use transport::http::Method;
 
 use super::entries::{
-    self, BATCH_ENTRIES_MAX, CONTACT_PREFIX, ENTRY_ID_BYTES_MAX, MESSAGE_PREFIX, MessageEntry,
-    RestorePlan, message_entry_id, parse_message_entry_id,
+    self, BATCH_ENTRIES_MAX, CONTACT_PREFIX, MESSAGE_PREFIX, MessageEntry, RestorePlan,
+    message_entry_id, parse_message_entry_id,
 };
 use super::{BackupKey, KeyBackupError, RestoreReport, StoredBackup};
 use crate::rest::encode_segment;
@@ -174,13 +174,8 @@ impl BackupSync<'_> {
         self.download_contacts().await?;
         let due = self.client.with_keys(|keys| keys.contacts_to_upload()).await?;
         for (user, contact) in due.unwrap_or_default() {
-            let id = format!("{CONTACT_PREFIX}{user}");
-            if id.len() <= ENTRY_ID_BYTES_MAX {
-                let entry = entries::encrypt(&self.key, &self.client.user, id, &contact);
-                self.update(vec![entry], Vec::new()).await?;
-            } else {
-                tracing::warn!(%user, "key backup: the id of a verified contact is too long");
-            }
+            let entry = entries::encrypt_contact(&self.key, &self.client.user, &user, &contact);
+            self.update(vec![entry], Vec::new()).await?;
             // Merging the same version marks the contact as uploaded.
             self.client.with_keys(move |keys| keys.merge_contact(user, &contact)).await?;
         }

@@ -103,3 +103,17 @@ fn entries_of_deleted_and_expired_messages_are_deleted_instead_of_restored() {
     assert_eq!(plan.restored, 1);
     assert!(matches!(&plan.records[..], [Record::Restored { id, .. }, _] if id.seq == Seq(3)));
 }
+
+#[test]
+fn contact_is_backed_up_whatever_the_length_of_its_id() {
+    let key = BackupKey::derive(&VECTOR.parse().expect("valid"));
+    let content = frames::BackedUpContact { changed_at: 7, ..Default::default() };
+    for length in [1, 158, 159, 255] {
+        let contact = user(&"a".repeat(length));
+        let entry = entries::encrypt_contact(&key, &user("anna"), &contact, &content);
+        assert!(chat::BackupEntryId::parse(&entry.id).is_ok(), "{}", entry.id);
+        assert_eq!(entry.id.starts_with("v/a"), length <= 158);
+        let restored = entries::decrypt_contact(&key, &user("anna"), &entry);
+        assert_eq!(restored, Some((contact, content.clone())));
+    }
+}

@@ -115,7 +115,8 @@ impl Keyring {
         let due = self.contacts.0.iter().filter(|(_, contact)| !contact.is_uploaded);
         let entries = due.map(|(user, contact)| {
             let signature_keys = contact.keys.iter().cloned().map(Bytes::from).collect();
-            (user.clone(), BackedUpContact { signature_keys, changed_at: contact.changed_at })
+            let changed_at = contact.changed_at;
+            (user.clone(), BackedUpContact { signature_keys, changed_at, user: String::new() })
         });
         entries.collect()
     }

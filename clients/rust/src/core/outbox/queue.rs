@@ -74,7 +74,7 @@ impl PendingSend {
     }
 }
 
-/// Whether a refusal depends on state that other users can change back.
+/// Whether a refusal depends on state that can change back, or on which node was asked.
 fn is_reversible(code: ProblemCode) -> bool {
     matches!(
         code,
@@ -86,6 +86,10 @@ fn is_reversible(code: ProblemCode) -> bool {
             | ProblemCode::NoSuchMessage
             | ProblemCode::AssetNotAccessible
             | ProblemCode::TooManyConversations
+            | ProblemCode::QuotaExceeded
+            | ProblemCode::MessageRejected
+            | ProblemCode::PolicyDenied
+            | ProblemCode::NoSuchUser
     )
 }
 

@@ -361,6 +361,20 @@ fn confirmations_are_coalesced_and_retried_after_reconnect() {
 }
 
 #[test]
+fn confirmation_does_not_time_out_behind_a_slow_transfer() {
+    let (mut harness, conn) = Harness::connected(1);
+    confirm(&mut harness, Some(70), 5, true);
+    let request = take_confirmations(&mut harness, conn).remove(0);
+    while harness.now < 2 * crate::DEFAULT_REQUEST_TIMEOUT {
+        harness.advance(ms(200));
+        harness.core.on_progress(harness.now, conn);
+    }
+    harness.receive(conn, acknowledgement(&request));
+    let cursors = Cursors { delivered: Seq(5), read: Seq(5) };
+    assert_eq!(harness.other_completions, [Completion::Confirmed(70, Ok(cursors))]);
+}
+
+#[test]
 fn confirmation_beyond_the_end_is_refused_and_not_retried() {
     let (mut harness, conn) = Harness::connected(2);
     confirm(&mut harness, Some(70), 99, false);

@@ -299,15 +299,22 @@ fn removed_sender_gets_receipts_for_messages_that_were_stored() {
 
 #[test]
 fn reversible_refusal_is_deferred_while_a_lost_attempt_may_succeed() {
+    use ProblemCode::{MessageRejected, NoSuchUser, NotAMember, PolicyDenied, QuotaExceeded};
+    for code in [NotAMember, QuotaExceeded, MessageRejected, PolicyDenied, NoSuchUser] {
+        assert_refusal_is_deferred(code);
+    }
+}
+
+fn assert_refusal_is_deferred(code: ProblemCode) {
     let (mut harness, conn) = Harness::connected(3);
     let ticket = harness.send("a");
     harness.take_sends(conn);
-    // The first node may still forward the attempt to a leader. Meanwhile the sender is removed.
+    // The first node may still forward the attempt to a leader. The next node refuses the retry.
     harness.disconnect(conn);
     let (lost_at, next) = (harness.now, harness.welcome());
     while harness.sent.is_empty() {
         for send in harness.take_sends(next) {
-            harness.reply_problem(next, &send, ProblemCode::NotAMember);
+            harness.reply_problem(next, &send, code);
         }
         harness.advance(ms(100));
     }
