@@ -349,3 +349,16 @@ fn an_operator_manages_users(home: &TestHome, cluster: &TestCluster<'_>) {
     let audit = cluster.run_ok(&["audit", "ls"]).to_string();
     assert!(audit.contains("unsuspend user op/1?#"), "{audit}");
 }
+
+#[test]
+fn backend_removes_the_avatar_of_a_suspended_user() {
+    let home = TestHome::new();
+    let (cluster, [api]) = crate::api::start_default_cluster(&home);
+    let backend = crate::api::BackendClient::with_users(&cluster, api, &["sam", "una"]);
+    backend.call_raw(Some("sam"), "PUT /v1/users/me/avatar", "RIFF0000WEBPVP8 ");
+    let avatar = || backend.ok(Some("una"), "GET /v1/users/sam", json!({}))["avatar"].clone();
+    backend.ok(None, "PUT /v1/admin/users/sam/suspension", json!({}));
+    assert!(avatar().is_string());
+    backend.ok(None, "DELETE /v1/admin/users/sam/avatar", json!({}));
+    assert!(avatar().is_null());
+}

@@ -470,6 +470,7 @@ async fn backend_routes(inputs: &mut Inputs<'_>) {
         "GET /v1/admin/users/{user}",
         "GET /v1/admin/users/{user}/export",
         "DELETE /v1/admin/users/{user}/sessions",
+        "DELETE /v1/admin/users/{user}/avatar",
         "PUT /v1/admin/users/{user}/suspension",
         "DELETE /v1/admin/users/{user}/suspension",
         "DELETE /v1/admin/users/{user}?messages=erase",

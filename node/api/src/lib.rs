@@ -169,6 +169,7 @@ static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         Route::new(routes!(backend::users::reset_password)).with_scopes(&[ApiScope::Users]),
         Route::new(routes!(backend::users::mint_session)).with_scopes(&[ApiScope::Users]),
         Route::new(routes!(backend::users::sign_out)).with_scopes(&[ApiScope::Users]),
+        Route::new(routes!(backend::users::remove_avatar)).with_scopes(&[ApiScope::Users]),
         Route::new(routes!(backend::users::suspend)).with_scopes(&[ApiScope::Users]),
         Route::new(routes!(backend::users::unsuspend)).with_scopes(&[ApiScope::Users]),
         Route::new(routes!(backend::groups::list)).with_scopes(&[ApiScope::Users]),

@@ -364,6 +364,29 @@ pub(crate) async fn sign_out(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// Remove a user's avatar.
+///
+/// Also works while the user is suspended.
+#[utoipa::path(
+    delete,
+    path = "/v1/admin/users/{user}/avatar",
+    operation_id = "removeUserAvatar",
+    tag = "Users",
+    params(("user" = scalars::Name, Path, description = "The user id.")),
+    responses((status = 204, description = "The user has no avatar.")),
+    extensions(("x-problem-codes" = json!(["no_such_user", "user_deleted"]))),
+)]
+pub(crate) async fn remove_avatar(
+    State(state): State<Arc<ApiState>>,
+    backend: Backend,
+    PathParam(user): PathParam,
+) -> Result<StatusCode, ApiError> {
+    let user = state.existing_user(&user).await?;
+    let command = UserCommand::SetAvatar { image: Vec::new() };
+    state.administer(&backend, "remove the avatar of user", &user, &command).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
 /// Suspend a user.
 ///
 /// Within 5 s, all nodes close the user's connections and refuse every credential that acts as

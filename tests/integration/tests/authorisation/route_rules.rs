@@ -145,6 +145,7 @@ pub(crate) const RULES: &[(Rule, &[&str])] = &[
             "PUT /v1/admin/users/{user}/password",
             "POST /v1/admin/users/{user}/sessions",
             "DELETE /v1/admin/users/{user}/sessions",
+            "DELETE /v1/admin/users/{user}/avatar",
             "PUT /v1/admin/users/{user}/suspension",
             "DELETE /v1/admin/users/{user}/suspension",
         ],
