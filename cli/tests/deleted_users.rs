@@ -272,6 +272,6 @@ fn a_deleted_user_is_erased_everywhere_despite_a_crash() {
     let report: Value =
         serde_json::from_str(&stdout(&home.run(&["inspect", data, "--json"]))).expect("JSON");
     let rows = &report["tables"]["rows"];
-    assert!(rows["sender-state"] == 2 || rows["sender-state"] == 3, "{rows}");
-    assert!(rows["key-backup"].is_null() && rows["key-backup-entry"].is_null(), "{rows}");
+    assert!(rows["sender_state"] == 2 || rows["sender_state"] == 3, "{rows}");
+    assert!(rows["key_backup"].is_null() && rows["key_backup_entry"].is_null(), "{rows}");
 }

@@ -18,6 +18,18 @@ macro_rules! keys {
             $( $(#[$doc])* $Kind $(( $(owned!($($Type)+)),+ ))?, )*
         }
 
+        impl Key {
+            /// The names of all kinds of row.
+            pub const KINDS: &[&str] = &[$(stringify!($builder)),*];
+
+            /// Returns the name of the row's kind, which is that of the key's builder.
+            pub fn kind(&self) -> &'static str {
+                match self {
+                    $(Self::$Kind { .. } => stringify!($builder),)*
+                }
+            }
+        }
+
         /// A kind of key, without its ids.
         #[derive(Clone, Copy)]
         enum Kind {
