@@ -198,6 +198,11 @@ pub(crate) enum ShellGroup {
         /// Shell to generate the script for
         shell: clap_complete::Shell,
     },
+    /// Write a manual page for every command
+    ManPages {
+        /// Directory for the pages, which is created if it is missing
+        dir: std::path::PathBuf,
+    },
 }
 
 #[cfg(test)]

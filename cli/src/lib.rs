@@ -17,6 +17,7 @@ mod admin;
 mod args;
 mod cluster;
 mod completions;
+mod man_pages;
 mod node_clients;
 mod server;
 mod user;
@@ -52,6 +53,7 @@ fn dispatch(command: Command) -> CommandResult {
         Command::Chat(command) => dispatch_chat(command),
         Command::Diagnostics(command) => dispatch_diagnostics(command),
         Command::Shell(ShellGroup::Completions { shell }) => completions::run(shell),
+        Command::Shell(ShellGroup::ManPages { dir }) => man_pages::run(&dir),
     }
 }
 

@@ -45,3 +45,15 @@ fn bash_completes_commands_subcommands_and_flags() {
         assert_eq!(stdout(&output).trim(), expected, "{typed}: {}", stderr(&output));
     }
 }
+
+#[test]
+fn every_command_gets_a_manual_page() {
+    let home = TestHome::new();
+    let dir = home.path.join("man/man1");
+    let output = home.run(&["man-pages", dir.to_str().expect("UTF-8")]);
+    assert!(output.status.success(), "{}", stderr(&output));
+    let page = |name| std::fs::read_to_string(dir.join(name)).expect("the page exists");
+    assert!(page("synod.1").contains("Exit codes"));
+    assert!(page("synod-node-decommission.1").contains("\\-\\-wait"));
+    assert_eq!(home.run(&["man-pages", "/dev/null/man1"]).status.code(), Some(2));
+}

@@ -258,6 +258,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Makes a node run the binary that it first ran from its next start on.
+    pub(crate) fn use_previous_release(&mut self, node: u8) {
+        let previous = self.plan.synod.clone();
+        self.node_mut(node).use_previous_release(previous);
+    }
+
     /// Stops a node gracefully with SIGTERM. Returns `false` if it had to be killed after ten
     /// seconds.
     ///

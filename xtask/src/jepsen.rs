@@ -9,10 +9,11 @@ use std::process::ExitCode;
 use crate::{paths, subprocess};
 
 /// The exit code when there is no verdict.
-const EXIT_HARNESS_FAILURE: u8 = 3;
+pub(crate) const EXIT_HARNESS_FAILURE: u8 = 3;
 /// One cargo invocation builds both packages, so shared dependencies get the same features and are
 /// built once.
-const BUILD: [&str; 6] = ["build", "--release", "--package", "synod", "--package", "jepsen"];
+pub(crate) const BUILD: [&str; 6] =
+    ["build", "--release", "--package", "synod", "--package", "jepsen"];
 
 /// Builds the harness and runs it with `arguments`.
 pub(crate) fn run(arguments: &[String]) -> ExitCode {

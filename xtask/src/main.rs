@@ -5,6 +5,7 @@
 //! The checks cover structure and documentation; behaviour is left to the tests.
 
 mod deploy;
+mod dist;
 mod edges;
 mod examples;
 mod external_clients;
@@ -24,6 +25,7 @@ mod subprocess;
 mod test_targets;
 mod tidy;
 mod tree;
+mod upgrade;
 mod web;
 
 use std::path::PathBuf;
@@ -57,6 +59,11 @@ enum Task {
     /// Check only the deployment files: dashboards, alerts, runbooks, systemd units and Helm
     /// charts.
     Deploy,
+    /// Build the tarball, the Debian package, the SDK's npm tarball and their checksums.
+    ///
+    /// They are written to `target/dist`. Needs Node.js and `dpkg-dev`; cargo-deb is installed under
+    /// `target`.
+    Dist,
     /// Check only the dependencies between crates and on restricted third-party libraries.
     Edges,
     /// Fuzz the decoders.
@@ -110,13 +117,23 @@ enum Task {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Run the long checks that precede a release, with fixed seeds and scenarios (about an hour).
+    /// Run the long checks that precede a release, with fixed seeds and scenarios (about three hours on two cores).
     ReleaseCheck {
         /// Run only these steps.
         steps: Vec<String>,
         /// List the steps and their commands instead of running them.
         #[arg(long)]
         list: bool,
+        /// Upgrade from this binary of the previous version, in the step `upgrade`.
+        #[arg(long, value_name = "BINARY")]
+        previous_release: Option<PathBuf>,
+    },
+    /// Upgrade a cluster node by node under load and the checkers, with one rollback. Needs root.
+    Upgrade {
+        /// Upgrade from this binary to the release build. By default, go from the commit that last
+        /// froze the formats to a test build that raises the feature level.
+        #[arg(long, value_name = "BINARY", env = upgrade::PREVIOUS_RELEASE_VARIABLE)]
+        previous_release: Option<PathBuf>,
     },
     /// Test asset storage against a real S3 server.
     ///
@@ -170,12 +187,16 @@ fn main() -> ExitCode {
         Task::Deploy => {
             report("deploy", &deploy::check(&SourceTree::read())) & deploy::run_external_checks()
         }
+        Task::Dist => dist::run(),
         Task::Edges => report("edges", &edges::check(&SourceTree::read())),
         Task::Jepsen { arguments } => return jepsen::run(&arguments),
         Task::Perf { arguments } => perf::run(&arguments),
         Task::Compare { arguments } => perf::compare(&arguments),
         Task::ReleaseCheck { list: true, .. } => release_check::list(),
-        Task::ReleaseCheck { steps, .. } => release_check::run(&steps),
+        Task::ReleaseCheck { steps, previous_release, .. } => {
+            release_check::run(&steps, previous_release.as_deref())
+        }
+        Task::Upgrade { previous_release } => return upgrade::run(previous_release),
         Task::S3 => s3::run(),
         Task::Sim { arguments } => sim::run(&arguments),
         Task::ExternalClients { built } => external_clients::run(built),

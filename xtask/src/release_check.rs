@@ -1,6 +1,7 @@
 //! `cargo xtask release-check`: the checks that are too long for every change.
 //!
-//! Every step has a fixed number of seeds or scenarios and needs no other step but `build`. A step
+//! Every step has a fixed number of seeds or scenarios and needs no other step but `build`, except that
+//! `package` installs what `dist` made. A step
 //! passes only with exit code 0: a release is not checked by a step that was skipped. Logs and a
 //! Markdown report go to `target/release-check`.
 
@@ -11,13 +12,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use crate::{paths, subprocess};
+use crate::{paths, subprocess, upgrade};
 
 /// The name of each step, and its arguments to `cargo`. These may follow one `VARIABLE=value`.
 ///
 /// A step that starts with `synod` runs the binary of the `build` step instead. `cargo run` could
-/// resolve other features and build it again.
-const STEPS: [(&str, &str); 16] = [
+/// resolve other features and build it again. One that starts with `./` is a script.
+const STEPS: [(&str, &str); 20] = [
     ("build", "build --release --locked --package synod --package jepsen"),
     // The demo exits with 0 only if messages were acknowledged and every fault took effect.
     ("demo", "synod demo --json --for 60s --seed 1 --port-base 7600"),
@@ -29,6 +30,7 @@ const STEPS: [(&str, &str); 16] = [
     ("membership", "xtask jepsen run membership --seed 1"),
     ("scale", "xtask jepsen run scale --seed 1"),
     ("six-node-demo", "synod demo --json --for 30s --seed 1 --port-base 7600 --nodes 6"),
+    ("upgrade", "xtask upgrade"),
     ("lifecycle", "xtask jepsen lifecycle"),
     // The integration tests again, with each node in its own process instead of a task.
     ("processes", "test --workspace --test integration"),
@@ -40,6 +42,9 @@ const STEPS: [(&str, &str); 16] = [
     ("fuzz", "xtask fuzz --seconds 30 --jobs 2"),
     ("third-party-clients", "xtask external-clients --built target/release"),
     ("s3", "xtask s3"),
+    ("dist", "xtask dist"),
+    ("package", "./deploy/debian/try.sh"),
+    ("soak", "xtask perf soak --binary target/release/synod"),
 ];
 
 /// Prints each step with the command that it runs.
@@ -49,7 +54,7 @@ pub(crate) fn list() -> bool {
 }
 
 /// Runs the named steps, or all if none is named, even after one fails. True if all of them passed.
-pub(crate) fn run(names: &[String]) -> bool {
+pub(crate) fn run(names: &[String], previous_release: Option<&Path>) -> bool {
     let steps = match select(names) {
         Ok(steps) => steps,
         Err(unknown) => {
@@ -57,7 +62,8 @@ pub(crate) fn run(names: &[String]) -> bool {
             return false;
         }
     };
-    run_steps(&steps, &paths::target_dir().join("release-check")).unwrap_or_else(|error| {
+    let logs = paths::target_dir().join("release-check");
+    run_steps(&steps, &logs, previous_release).unwrap_or_else(|error| {
         eprintln!("release-check could not run: {error}");
         false
     })
@@ -82,12 +88,18 @@ fn command_line(step: &str) -> String {
     match split_variable(step) {
         (Some((name, value)), arguments) => format!("{name}={value} cargo {arguments}"),
         (None, _) if step.starts_with("synod ") => format!("target/release/{step}"),
+        (None, _) if step.starts_with("./") => step.to_owned(),
         (None, arguments) => format!("cargo {arguments}"),
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "reports how long real commands take")]
-fn run_steps(steps: &[(&str, &str)], logs: &Path) -> io::Result<bool> {
+fn run_steps(
+    steps: &[(&str, &str)],
+    logs: &Path,
+    previous_release: Option<&Path>,
+) -> io::Result<bool> {
+    let previous_release = previous_release.map(Path::canonicalize).transpose()?;
     fs::create_dir_all(logs)?;
     let mut report = format!("# Release check of {}\n\n", source_state()?);
     report.push_str("| Step | Command | Result | Seconds |\n| --- | --- | --- | --: |\n");
@@ -99,12 +111,14 @@ fn run_steps(steps: &[(&str, &str)], logs: &Path) -> io::Result<bool> {
         let (log, started_at) = (File::create(&path)?, Instant::now());
         let (mut program, arguments) = match arguments.strip_prefix("synod ") {
             Some(rest) => (subprocess::program(paths::target_dir().join("release/synod")), rest),
+            None if arguments.starts_with("./") => (subprocess::program(arguments), ""),
             None => (subprocess::cargo(), arguments),
         };
         let status = program
-            .args(arguments.split(' '))
+            .args(arguments.split_whitespace())
             .env("SYNOD_TEST_NODE", paths::target_dir().join("debug/test_node"))
             .envs(variable)
+            .envs(previous_release.as_ref().map(|path| (upgrade::PREVIOUS_RELEASE_VARIABLE, path)))
             .current_dir(paths::workspace_root())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -156,7 +170,7 @@ mod tests {
     #[test]
     fn a_failed_step_fails_the_run_and_later_steps_still_run() {
         let logs = paths::target_dir().join(format!("release-check-test-{}", std::process::id()));
-        let passed = run_steps(&[("bad", "--no-such-flag"), ("good", "--version")], &logs);
+        let passed = run_steps(&[("bad", "--no-such-flag"), ("good", "--version")], &logs, None);
         let report = fs::read_to_string(logs.join("report.md")).expect("a report");
         fs::remove_dir_all(&logs).expect("the test created the directory");
         assert!(!passed.expect("cargo starts"));

@@ -3,8 +3,9 @@
 //! Some build scripts (such as ring's) depend on those variables. A build that inherited them would
 //! be redone by the next build from a shell, and vice versa.
 
+use std::error::Error;
 use std::ffi::OsStr;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 /// Prefixes of the variables that only cargo sets, which describe the running package.
 const PACKAGE_ENV_PREFIXES: [&str; 7] = [
@@ -36,6 +37,21 @@ pub(crate) fn program(program: impl AsRef<OsStr>) -> Command {
 /// Runs a command and returns whether it started and exited with status 0.
 pub(crate) fn succeeds(command: &mut Command) -> bool {
     command.status().is_ok_and(|status| status.success())
+}
+
+/// Runs a command. The error names it, unless it started and exited with status 0.
+pub(crate) fn check(command: &mut Command) -> Result<(), Box<dyn Error>> {
+    let status = command.status().map_err(|error| format!("cannot run {command:?}: {error}"))?;
+    status.success().then_some(()).ok_or_else(|| format!("{command:?}: {status}").into())
+}
+
+/// Like [`check`], and returns the standard output.
+pub(crate) fn output(command: &mut Command) -> Result<String, Box<dyn Error>> {
+    let output = command.stderr(Stdio::inherit()).output();
+    match output.map_err(|error| format!("cannot run {command:?}: {error}"))? {
+        output if output.status.success() => Ok(String::from_utf8(output.stdout)?),
+        output => Err(format!("{command:?}: {}", output.status).into()),
+    }
 }
 
 fn is_package_variable(name: &str) -> bool {

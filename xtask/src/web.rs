@@ -69,7 +69,8 @@ pub(crate) fn run_cluster_tests(package: &str, script: &str, bin_dir: &Path) -> 
     succeeds(tests.current_dir(paths::workspace_root().join(package)))
 }
 
-fn npm(package: &str, arguments: &[&str]) -> bool {
+/// Runs npm in this directory of the workspace.
+pub(crate) fn npm(package: &str, arguments: &[&str]) -> bool {
     let dir = paths::workspace_root().join(package);
     succeeds(subprocess::program("npm").args(arguments).current_dir(dir))
 }

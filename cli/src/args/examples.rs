@@ -230,4 +230,5 @@ pub(super) const EXAMPLES: &[Example] = &[
         "synod completions zsh > ~/.zfunc/_synod",
     ),
     ("Install for fish", "synod completions fish > ~/.config/fish/completions/synod.fish"),
+    ("Install for your user", "synod man-pages ~/.local/share/man/man1"),
 ];

@@ -91,6 +91,12 @@ impl Node {
         self.launch.environment.push((NEXT_RELEASE_ENV, "1".into()));
     }
 
+    /// Undoes [`Self::use_next_release`].
+    pub(super) fn use_previous_release(&mut self, binary: PathBuf) {
+        self.launch.synod = binary;
+        self.launch.environment.retain(|(name, _)| *name != NEXT_RELEASE_ENV);
+    }
+
     /// Returns whether the node runs the next release, or will after a restart.
     pub(crate) fn runs_next_release(&self) -> bool {
         self.launch.environment.iter().any(|(name, _)| *name == NEXT_RELEASE_ENV)

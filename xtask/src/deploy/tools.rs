@@ -1,5 +1,5 @@
-//! Validates deployment files with external tools: `systemd-analyze`, `promtool` and `helm`. A tool
-//! that is not installed is reported as skipped.
+//! Validates deployment files with external tools: `systemd-analyze`, `promtool`, `helm` and
+//! `actionlint`. A tool that is not installed is reported as skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use crate::paths;
 
 const UNIT: &str = "deploy/systemd/synod.service";
+const WORKFLOW: &str = ".github/workflows/release.yml";
 const CHART: &str = "deploy/helm/synod";
 /// The highest acceptable exposure score from `systemd-analyze security`, in tenths.
 const EXPOSURE_MAX: &str = "20";
@@ -58,6 +59,13 @@ pub(crate) fn run_external_checks() -> bool {
             "skipped: helm chart rendering (helm is not installed; only the templates were \
              checked)"
         );
+    }
+    if is_installed("actionlint") {
+        let workflow = root.join(WORKFLOW);
+        let workflow = workflow.to_str().expect("the path is valid UTF-8");
+        passed &= run_tool("release workflow", "actionlint", &[workflow]);
+    } else {
+        println!("skipped: release workflow (actionlint is not installed)");
     }
     passed
 }

@@ -1,19 +1,24 @@
-//! A rolling upgrade under load: restarts each node gracefully with the next release, then raises
-//! the feature level.
+//! A rolling upgrade under load: restarts each node gracefully with the next release, rolls one
+//! node back and forward again, and then raises the feature level.
 //!
 //! The busiest leader is killed twice: while both releases are running, and after the new release
 //! has written data that only it can read. One variant also isolates another node during each
 //! restart. An upgrade cannot be undone, so it runs once per run.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
-use crate::cluster::{Cluster, HarnessError};
+use crate::cluster::{Cluster, HarnessError, sleep};
 use crate::nemesis::schedule::{FaultImpact, FaultSpec};
 use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
 use crate::rng::SeededRng;
 
 use super::partition::{PartitionFault, PartitionShape};
 use super::{format_nodes, restart};
+
+/// How long a node that was rolled back serves clients.
+const ROLLED_BACK_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(in crate::nemesis) struct UpgradeFault {
@@ -35,15 +40,13 @@ fn parse_level(status: &Value) -> Result<u64, HarnessError> {
         .ok_or_else(|| HarnessError::new("the upgrade status has no feature level"))
 }
 
-/// Returns the feature level if it is above `previous_level` and every node supports it.
-fn check_level_raised(status: &Value, previous_level: u64) -> Result<u64, String> {
+/// Returns the feature level if it is the highest that every node supports. A release without new
+/// formats does not raise it.
+fn check_level_is_highest(status: &Value) -> Result<u64, String> {
     let level = parse_level(status).map_err(|error| error.to_string())?;
     let nodes = status["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let unsupported =
-        nodes.iter().find(|node| node["supportedLevels"][1].as_u64().is_none_or(|max| max < level));
-    match unsupported {
-        _ if level <= previous_level => Err(format!("the feature level is still {level}")),
-        Some(node) => Err(format!("node {} does not support level {level}", node["node"])),
+    match nodes.iter().find(|node| node["supportedLevels"][1] != level) {
+        Some(node) => Err(format!("the feature level is {level}, but a node reports {node}")),
         None if nodes.is_empty() => Err("no node reports its supported levels".to_owned()),
         None => Ok(level),
     }
@@ -78,19 +81,37 @@ impl UpgradeFault {
                 killed.extend(kill_leader(cluster)?);
             }
         }
+        let rolled_back = self.roll_back_and_forward(cluster)?;
         // A retry after a successful attempt is refused, so check the level instead of trusting the
         // result.
         let finished = cluster.admin(&["upgrade", "finish"]);
-        if parse_level(&upgrade_status(cluster)?)? <= self.previous_level {
+        if check_level_is_highest(&upgrade_status(cluster)?).is_err() {
             finished?;
         }
         killed.extend(kill_leader(cluster)?);
         let partition =
             if self.partition.is_some() { ", with another node isolated each time" } else { "" };
         Ok(format!(
-            "every node, one at a time{partition}; leaders killed: {}",
+            "every node, one at a time{partition}; n{rolled_back} rolled back once; leaders \
+             killed: {}",
             format_nodes(&killed)
         ))
+    }
+
+    /// Restarts the busiest leader with the previous release, on what the next one has written, and
+    /// upgrades it again. Returns that node.
+    fn roll_back_and_forward(&self, cluster: &mut Cluster) -> Result<u8, HarnessError> {
+        let node = cluster.busiest_leader().ok_or_else(|| HarnessError::new("no node leads"))?;
+        cluster.use_previous_release(node);
+        restart(cluster, node)?;
+        // Whether this is refused or has nothing to do, it must leave the level alone.
+        let _ = cluster.admin(&["upgrade", "finish"]);
+        if parse_level(&upgrade_status(cluster)?)? != self.previous_level {
+            return Err(HarnessError::new("the feature level rose while a node was rolled back"));
+        }
+        sleep(ROLLED_BACK_FOR);
+        cluster.use_next_release(node)?;
+        restart(cluster, node).map(|_| node)
     }
 }
 
@@ -132,9 +153,9 @@ impl Fault for UpgradeFault {
 
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
         let status = upgrade_status(cluster).map_err(|error| error.to_string())?;
-        let level = check_level_raised(&status, self.previous_level)?;
+        let level = check_level_is_highest(&status)?;
         Ok(format!(
-            "the feature level rose from {} to {level}, and every node supports it",
+            "the feature level was {} and is {level}, the highest that the nodes support",
             self.previous_level
         ))
     }
@@ -151,20 +172,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn upgrade_needs_higher_level_supported_by_all_nodes() {
+    fn upgrade_ends_at_the_highest_level_of_all_nodes() {
         let status = |level: u64, max_levels: [Option<u64>; 2]| {
             let node = |max: &Option<u64>| json!({ "node": 1, "supportedLevels": max.map(|max| [1, max]) });
             json!({ "level": level, "nodes": max_levels.iter().map(node).collect::<Vec<_>>() })
         };
-        assert_eq!(check_level_raised(&status(4, [Some(4), Some(5)]), 3), Ok(4));
+        assert_eq!(check_level_is_highest(&status(4, [Some(4), Some(4)])), Ok(4));
         for (level, max_levels) in
             [(3, [Some(4), Some(4)]), (4, [Some(4), Some(3)]), (4, [Some(4), None])]
         {
             assert!(
-                check_level_raised(&status(level, max_levels), 3).is_err(),
+                check_level_is_highest(&status(level, max_levels)).is_err(),
                 "{level} {max_levels:?}"
             );
         }
-        assert!(check_level_raised(&json!({}), 0).is_err());
+        assert!(check_level_is_highest(&json!({})).is_err());
     }
 }

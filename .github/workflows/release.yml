@@ -1,0 +1,31 @@
+# Builds the packages of a version tag and keeps them with the run. It publishes nothing.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  dist:
+    # The binary needs the C library of its build machine or a newer one, as in Debian 12.
+    runs-on: ubuntu-22.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20
+      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: cargo xtask dist
+      - name: Check that the tag names this version
+        run: test "v$(target/release/synod --version | cut -d' ' -f2)" = "$GITHUB_REF_NAME"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: synod-${{ github.ref_name }}
+          path: target/dist/
+          if-no-files-found: error

@@ -1,0 +1,110 @@
+//! `cargo xtask dist`: builds what an operator or a developer installs, in `target/dist`.
+//!
+//! The files of the server are laid out once, as they belong under `/usr`. The tarball is that
+//! directory, and cargo-deb packages it as `cli/Cargo.toml` describes.
+
+use std::env::consts::ARCH;
+use std::error::Error;
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Command;
+
+use crate::subprocess::{self, check, program};
+use crate::{jepsen, paths, web};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const CARGO_DEB_VERSION: &str = "3.8.0";
+/// Files of the source tree, and where they are installed.
+const COPIED: [(&str, &str); 2] = [
+    ("deploy/systemd/synod.service", "lib/systemd/system/synod.service"),
+    ("deploy/systemd/synod.sysusers", "lib/sysusers.d/synod.conf"),
+];
+/// Installed under `share/doc/synod` with the same paths, so that their links to each other work.
+const DOCUMENTS: [&str; 6] =
+    ["README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md", "deploy", "docs"];
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "share/bash-completion/completions/synod"),
+    ("zsh", "share/zsh/vendor-completions/_synod"),
+    ("fish", "share/fish/vendor_completions.d/synod.fish"),
+];
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+/// Returns whether every file was made.
+pub(crate) fn run() -> bool {
+    build_all().inspect_err(|error| eprintln!("dist: {error}")).is_ok()
+}
+
+fn build_all() -> Result {
+    let target = std::path::absolute(paths::target_dir())?;
+    let (prefix, dist) = (target.join("release/package"), target.join("dist"));
+    for dir in [&prefix, &dist] {
+        if dir.exists() {
+            fs::remove_dir_all(dir)?;
+        }
+        fs::create_dir_all(dir)?;
+    }
+    // The same packages as in `release-check`, so that the binary is the one that was checked.
+    check(subprocess::cargo().args(jepsen::BUILD).arg("--locked"))?;
+    lay_out(&target.join("release/synod"), &prefix)?;
+    pack_tarball(&prefix, &dist)?;
+    pack_debian(&target.join("tools"), &dist)?;
+    pack_sdk(&dist)?;
+    write_checksums(&dist)
+}
+
+fn lay_out(binary: &Path, prefix: &Path) -> Result {
+    let create_parent = |path: &str| {
+        let path = prefix.join(path);
+        fs::create_dir_all(path.parent().unwrap_or(prefix)).map(|()| path)
+    };
+    let root = paths::workspace_root();
+    fs::copy(binary, create_parent("bin/synod")?)?;
+    for (from, to) in COPIED {
+        fs::copy(root.join(from), create_parent(to)?)?;
+    }
+    // Only tracked files: `deploy/compose` may hold somebody's keys.
+    let list = ["ls-files", "--"].into_iter().chain(DOCUMENTS);
+    for file in subprocess::output(program("git").args(list).current_dir(root))?.lines() {
+        fs::copy(root.join(file), create_parent(&format!("share/doc/synod/{file}"))?)?;
+    }
+    for (shell, path) in COMPLETIONS {
+        let script = File::create(create_parent(path)?)?;
+        check(program(binary).args(["completions", shell]).stdout(script))?;
+    }
+    check(program(binary).arg("man-pages").arg(prefix.join("share/man/man1")))
+}
+
+fn pack_tarball(prefix: &Path, dist: &Path) -> Result {
+    let name = format!("synod-{VERSION}-{ARCH}-linux");
+    let mut tar = Command::new("tar");
+    tar.args(["--create", "--gzip", "--sort=name", "--owner=0", "--group=0", "--mode=go=rX"]);
+    tar.arg(format!("--transform=s,^,{name}/,")).arg("--file").arg(dist.join(name + ".tar.gz"));
+    check(tar.args(["bin", "lib", "share"]).current_dir(prefix))
+}
+
+fn pack_debian(tools: &Path, dist: &Path) -> Result {
+    // This does nothing if that version is installed.
+    let install = ["install", "--locked", "--debug", "cargo-deb", "--version", CARGO_DEB_VERSION];
+    check(subprocess::cargo().args(install).arg("--root").arg(tools))?;
+    let mut deb = program(tools.join("bin/cargo-deb"));
+    deb.args(["--package", "synod", "--no-build", "--no-strip", "--output"]).arg(dist.join(""));
+    check(deb.current_dir(paths::workspace_root()))
+}
+
+fn pack_sdk(dist: &Path) -> Result {
+    let pack = ["pack", "--silent", "--pack-destination", &dist.to_string_lossy()];
+    match web::install("clients/typescript") && web::npm("clients/typescript", &pack) {
+        true => Ok(()),
+        false => Err("cannot pack the SDK; it needs Node.js 20 and npm".into()),
+    }
+}
+
+fn write_checksums(dist: &Path) -> Result {
+    let names = fs::read_dir(dist)?.map(|entry| entry.map(|entry| entry.file_name()));
+    let mut names = names.collect::<std::io::Result<Vec<_>>>()?;
+    names.sort();
+    let sums = subprocess::output(program("sha256sum").args(names).current_dir(dist))?;
+    print!("{}:\n{sums}", dist.display());
+    Ok(fs::write(dist.join("SHA256SUMS"), sums)?)
+}
