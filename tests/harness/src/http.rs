@@ -1,7 +1,7 @@
 //! A blocking client for a node's plain HTTP ports. With HTTP/1.0 a body is not chunked, and ends
 //! with the connection.
 
-use std::io::{Read as _, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use serde_json::Value;
@@ -28,17 +28,44 @@ pub fn http_request_with_token(
 }
 
 /// Like [`http_request`], for a node that may be down.
-fn try_http_request(address: SocketAddr, method: &str, path: &str) -> std::io::Result<String> {
+fn try_http_request(address: SocketAddr, method: &str, path: &str) -> io::Result<String> {
     exchange(address, &format!("{method} {path} HTTP/1.0\r\ncontent-length: 0\r\n\r\n"))
 }
 
-fn exchange(address: SocketAddr, request: &str) -> std::io::Result<String> {
+fn exchange(address: SocketAddr, request: &str) -> io::Result<String> {
+    String::from_utf8(exchange_bytes(address, request.as_bytes())?).map_err(io::Error::other)
+}
+
+fn exchange_bytes(address: SocketAddr, request: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(TEST_TIMEOUT))?;
-    stream.write_all(request.as_bytes())?;
-    let mut response = String::new();
-    stream.read_to_string(&mut response)?;
+    stream.write_all(request)?;
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
     Ok(response)
+}
+
+/// Sends `request`, such as `GET /v1/unread`, with `headers` and any bytes as its body. Returns the
+/// status and the body of the response.
+///
+/// # Errors
+/// If the node does not respond.
+pub fn call(
+    address: SocketAddr,
+    request: &str,
+    headers: &[(&str, &str)],
+    body: &[u8],
+) -> io::Result<(u16, Vec<u8>)> {
+    let headers: String =
+        headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let head = format!("{request} HTTP/1.0\r\n{headers}content-length: {}\r\n\r\n", body.len());
+    let response = exchange_bytes(address, &[head.as_bytes(), body].concat())?;
+    let parse = || {
+        let head_end = response.windows(4).position(|bytes| bytes == b"\r\n\r\n")?;
+        let status = str::from_utf8(&response[..head_end]).ok()?.split(' ').nth(1)?.parse().ok()?;
+        Some((status, response[head_end + 4..].to_vec()))
+    };
+    parse().ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
 /// Fetches a node's `/status`, or null if it does not respond. For polling, this is cheaper than

@@ -48,14 +48,24 @@ impl Measurement {
 
 /// Dropping the cluster kills its nodes and deletes their data, but keeps their logs.
 pub(super) struct Cluster {
-    cluster: harness::Cluster,
-    webhook_url: String,
+    pub(super) cluster: harness::Cluster,
+    pub(super) webhook_url: String,
     pushes: Arc<AtomicU64>,
 }
 
 impl Cluster {
     /// Creates a cluster as an operator would, and waits until it is balanced.
     pub(super) fn start(binary: &Path, options: &PerfOptions) -> Result<Cluster> {
+        Cluster::start_with(binary, options, |_| String::new())
+    }
+
+    /// Like [`Self::start`], and adds `config(node)` to the configuration file of each node, counted
+    /// from 0. It may continue the `[listen]` section.
+    pub(super) fn start_with(
+        binary: &Path,
+        options: &PerfOptions,
+        config: impl Fn(u16) -> String,
+    ) -> Result<Cluster> {
         let port_base = options.port_base;
         // A run that is still active owns both these ports and the directory.
         TcpListener::bind(("127.0.0.1", port_base))
@@ -70,7 +80,7 @@ impl Cluster {
         let node = |node: u16| {
             let ports = [0, 1, 2].map(|port| port_base + 10 * node + port);
             let addresses = ports.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-            TestNode::new(&home, usize::from(node), addresses, CONFIG)
+            TestNode::new(&home, usize::from(node), addresses, &(config(node) + CONFIG))
         };
         let cluster = harness::Cluster::bootstrap(&home, node(0), usize::from(NODES - 1))?;
         let token = cluster.join_token.clone();
@@ -91,7 +101,8 @@ impl Cluster {
         self.cluster.operator_args(&arguments, &self.cluster.addresses())
     }
 
-    fn run(&self, arguments: &str) -> Result<Value, String> {
+    /// Runs an operator's command.
+    pub(super) fn run(&self, arguments: &str) -> Result<Value, String> {
         self.cluster.home.run_json(&self.operator_args(arguments))
     }
 

@@ -111,7 +111,7 @@ fn parse_thread(stat: &str, status: &str) -> Option<Thread> {
 }
 
 /// Returns the number in the line `name: number`.
-fn field(text: &str, name: &str) -> Option<f64> {
+pub(super) fn field(text: &str, name: &str) -> Option<f64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
     value.split_whitespace().next()?.parse().ok()
 }

@@ -7,6 +7,7 @@ mod cluster;
 mod counters;
 mod plot;
 mod report;
+mod soak;
 
 use std::error::Error;
 use std::fs;
@@ -34,11 +35,11 @@ const CHANNEL_CONNECTED: u32 = 10_000;
 
 /// Measure a local three-node cluster, and write the results to `docs/performance.md`.
 ///
-/// The page is changed only by a run of all default workloads, and by `fill`.
+/// The page is changed only by a run of all default workloads, and by `fill` and a whole `soak`.
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask perf")]
 struct PerfOptions {
-    /// Run only these workloads; by default, all but `fill` and `channel`.
+    /// Run only these workloads; by default, all but `fill`, `channel` and `soak`.
     workloads: Vec<Workload>,
     /// Measure this `synod` binary instead of building one.
     #[arg(long)]
@@ -49,6 +50,9 @@ struct PerfOptions {
     /// Store at least this many messages in the workload `fill`.
     #[arg(long, default_value_t = 10_000_000)]
     messages: u32,
+    /// Run the workload `soak` for this many minutes.
+    #[arg(long, default_value_t = soak::MINUTES, value_parser = clap::value_parser!(u32).range(1..))]
+    minutes: u32,
     /// Erase messages after this many seconds. A period shorter than the run adds the cost of
     /// erasure.
     #[arg(long, default_value_t = 86_400)]
@@ -83,6 +87,8 @@ enum Workload {
     Fill,
     /// Posts to 10,000 connected members of a channel, on clusters of their own.
     Channel,
+    /// Mixed use with faults. Fails unless memory, descriptors and disk level off.
+    Soak,
 }
 
 impl Workload {
@@ -106,7 +112,7 @@ impl Workload {
                 let run = |load: f64| (format!("Offered {load} × top rate"), open_loop(load));
                 return CURVE_LOADS.map(run).into();
             }
-            Self::Fill | Self::Channel => return Vec::new(),
+            Self::Fill | Self::Channel | Self::Soak => return Vec::new(),
         };
         vec![(title.to_owned(), arguments)]
     }
@@ -145,6 +151,9 @@ fn measure(options: &PerfOptions) -> Result<()> {
             println!("{}", cluster.bench_channel(members, CHANNEL_CONNECTED)?);
         }
     }
+    if options.workloads.contains(&Workload::Soak) {
+        soak::run(&binary, options)?;
+    }
     Ok(())
 }
 
@@ -171,7 +180,7 @@ fn build() -> Result<PathBuf> {
 fn select(named: &[Workload]) -> Vec<Workload> {
     let needs_top_rate = named.contains(&Workload::Search) || named.contains(&Workload::Curve);
     let is_selected = |workload: &Workload| match workload {
-        Workload::Fill | Workload::Channel => false,
+        Workload::Fill | Workload::Channel | Workload::Soak => false,
         Workload::Many if needs_top_rate => true,
         _ => named.is_empty() || named.contains(workload),
     };
@@ -228,13 +237,13 @@ mod tests {
         assert_eq!(select(&[Workload::Curve]), [Workload::Many, Workload::Curve]);
         assert_eq!(select(&[Workload::Few, Workload::One]), [Workload::One, Workload::Few]);
         assert_eq!(select(&[Workload::Fill, Workload::Channel]), []);
-        assert_eq!(select(&[]).len(), Workload::value_variants().len() - 2);
+        assert_eq!(select(&[]).len(), Workload::value_variants().len() - 3);
     }
 
     #[test]
-    fn page_has_the_markers_of_both_sections() {
+    fn page_has_the_markers_of_all_sections() {
         let page = fs::read_to_string(workspace_root().join("docs/performance.md")).unwrap();
-        for section in ["results", "fill"] {
+        for section in ["results", "fill", "soak"] {
             assert!(report::replace_section(&page, section, "").is_some(), "{section}");
         }
     }

@@ -8,7 +8,7 @@ const LEFT: f64 = 70.0;
 const RIGHT: f64 = 660.0;
 const TOP: f64 = 35.0;
 const BOTTOM: f64 = 315.0;
-const GREY: &str = "#768390";
+pub(super) const GREY: &str = "#768390";
 /// The name, colour and dash pattern of each line.
 const SERIES: [(&str, &str, &str); 2] = [("p50", "#2f81f7", "none"), ("p99", "#d9631a", "6 4")];
 
@@ -66,7 +66,7 @@ pub(super) fn to_svg(points: &[Point]) -> String {
     )
 }
 
-fn label(x: f64, y: f64, anchor: &str, colour: &str, text: &str) -> String {
+pub(super) fn label(x: f64, y: f64, anchor: &str, colour: &str, text: &str) -> String {
     format!(r#"<text x="{x:.1}" y="{y:.1}" text-anchor="{anchor}" fill="{colour}">{text}</text>"#)
 }
 
