@@ -37,6 +37,7 @@ mod emoji;
 mod erasure;
 mod events;
 mod files;
+mod frozen_formats;
 mod groups_and_presence;
 mod hidden_messages;
 mod import;

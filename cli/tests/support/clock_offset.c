@@ -2,6 +2,7 @@
  * change it atomically while the node runs.
  *
  *   CLOCK_OFFSET_FILE   hours added to the wall clock alone, as in a clock step
+ *   CLOCK_BEHIND_FILE   seconds taken from the wall clock alone
  *   CLOCK_ELAPSED_FILE  seconds added to the wall clock and the monotonic clock, as if time passed
  */
 #define _GNU_SOURCE
@@ -25,6 +26,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
   if (result != 0 || (clock != CLOCK_REALTIME && clock != CLOCK_MONOTONIC)) return result;
   time->tv_sec += offset("CLOCK_ELAPSED_FILE");
   if (clock == CLOCK_REALTIME) time->tv_sec += offset("CLOCK_OFFSET_FILE") * 3600;
+  if (clock == CLOCK_REALTIME) time->tv_sec -= offset("CLOCK_BEHIND_FILE");
   return 0;
 }
 

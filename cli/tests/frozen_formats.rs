@@ -1,0 +1,263 @@
+//! Tests the compatibility promise: this build serves the data directory, the backups and the client
+//! stores that each release wrote.
+//!
+//! `frozen_formats/VERSION.tar.gz` holds them, with the responses that the release gave. **An archive
+//! never changes.** To add that of a new version, run
+//! `SYNOD_FREEZE=1 cargo test --workspace --test binary frozen_formats`. Its keys protect nothing else.
+//!
+//! Certificates, sessions and events expire, so every process runs at a fixed date.
+
+#![allow(clippy::disallowed_methods, reason = "it watches real processes in real time")]
+
+#[path = "frozen_formats/write.rs"]
+mod write;
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::UNIX_EPOCH;
+
+use flate2::{Compression, read::GzDecoder, write::GzEncoder};
+use harness::{Home, Polling, TestNode, http};
+use proto::keys::Key;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::incidents::build_clock_library;
+use crate::ports::free;
+use crate::synod::{TestHome, eventually, stderr, stdout};
+
+const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/frozen_formats");
+/// The time at which an archive's node starts: 2026-01-01, in Unix seconds.
+const WRITTEN_AT: u64 = 1_767_225_600;
+/// The time at which an archive is opened. Its access tokens are still valid.
+const OPENED_AT: u64 = WRITTEN_AT + 20 * 60;
+/// Kinds of row that an archive may lack, because they exist only for moments or only after hours.
+/// `proto/golden` freezes their bytes.
+const UNARCHIVED_ROWS: [&str; 5] = ["installing", "outbox", "pending_cleanup", "scrub", "staging"];
+
+/// The file `expected.json` of an archive.
+#[derive(Serialize, Deserialize)]
+struct Expected {
+    api_key: String,
+    /// The backups and the log archive can restore this moment only by replaying every command.
+    replay_to: String,
+    reads: Vec<Read>,
+}
+
+/// A `GET` request with the API key, as `user` if there is one.
+#[derive(Serialize, Deserialize)]
+struct Read {
+    user: Option<String>,
+    path: String,
+    /// JSON, a list of JSON lines, or else the bytes in hex.
+    response: Value,
+}
+
+/// A directory with the layout of an archive, and a node that runs in it.
+struct Site {
+    /// Runs the binary with the clock set back.
+    home: Home,
+    node: TestNode,
+    plain: SocketAddr,
+    _dir: TestHome,
+}
+
+impl Site {
+    fn new(unix_seconds: u64, config: &str) -> Site {
+        let dir = TestHome::new();
+        let (behind, wrapper) = (dir.path.join("behind"), dir.path.join("synod"));
+        let now = UNIX_EPOCH.elapsed().expect("after 1970").as_secs();
+        File::create(&behind).and_then(|it| it.set_len(now - unix_seconds)).expect("a sparse file");
+        let (library, binary) = (build_clock_library(&dir), &dir.binary);
+        let script = format!(
+            "#!/bin/sh\nLD_PRELOAD={library:?} CLOCK_BEHIND_FILE={behind:?} exec {binary:?} \"$@\"\n"
+        );
+        // Another thread's child could inherit a descriptor that is open for writing, and a file
+        // with one cannot be executed. So a process of its own writes the script.
+        let mut tee = std::process::Command::new("sh");
+        tee.args(["-c", "printf %s \"$0\" >\"$1\"", &script]).arg(&wrapper);
+        assert!(tee.status().expect("sh runs").success());
+        fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755)).expect("it exists");
+        let home = Home::create(&wrapper, &dir.path, Polling::TEST).expect("writable");
+        let plain = free();
+        let config = format!("plain = \"{plain}\"\n{config}");
+        let node = TestNode::new(&home, 1, [free(), free(), free()], &config);
+        Site { home, node, plain, _dir: dir }
+    }
+
+    /// Unpacks `archive` into a new site, whose node has the default configuration.
+    fn unpack(archive: &[u8]) -> (Site, Expected) {
+        let site = Site::new(OPENED_AT, "");
+        tar::Archive::new(GzDecoder::new(archive)).unpack(site.path("")).expect("an archive");
+        let expected = fs::read(site.path("expected.json")).expect("it is in the archive");
+        (site, serde_json::from_slice(&expected).expect("valid"))
+    }
+
+    fn pack(&self) -> Vec<u8> {
+        let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::best()));
+        archive.mode(tar::HeaderMode::Complete);
+        for dir in ["data", "backups", "clients"] {
+            archive.append_dir_all(dir, self.path(dir)).expect("readable");
+        }
+        archive
+            .append_path_with_name(self.path("expected.json"), "expected.json")
+            .expect("readable");
+        archive.into_inner().and_then(GzEncoder::finish).expect("memory is writable")
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.node.data.with_file_name(name).display().to_string()
+    }
+
+    fn start(&mut self) {
+        self.node.start(&self.home, None);
+        self.node.wait_until_serving();
+        eventually("it is ready", || http::get(self.node.operations, "/readyz?shards=all").is_ok());
+    }
+
+    /// Makes a request that must succeed, and retries it while the node is unavailable.
+    fn call(&self, request: &str, (token, user): (&str, Option<&str>), body: &[u8]) -> Value {
+        let authorization = format!("Bearer {token}");
+        let mut headers = vec![("authorization", authorization.as_str())];
+        headers.extend(user.map(|user| ("synod-user", user)));
+        let (mut status, mut response) = (0, Vec::new());
+        eventually("the node responds", || {
+            (status, response) = http::call(self.plain, request, &headers, body).expect("it runs");
+            ![503, 504].contains(&status)
+        });
+        assert!(status < 300, "{request}: {}", String::from_utf8_lossy(&response));
+        let lines = serde_json::Deserializer::from_slice(&response).into_iter();
+        match lines.collect::<Result<Vec<Value>, _>>() {
+            Ok(mut values) if values.len() == 1 => values.remove(0),
+            Ok(values) => values.into(),
+            Err(_) => hex::encode(response).into(),
+        }
+    }
+
+    /// Runs a command of the terminal client with the session and the store of `user`.
+    fn client(&self, user: &str, args: &[&str], input: &str) -> Output {
+        let (address, ca) = (self.node.client.to_string(), self.path("data/identity/ca.pem"));
+        let session = self.path(&format!("clients/{user}.json"));
+        let mut command = self.home.command(args);
+        command.args(["--addr", &address, "--ca", &ca, "--token-file", &session]);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().expect("the binary runs");
+        child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("it reads");
+        child.wait_with_output().expect("the binary runs")
+    }
+
+    /// Like [`Self::client`], for a command that must succeed. Returns its output.
+    fn client_ok(&self, user: &str, args: &[&str], input: &str) -> String {
+        let output = self.client(user, args, input);
+        assert!(output.status.success(), "{args:?}: {}", stderr(&output));
+        stdout(&output)
+    }
+
+    fn assert_serves(&self, expected: &Expected) {
+        // A restore repeats the cleanup of deleted users.
+        eventually("the deletion has finished", || {
+            let user = self.call("GET /v1/admin/users/gone", (&expected.api_key, None), b"");
+            user["deletion"]["finished"] == true
+        });
+        for Read { user, path, response } in &expected.reads {
+            let actual =
+                self.call(&format!("GET {path}"), (&expected.api_key, user.as_deref()), b"");
+            assert!(contains(&actual, response), "{path}\n  was {response}\n   is {actual}");
+        }
+        // A retry is recognised, and the conversation goes on.
+        let send = |id: &str| {
+            let message = json!({ "groupId": "team", "messageId": id, "messageText": id });
+            let ann = (expected.api_key.as_str(), Some("ann"));
+            self.call("POST /v1/messages", ann, message.to_string().as_bytes())["sequence"].as_u64()
+        };
+        assert_eq!(send("first"), Some(1));
+        assert!(send("after the upgrade") > Some(1));
+    }
+}
+
+/// Returns whether `actual` equals `expected`, apart from fields that a later version has added.
+fn contains(actual: &Value, expected: &Value) -> bool {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => expected
+            .iter()
+            .all(|(name, value)| actual.get(name).is_some_and(|it| contains(it, value))),
+        (Value::Array(actual), Value::Array(expected)) => {
+            actual.len() == expected.len()
+                && actual.iter().zip(expected).all(|(a, b)| contains(a, b))
+        }
+        _ => actual == expected,
+    }
+}
+
+fn assert_data_and_client_stores_are_served(archive: &[u8]) {
+    let (mut site, expected) = Site::unpack(archive);
+    // The stores are read without a node.
+    let list = stdout(&site.client("eve", &["chat"], ""));
+    assert!(list.contains(write::LAST_SECRET), "{list}");
+    site.start();
+    site.assert_serves(&expected);
+    // The unsent message leaves the outbox, and both devices still have their keys.
+    site.client_ok("dan", &["chat", "eve"], "a new secret\n");
+    eventually("eve has decrypted all three", || {
+        let found = site.client_ok("eve", &["chat", "dan"], "/search secret\n");
+        [write::LAST_SECRET, write::UNSENT_SECRET, "a new secret"]
+            .iter()
+            .all(|it| found.contains(it))
+    });
+    site.client_ok("dan", &["login", "dan"], write::PASSWORD);
+}
+
+fn assert_backups_are_restored(archive: &[u8]) {
+    for is_replayed in [false, true] {
+        let (mut site, expected) = Site::unpack(archive);
+        let (backups, key) = (site.path("backups"), site.path("backup.key"));
+        fs::rename(site.path("data/backup.key"), &key).expect("it is in the archive");
+        fs::remove_dir_all(&site.node.data).expect("it is in the archive");
+        let mut restore = vec!["restore", "--from", &backups, "--key", &key, "--cluster", "new"];
+        restore.extend(["--config", site.node.config_path()]);
+        restore.extend(is_replayed.then_some(["--to", &expected.replay_to]).into_iter().flatten());
+        site.home.run_json(&restore).expect("the backup is restored");
+        site.start();
+        site.assert_serves(&expected);
+    }
+}
+
+fn released_archives() -> Vec<Vec<u8>> {
+    let paths = fs::read_dir(ARCHIVES).expect("it exists").map(|it| it.expect("readable").path());
+    let paths: Vec<PathBuf> = paths.filter(|it| it.extension() == Some("gz".as_ref())).collect();
+    assert!(!paths.is_empty());
+    paths.iter().map(|path| fs::read(path).expect("readable")).collect()
+}
+
+#[test]
+fn data_directory_and_client_stores_of_every_release_are_served() {
+    released_archives().iter().for_each(|it| assert_data_and_client_stores_are_served(it));
+}
+
+#[test]
+fn backups_of_every_release_are_restored() {
+    released_archives().iter().for_each(|it| assert_backups_are_restored(it));
+}
+
+/// A new kind of row must be added to `write`, so that the next release's archive has it.
+#[test]
+fn archive_of_this_build_has_every_kind_of_row() {
+    let site = write::write_site();
+    let report = site.home.run_json(&["inspect", &site.path("data")]).expect("it is readable");
+    let is_missing = |kind: &&str| report["tables"]["rows"][kind].is_null();
+    let missing: BTreeSet<&str> = Key::KINDS.iter().copied().filter(is_missing).collect();
+    assert!(missing.is_subset(&UNARCHIVED_ROWS.into()), "{missing:?}");
+    if std::env::var_os("SYNOD_FREEZE").is_some() {
+        let archive = site.pack();
+        assert_data_and_client_stores_are_served(&archive);
+        assert_backups_are_restored(&archive);
+        let path = Path::new(ARCHIVES).join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
+        let mut file = File::create_new(path).expect("this version has no archive yet");
+        file.write_all(&archive).expect("writable");
+    }
+}

@@ -1,0 +1,293 @@
+//! Writes the contents of an archive: uses every feature that stores something, on one node.
+
+use std::fs;
+
+use chat::{ConversationId, GroupId};
+use harness::{TestNode, http};
+use serde_json::{Value, json};
+
+use super::{Expected, Read, Site, WRITTEN_AT};
+use crate::load::user;
+use crate::synod::eventually;
+
+pub(super) const PASSWORD: &str = "correct horse battery\n";
+/// The last encrypted message that both stores have, and one that is only in dan's outbox.
+pub(super) const LAST_SECRET: &str = "an old secret";
+pub(super) const UNSENT_SECRET: &str = "an unsent secret";
+/// Small segments keep the archive small. Background work that takes days takes seconds.
+const CONFIG: &str = "[storage]\nsegment_bytes = 1048576\n\
+                      [backup]\ndir = \"backups\"\nlog_every_seconds = 1\n\
+                      [assets]\nsweep_seconds = 1\nunsent_seconds = 10\n\
+                      [push]\nallow_plain = true\nallow_private = true\nattempts_max = 2\n";
+/// Nothing listens here.
+const DEAD_URL: &str = "http://127.0.0.1:9/";
+/// The paths that are read as ann, and with the API key alone.
+const USER_READS: &str = "/v1/conversations/team/messages /v1/conversations/team/changes \
+    /v1/conversations/bob/messages /v1/conversations/news/messages /v1/conversations/old/messages \
+    /v1/conversations/team/search?q=first /v1/conversations /v1/unread /v1/groups/team \
+    /v1/groups/team/bans /v1/groups/news/members /v1/groups/crowd /v1/blocks /v1/users/ann \
+    /v1/users/ann/avatar /v1/users/me/settings";
+const BACKEND_READS: &str = "/v1/admin/users /v1/admin/groups /v1/admin/reports \
+    /v1/admin/users/ann/export /v1/admin/users/bob/export";
+
+struct Writer {
+    site: Site,
+    api_key: String,
+    operator: Vec<String>,
+}
+
+/// Returns a site whose node was killed, so that its last writes are only in the journal.
+pub(super) fn write_site() -> Site {
+    let mut writer = Writer::start();
+    writer.operator(&["backup", "now"]);
+    writer.write_users();
+    let file = writer.write_conversations();
+    writer.write_moderation();
+    writer.write_devices();
+    writer.write_client_stores();
+    writer.wait_for_background_work();
+    let slow_retries = format!("{CONFIG}retry_min_ms = 3600000\n");
+    writer.restart(&slow_retries);
+    writer.send("bob", "a push that awaits its retry", json!({ "receiverId": "cat" }));
+    writer.wait_for_metric("synod_pushes_total{kind=\"webhook\",outcome=\"failed\"}", 1);
+    // The cleanup of this device is still pending at the restart.
+    writer.admin("POST", "users/member-1/sessions", json!({}));
+    writer.admin("DELETE", "users/member-1/sessions", json!({}));
+    writer.restart(&slow_retries);
+    writer.send("bob", "only in the journal", json!({ "groupId": "team" }));
+    let replay_to = writer.wait_for_log_archive();
+    writer.operator(&["backup", "now"]);
+    let read = |user: Option<&str>, path: &str| {
+        let mut response = writer.site.call(&format!("GET {path}"), (&writer.api_key, user), b"");
+        // A search reports the time of the request.
+        response.as_object_mut().map(|fields| fields.remove("indexedThrough"));
+        Read { user: user.map(str::to_owned), path: path.to_owned(), response }
+    };
+    let as_ann =
+        USER_READS.split(' ').chain([file.as_str()]).map(|path| read(Some("ann"), &resolve(path)));
+    let reads = as_ann.chain(BACKEND_READS.split(' ').map(|path| read(None, path))).collect();
+    let Writer { mut site, api_key, .. } = writer;
+    site.node.kill();
+    assert_eq!(site.client("dan", &["chat", "eve"], UNSENT_SECRET).status.code(), Some(6));
+    let expected = serde_json::to_vec_pretty(&Expected { api_key, replay_to, reads });
+    fs::write(site.path("expected.json"), expected.expect("JSON")).expect("writable");
+    site
+}
+
+impl Writer {
+    fn start() -> Writer {
+        let mut site = Site::new(WRITTEN_AT, CONFIG);
+        let init = site.home.run_json(&["init", "--config", site.node.config_path()]);
+        let init = init.expect("the cluster is created");
+        site.start();
+        let (address, ca) = (site.node.client.to_string(), site.path("data/identity/ca.pem"));
+        let operator = ["--addr", &address, "--ca", &ca, "--ctx", "synod"].map(str::to_owned);
+        let mut writer = Writer { site, api_key: String::new(), operator: operator.into() };
+        writer.operator(&["operator", "claim", &text(&init["claim"]), "--name", "ada"]);
+        writer.api_key = text(&writer.operator(&["api-key", "create", "backend"])["key"]);
+        writer
+    }
+
+    fn operator(&self, args: &[&str]) -> Value {
+        let args: Vec<&str> =
+            args.iter().copied().chain(self.operator.iter().map(|it| &**it)).collect();
+        self.site.home.run_json(&args).expect("the command succeeds")
+    }
+
+    fn admin(&self, method: &str, path: &str, body: Value) -> Value {
+        let request = format!("{method} /v1/admin/{path}");
+        self.site.call(&request, (&self.api_key, None), body.to_string().as_bytes())
+    }
+
+    fn act(&self, user: &str, request: &str, body: Value) -> Value {
+        self.site.call(&resolve(request), (&self.api_key, Some(user)), body.to_string().as_bytes())
+    }
+
+    /// Sends a message whose id is its text, and returns its path.
+    fn send(&self, user: &str, text: &str, mut fields: Value) -> String {
+        (fields["messageId"], fields["messageText"]) = (text.into(), text.into());
+        format!(
+            "/v1/messages/{}",
+            self::text(&self.act(user, "POST /v1/messages", fields)["canonicalId"])
+        )
+    }
+
+    fn write_users(&self) {
+        for user in ["ann", "bob", "cat", "dan", "eve", "gone", "troll"] {
+            let profile = json!({ "displayName": user.to_uppercase(), "custom": { "plan": 1 }, "password": PASSWORD.trim() });
+            self.admin("PUT", &format!("users/{user}"), profile);
+        }
+        let ann = (self.api_key.as_str(), Some("ann"));
+        self.site.call("PUT /v1/users/me/avatar", ann, b"\x89PNG\r\n\x1a\nimage");
+        self.act("ann", "PUT /v1/users/me/settings", json!({ "hidePresence": true }));
+        self.admin("POST", "webhooks", json!({ "url": DEAD_URL }));
+        // More members than a group whose receipts are computed from its cursors.
+        let crowd: Vec<String> = (0..20).map(|number| format!("member-{number}")).collect();
+        let mut lines: Vec<Value> =
+            crowd.iter().map(|id| json!({ "type": "user", "userId": id })).collect();
+        lines.extend([
+            json!({ "type": "group", "groupId": "old", "name": "Imported", "members": ["ann"] }),
+            json!({ "type": "message", "groupId": "old", "senderId": "bob", "messageId": "1", "messageText": "imported", "timestamp": "2020-02-02T02:02:02Z" }),
+        ]);
+        let lines: String = lines.iter().map(|line| format!("{line}\n")).collect();
+        self.site.call("POST /v1/admin/import", (&self.api_key, None), lines.as_bytes());
+        self.act("ann", "POST /v1/groups", json!({ "groupId": "crowd", "members": crowd }));
+        self.send("ann", "to many", json!({ "groupId": "crowd" }));
+        self.act("member-0", "PUT /v1/conversations/crowd/read", json!({ "sequence": 1 }));
+    }
+
+    /// Returns the path of a file that was sent.
+    fn write_conversations(&self) -> String {
+        let members = ["bob", "cat", "gone", "troll"];
+        let team =
+            json!({ "groupId": "team", "name": "Team", "members": members, "custom": { "a": 1 } });
+        self.act("ann", "POST /v1/groups", team);
+        let first = self.send("ann", "first", json!({ "groupId": "team" }));
+        let id = first.trim_start_matches("/v1/messages/");
+        let reply = json!({ "groupId": "team", "replyTo": id, "threadId": id, "mentions": ["ann"], "custom": { "b": [2] } });
+        let reply = self.send("bob", "a reply", reply);
+        // Long enough for the conversation to report the sender's usage.
+        self.act(
+            "bob",
+            &format!("PATCH {reply}"),
+            json!({ "messageText": "Grüße 你好 ".repeat(400) }),
+        );
+        self.act("bob", &format!("PUT {first}/reaction"), json!({ "reaction": "👍" }));
+        let upload = |bytes| {
+            text(&self.site.call("POST /asset", (&self.api_key, Some("ann")), bytes)["uri"])
+        };
+        let (file, withdrawn) = (upload(b"\xff\x00 a file"), upload(b"\xff\x00 another"));
+        self.send("ann", "a file", json!({ "groupId": "team", "attachmentURI": [file] }));
+        let deleted = self.send(
+            "ann",
+            "a mistake",
+            json!({ "groupId": "team", "attachmentURI": [withdrawn] }),
+        );
+        self.act("ann", &format!("DELETE {deleted}"), json!({}));
+        self.act("bob", "PUT /v1/conversations/team/read", json!({ "sequence": 3 }));
+        self.act("ann", "PUT /v1/groups/team/retention", json!({ "days": 365 }));
+
+        self.send("bob", "hello", json!({ "receiverId": "ann" }));
+        self.act("ann", "PUT /v1/conversations/bob/retention", json!({ "days": 30 }));
+        for flag in ["bob/pin", "team/mute", "crowd/archive"] {
+            self.act("ann", &format!("PUT /v1/conversations/{flag}"), json!({}));
+        }
+        let news = json!({ "groupId": "news", "kind": "channel", "members": ["bob"] });
+        self.act("ann", "POST /v1/groups", news);
+        let post = self.send("ann", "a post", json!({ "groupId": "news" }));
+        self.act("bob", &format!("PUT {post}/reaction"), json!({ "reaction": "🎉" }));
+        file
+    }
+
+    fn write_moderation(&self) {
+        let insult = self.send("troll", "an insult", json!({ "groupId": "team" }));
+        let id = insult.trim_start_matches("/v1/messages/");
+        self.act("ann", "POST /v1/reports", json!({ "canonicalId": id, "reason": "rude" }));
+        self.send("troll", "another", json!({ "receiverId": "ann" }));
+        self.act("ann", "PUT /v1/blocks/troll", json!({}));
+        self.act("ann", "PUT /v1/groups/team/bans/troll", json!({}));
+        self.admin("PUT", "users/troll/suspension", json!({}));
+        let invitation =
+            text(&self.act("ann", "POST /v1/groups/team/invitations", json!({}))["token"]);
+        self.act("ann", &format!("DELETE /v1/invitations/{invitation}"), json!({}));
+        self.send("gone", "goodbye", json!({ "groupId": "team" }));
+        self.admin("DELETE", "users/gone?messages=erase", json!({}));
+    }
+
+    /// Gives cat a device that has ended, and one whose push notifications fail.
+    fn write_devices(&self) {
+        let session = || text(&self.admin("POST", "users/cat/sessions", json!({}))["accessToken"]);
+        let call = |token: &str, request: &str, body: Value| {
+            self.site.call(request, (token, None), body.to_string().as_bytes())
+        };
+        let (ended, phone) = (session(), session());
+        let message =
+            json!({ "groupId": "team", "messageId": "1", "messageText": "from a device" });
+        call(&ended, "POST /v1/messages", message);
+        call(&ended, "DELETE /v1/sessions/current", json!({}));
+        call(&phone, "POST /v1/push", json!({ "kind": "webhook", "url": DEAD_URL }));
+        let key_id = "1".repeat(32);
+        call(&phone, "PUT /v1/users/me/key-backup", json!({ "keyId": key_id }));
+        let entries = json!({ "keyId": key_id, "put": [{ "id": "v/ann", "data": "AA==" }] });
+        call(&phone, "PATCH /v1/users/me/key-backup/entries", entries);
+        self.send("bob", "are you there?", json!({ "receiverId": "cat" }));
+    }
+
+    fn write_client_stores(&self) {
+        let site = &self.site;
+        fs::create_dir(site.path("clients")).expect("writable");
+        for user in ["dan", "eve"] {
+            site.client_ok(user, &["login", user], PASSWORD);
+        }
+        site.client_ok("dan", &["chat", "eve"], "in the open\n");
+        eventually("eve has keys and encryption is on", || {
+            site.client_ok("eve", &["chat", "dan"], "/members\n");
+            site.client("dan", &["chat", "eve"], "/encrypt\n").status.success()
+        });
+        site.client_ok("dan", &["chat", "eve"], &format!("{LAST_SECRET}\n"));
+        eventually("eve has decrypted it", || {
+            site.client_ok("eve", &["chat", "dan"], "/search secret\n").contains(LAST_SECRET)
+        });
+    }
+
+    /// Waits until the deleted user, the ended device and the withdrawn file are cleaned up, and the
+    /// push is given up.
+    fn wait_for_background_work(&self) {
+        self.wait_for_metric("synod_cleanup_passes_total{result=\"complete\"}", 2);
+        self.wait_for_metric("synod_assets_expired_total", 1);
+        self.wait_for_metric("synod_push_dead_letters_total{kind=\"webhook\"}", 1);
+    }
+
+    fn wait_for_metric(&self, series: &str, at_least: u64) {
+        eventually(series, || {
+            let metrics = http::get(self.site.node.operations, "/metrics").unwrap_or_default();
+            let mut values = metrics.lines().filter_map(|line| line.strip_prefix(series));
+            values.any(|value| value.trim().parse().is_ok_and(|value: u64| value >= at_least))
+        });
+    }
+
+    /// Restarts the node gracefully, which writes all rows to the tables.
+    fn restart(&mut self, config: &str) {
+        let Site { home, node, plain, .. } = &mut self.site;
+        node.stop(home.polling).expect("the node stops");
+        let config = format!("plain = \"{plain}\"\n{config}");
+        *node = TestNode::new(home, 1, [node.client, node.peer, node.operations], &config);
+        self.site.start();
+    }
+
+    /// Returns a time up to which the log is archived, and that follows every write so far.
+    fn wait_for_log_archive(&self) -> String {
+        let archived_until = || {
+            let listing =
+                self.site.home.run_json(&["backup", "ls", "--dir", &self.site.path("backups")]);
+            listing.expect("readable")["directories"][0]["restoreWindows"][0]["until"]
+                .as_str()
+                .map(str::to_owned)
+        };
+        // The first advance may be that of a pass which began before the last write.
+        let mut until = archived_until();
+        for _ in 0..3 {
+            let before = until.clone();
+            eventually("the log archive advances", || {
+                until = archived_until();
+                until > before
+            });
+        }
+        until.expect("it has advanced")
+    }
+}
+
+/// Replaces the name after `/v1/conversations/` with its id. `bob` is his conversation with ann.
+fn resolve(path: &str) -> String {
+    let Some((start, rest)) = path.split_once("/v1/conversations/") else { return path.to_owned() };
+    let (name, rest) = rest.split_once('/').expect("a route below a conversation");
+    let id = match name {
+        "bob" => ConversationId::direct(&user("ann"), &user("bob")),
+        group => ConversationId::group(&GroupId::parse(group).expect("valid")),
+    };
+    format!("{start}/v1/conversations/{id}/{rest}")
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a string")).to_owned()
+}
