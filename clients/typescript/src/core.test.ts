@@ -1,7 +1,7 @@
 // Tests of the core state machine: events in, frames and records out, with no network, store or
 // clock.
 
-import { describe, expect, test } from 'vitest'
+import { describe, expect, test, vi } from 'vitest'
 import { Core, type Action, type StoreRecord } from './core.js'
 import { fingerprint } from './ids.js'
 import type { Problem } from './errors.js'
@@ -130,6 +130,89 @@ describe('sending', () => {
     expect(recorded(respond(core, again as Sent, { problem: refusal }, 3_000))).toContainEqual({ type: 'failed', id: 'one', problem: refusal })
   })
 
+  describe('a refusal after a lost attempt', () => {
+    const tried = () => outgoing('one', 1, { tried: true })
+    const handshake = () => ({ ...tried(), sealed: { epoch: 0, handshake: { commit: Uint8Array.of(), welcome: Uint8Array.of(), groupInfo: Uint8Array.of(), change: 0 } } })
+    const load = (core: Core, now: number, ...messages: OutgoingMessage[]) => core.handle({ kind: 'outbox', messages, ops: [] }, now)
+    const close = (core: Core, now: number) => core.handle({ kind: 'closed', code: 1006 }, now)
+
+    /** Refuses every attempt from `now` on. Returns when the message failed. */
+    function refuse(core: Core, actions: Action[], code: string, now: number): number {
+      for (; now < 120_000; actions = core.handle({ kind: 'frame', frame: { type: 'other' } }, (now += 250))) {
+        const records = sends(actions).flatMap((send) => recorded(respond(core, send, { problem: problem(code) }, now)))
+        if (records.some(({ type }) => type === 'failed')) return now
+      }
+      return Infinity
+    }
+
+    test.each([
+      'not_a_member', 'blocked', 'not_allowed', 'posting_not_allowed', 'no_such_conversation', 'no_such_message', 'asset_not_accessible',
+      'too_many_conversations', 'quota_exceeded', 'message_rejected', 'policy_denied', 'no_such_user',
+    ])('%s is reported by the first retry after 10 s', (code) => {
+      const { core } = connected(outgoing('one', 1))
+      close(core, 1_000)
+      expect(refuse(core, open(core, 1_000), code, 1_000)).toBe(12_250)
+    })
+
+    test('an attempt is also lost by a change of node, an unknown outcome or a reload', () => {
+      const moved = connected(outgoing('one', 1))
+      expect(refuse(moved.core, open(moved.core, 0, { node: 2 }), 'blocked', 0)).toBe(11_250)
+      const unknown = connected(outgoing('one', 1))
+      expect(refuse(unknown.core, respond(unknown.core, sends(unknown.first)[0]!, { problem: problem('unknown_outcome', { unknown: true }) }, 0), 'blocked', 0)).toBe(11_250)
+      for (const { core, first } of [connected(tried()), connected(handshake())]) expect(refuse(core, first, 'blocked', 0)).toBe(11_250)
+      // It waited for keys at first.
+      const { core } = connected()
+      expect(refuse(core, load(core, 0, tried()), 'blocked', 0)).toBe(11_250)
+    })
+
+    test('the message is not shown as failed if the lost attempt is stored', () => {
+      const { core } = connected(outgoing('one', 1))
+      close(core, 0)
+      load(core, 0) // It waits for keys.
+      load(core, 0, outgoing('one', 1))
+      expect(recorded(respond(core, sends(open(core, 0))[0]!, { problem: problem('blocked') }, 0))).toEqual([])
+      const [again] = sends(core.handle({ kind: 'tick' }, 750))
+      expect(recorded(respond(core, again!, { stored: { seq: 3, at: 5, order: 1 } }, 750))).toMatchObject([{ type: 'stored', id: 'one' }])
+    })
+
+    test('the next message starts with a short backoff', () => {
+      const { core, first } = connected(tried())
+      const now = refuse(core, first, 'blocked', 0)
+      respond(core, sends(load(core, now, outgoing('two', 1)))[0]!, { problem: problem('overloaded', { retryable: true }) }, now)
+      expect(core.wakeAt).toBe(now + 750)
+    })
+
+    test('it is reported at once if it is irreversible, or if the loss is old', () => {
+      for (const [code, now] of [['too_large', 0], ['blocked', 10_000]] as const) {
+        const { core } = connected(outgoing('one', 1))
+        close(core, 0)
+        expect(refuse(core, open(core, now), code, now)).toBe(now)
+      }
+    })
+
+    test('an answered attempt, an idle connection and a new handshake are no loss', () => {
+      const { core, first } = connected(outgoing('one', 1))
+      respond(core, sends(first)[0]!, { problem: problem('overloaded', { retryable: true }) }, 0)
+      load(core, 0, tried())
+      close(core, 0)
+      expect(refuse(core, open(core, 0), 'blocked', 0)).toBe(0)
+      const other = connected().core
+      expect(refuse(other, load(other, 0, handshake()), 'not_allowed', 0)).toBe(0)
+    })
+
+    test('nothing is kept of a message that has left the outbox', () => {
+      const set = vi.spyOn(Map.prototype, 'set')
+      const { core } = connected(outgoing('one', 1))
+      close(core, 0)
+      respond(core, sends(open(core, 0))[0]!, { stored: { seq: 1, at: 1, order: 1 } }, 0)
+      const maps = [...set.mock.contexts] as Map<unknown, unknown>[]
+      set.mockRestore()
+      expect(maps.some((map) => map.has('one'))).toBe(true)
+      load(core, 10_000)
+      expect(maps.some((map) => map.has('one'))).toBe(false)
+    })
+  })
+
   test('after a start, a send is repeated with the predecessor that the node names, and the next one follows it', () => {
     const { core, first } = connected(outgoing('abc', 4))
     expect(sends(first)).toMatchObject([{ predecessor: 0 }])
@@ -147,10 +230,10 @@ describe('sending', () => {
       if (predecessor === (stored.length > 0 ? fingerprint(stored.at(-1)!) : 0)) stored.push(message.id)
     }
     const delayed = sends(connected(outgoing('one', 0)).first)[0] as Sent
-    // The page is reloaded, and the second attempt is refused.
+    // The page is reloaded, and the second attempt is refused after the first should have arrived.
     const { core, first } = connected(outgoing('one', 0, { tried: true }), outgoing('two', 1))
-    respond(core, sends(first)[0] as Sent, { problem: problem('not_allowed') })
-    arrive(sends(core.handle({ kind: 'outbox', messages: [outgoing('two', 1)], ops: [] }, 2))[0] as Sent)
+    respond(core, sends(first)[0] as Sent, { problem: problem('not_allowed') }, 10_000)
+    arrive(sends(core.handle({ kind: 'outbox', messages: [outgoing('two', 1)], ops: [] }, 10_001))[0] as Sent)
     arrive(delayed)
     expect(stored).toEqual(['two'])
   })

@@ -116,6 +116,8 @@ const PAGE_REFETCH_INTERVAL_MS = 10_000
 const RETRY_INITIAL_MS = 1_000
 /** How long `not_a_member` is retried, since the user may be being added right now. */
 const MEMBERSHIP_GRACE_MS = 3_000
+/** How long an attempt can still be stored after its response was lost (docs/reference/protocol.md). */
+const ATTEMPT_LIFETIME_MS = 10_000
 const REFRESH_INTERVAL_MS_MIN = 5_000
 const FALLBACK_NODES_MAX = 3
 /** A node that cannot serve within this time of the previous one suggests that none can. */
@@ -128,6 +130,11 @@ const UNAVAILABLE = localProblem('unavailable', 'No node can serve requests at t
 const UNAUTHENTICATED = 4401
 /** Refusals caused by the keys alone: the same message is encrypted again and retried. */
 const KEY_REFUSAL_CODES = new Set(['stale_epoch', 'stale_members', 'rekey_due', 'encrypted_only'])
+/** Refusals that depend on state that can change back, or on which node was asked. */
+const REVERSIBLE_CODES = new Set([
+  'not_a_member', 'blocked', 'not_allowed', 'posting_not_allowed', 'no_such_conversation', 'no_such_message', 'asset_not_accessible',
+  'too_many_conversations', 'quota_exceeded', 'message_rejected', 'policy_denied', 'no_such_user',
+])
 
 type PendingRequest = { at: number } & (
   | { kind: 'message'; id: string; conversation: ConversationId; counted: boolean }
@@ -160,6 +167,10 @@ export class Core {
   #backoffs = new Map<string, { until: number; times: number }>()
   /** Time of the first `not_a_member` refusal, by message id. */
   readonly #notMemberSince = new Map<string, number>()
+  /** When the outcome of an attempt was last lost, by the id of each attempted message; -Infinity if never. */
+  readonly #lostAt = new Map<string, number>()
+  /** When the outbox was first loaded. */
+  #loadedAt: number | undefined
   /**
    * The fingerprint of this device's last stored message, as far as is known. Every send names it,
    * so a delayed attempt is never stored after a later message. A refusal corrects a wrong guess.
@@ -233,11 +244,7 @@ export class Core {
         if (this.#state === 'off') this.#onClosed(0, now)
         this.#dialling = false
         break
-      case 'outbox':
-        this.#messages = event.messages
-        this.#ops = event.ops
-        this.#outboxStale = false
-        break
+      case 'outbox': this.#onOutbox(event, now); break
       case 'uploaded': this.#onUploaded(event.message, event.problem, now); break
       case 'read': this.#markRead(event.conversation, event.seq, now); break
       case 'fetch': this.#fetch(event.conversation, event.before, now); break
@@ -268,6 +275,30 @@ export class Core {
     return this.#actions
   }
 
+  #onOutbox({ messages, ops }: Extract<CoreEvent, { kind: 'outbox' }>, now: number): void {
+    const isFirst = this.#loadedAt === undefined
+    this.#loadedAt ??= now
+    this.#messages = messages
+    this.#ops = ops
+    this.#outboxStale = false
+    // A message that waits for keys is missing from `messages`, so a recent loss is kept regardless.
+    const queued = new Set(messages.flatMap(({ id, failed }) => (failed ? [] : id)))
+    for (const id of this.#lostAt.keys()) if (!queued.has(id) && !this.#mayStillBeStored(id, now)) this.#lostAt.delete(id)
+    for (const { id, tried, failed, sealed } of messages) {
+      // The previous run may have sent it just before it stopped. Even a new handshake is marked as tried.
+      if (tried && !failed && !this.#lostAt.has(id) && (isFirst || !sealed?.handshake)) this.#lostAt.set(id, this.#loadedAt)
+    }
+  }
+
+  /** Whether an attempt whose outcome was lost may still be in flight. */
+  #mayStillBeStored(id: string, now: number): boolean { return now < (this.#lostAt.get(id) ?? -Infinity) + ATTEMPT_LIFETIME_MS }
+
+  /** Stops waiting for the responses to all requests in flight. */
+  #abandonRequests(now: number): void {
+    for (const pending of this.#inFlight.values()) if (pending.kind === 'message') this.#lostAt.set(pending.id, now)
+    this.#inFlight.clear()
+  }
+
   #onOpened({ token, resume, renewAt, transport }: Extract<CoreEvent, { kind: 'opened' }>, now: number): void {
     this.#state = 'authenticating'
     this.#isQuic = transport === 'webtransport'
@@ -276,7 +307,7 @@ export class Core {
     this.#renewAt = renewAt
     this.#dialling = false
     this.#lastReceivedAt = now
-    this.#inFlight.clear()
+    this.#abandonRequests(now)
     this.#sendRequest({ kind: 'other', at: now }, () => ({ type: 'hello', token, resume, background: this.#background }))
   }
 
@@ -284,7 +315,7 @@ export class Core {
     const wasOn = this.#state === 'on'
     this.#state = 'off'
     this.#dialling = false
-    this.#inFlight.clear()
+    this.#abandonRequests(now)
     if (wasOn) this.#attempts = 0
     const backoff = Math.min(BACKOFF_MS_MAX, BACKOFF_INITIAL_MS * 2 ** this.#attempts)
     // Jitter keeps all clients from reconnecting at once. The first retry is almost immediate.
@@ -350,7 +381,7 @@ export class Core {
     if ('tag' in frame) this.#inFlight.delete(frame.tag)
     if (pending && 'problem' in frame && frame.problem?.code === 'unavailable') this.#onRefusedByNode(now)
     switch (frame.type) {
-      case 'welcome': this.#onWelcome(frame); break
+      case 'welcome': this.#onWelcome(frame, now); break
       case 'sent': if (pending?.kind === 'message') this.#onSent(pending, frame, now); break
       case 'changed': if (pending?.kind === 'op') this.#onOpResponse(pending.id, frame.problem, now); break
       case 'page':
@@ -423,7 +454,7 @@ export class Core {
     this.#dial(isSameNode ? this.#fallbackNodes : undefined)
   }
 
-  #onWelcome({ resume, node, nodes }: Extract<ServerFrame, { type: 'welcome' }>): void {
+  #onWelcome({ resume, node, nodes }: Extract<ServerFrame, { type: 'welcome' }>, now: number): void {
     this.#state = 'on'
     this.#node = node
     if (nodes.length > 0) this.#fallbackNodes = nodes.slice(0, FALLBACK_NODES_MAX)
@@ -431,7 +462,7 @@ export class Core {
     else this.#dial(this.#fallbackNodes) // The configured URL routed to the draining node.
     this.#attempts = 0
     this.#refusedDials = 0
-    this.#inFlight.clear()
+    this.#abandonRequests(now)
     this.#backoffs.clear()
     this.#pageRequestedAt.clear()
     // Earlier confirmations may not have been persisted, so start over.
@@ -584,6 +615,7 @@ export class Core {
     if (!message.tried) this.#record({ type: 'tried', id: message.id })
     message.tried = true
     const { id, conversation, order } = message
+    if (!this.#lostAt.has(id)) this.#lostAt.set(id, -Infinity)
     const predecessor = this.#lastStored.get(conversation) ?? 0
     this.#sendRequest({ kind: 'message', id, conversation, counted: order > 0, at: now }, (tag) => ({ type: 'send', tag, message, predecessor }))
   }
@@ -612,14 +644,18 @@ export class Core {
       if (this.#deliveredSeqs.get(conversation) === stored.seq - 1) this.#deliveredSeqs.set(conversation, stored.seq)
       this.#record({ type: 'stored', id, ...stored })
     } else if (!problem || problem.retryable || problem.unknown) {
+      if (!problem || problem.unknown) this.#lostAt.set(id, now)
       this.#backOff(conversation, problem?.retryAfter ?? 0, now)
       return
     } else if (problem.code === 'wrong_predecessor') {
       this.#lastStored.set(conversation, problem.expected)
       return
-    } else if (problem.code === 'not_a_member' && now - notMemberSince < MEMBERSHIP_GRACE_MS) {
-      this.#notMemberSince.set(id, notMemberSince)
-      this.#backOff(conversation, 0, now)
+    } else if (
+      (REVERSIBLE_CODES.has(problem.code) && this.#mayStillBeStored(id, now))
+      || (problem.code === 'not_a_member' && now - notMemberSince < MEMBERSHIP_GRACE_MS)
+    ) {
+      if (problem.code === 'not_a_member') this.#notMemberSince.set(id, notMemberSince)
+      this.#backOff(conversation, problem.retryAfter, now)
       return
     } else if (KEY_REFUSAL_CODES.has(problem.code)) {
       this.#record({ type: 'ciphertextRefused', id, conversation, problem })
@@ -630,6 +666,7 @@ export class Core {
       // The order number is taken. Retry with the id alone; the response reports the counter.
       this.#record({ type: 'unnumbered', id })
     } else {
+      this.#backoffs.delete(conversation) // The next message must not inherit a long backoff.
       this.#onRefused(id, conversation, message?.order ?? 0, problem)
     }
     this.#outboxStale = true

@@ -152,6 +152,21 @@ describe('key backup', () => {
     await eventually(entryIds).toHaveLength(6)
   })
 
+  test('the verification of a user with a long id is restored', async () => {
+    const long = 'c'.repeat(255)
+    const { anna } = await start(['anna', 'ben', long])
+    await signIn(long)
+    await eventually(() => anna.safetyNumber(peerOf(anna), long)).toBeDefined()
+    const recoveryKey = await anna.keyBackup.create()
+    await anna.verify(peerOf(anna), (await anna.safetyNumber(peerOf(anna), long))!, long)
+    await anna.keyBackup.wouldLoseHistory()
+    expect(entryIds().at(-1)).toMatch(/^v\/ [0-9a-f]{64}$/)
+    const late = await signIn('anna')
+    await late.keyBackup.unlock(recoveryKey)
+    expect(await late.keyBackup.restored()).toMatchObject({ damaged: 0 })
+    expect((await late.verifications(peerOf(late)).load()).members).toMatchObject([{ state: 'unverified' }, { userId: long, state: 'verified' }])
+  })
+
   test('a device fills in what another device uploads later', async () => {
     const storage = memoryStorage()
     const { anna } = await start(undefined, storage)

@@ -32,7 +32,7 @@ export class HiddenRuns {
   /** Returns the `seq` that is `count` messages later, not counting skipped ones. */
   advance(seq: number, count: number): number { return this.seqAt(this.indexOf(seq) + count) }
 
-  /** Forgets the runs that a delivery may have decrypted, or all after a rewritten history. Returns whether there were any. */
+  /** @internal Forgets the runs that a delivery may have decrypted, or all after a rewritten history. Returns whether there were any. */
   invalidate({ announced = 0, last }: Conversation): boolean {
     const [count, from] = [this.skipped.length, this.#delivered]
     if (announced < from || last < this.#last) this.skipped = []

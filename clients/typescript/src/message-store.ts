@@ -23,7 +23,7 @@ export async function preloadFor(tx: Tables, conversation: ConversationId, messa
   await Promise.all([tx.messages.preload(between(conversation, from, to)), ...encrypted])
 }
 
-/** Merges a message with its stored copy and returns the result. `body` is set if it was just decrypted or sent. */
+/** @internal Merges a message with its stored copy and returns the result. `body` is set if it was just decrypted or sent. */
 export async function putMessage(tx: Tables, { body, ...received }: Message): Promise<Message> {
   const { conversation, seq, sender, messageId } = received
   const old = await tx.messages.get(keyOf(received))

@@ -1,8 +1,8 @@
 // The records that a device stores, and pure functions that update them. Cursors never move
 // backwards, even on late or duplicate input.
 //
-// The fields of these records are persisted: renaming one needs a new schema version. Times are
-// milliseconds since the Unix epoch.
+// The fields of these records are persisted: renaming one needs a migration (see storage/frozen.test.ts).
+// Times are milliseconds since the Unix epoch.
 
 import type { Problem } from './errors.js'
 import type { MediaInfo } from './files/uri.js'
@@ -304,7 +304,7 @@ export function newConversation(id: ConversationId, peer: Peer): Conversation {
   }
 }
 
-/** Whether the message counts towards the conversation's `unread`. */
+/** @internal Whether the message counts towards the conversation's `unread`. */
 export function isUnread({ read, first, noUnreadUpTo = 0 }: Conversation, message: Message, me: string): boolean {
   return message.seq > Math.max(read, noUnreadUpTo) && message.seq >= first && message.sender !== me && !message.deleted && !isControl(message)
 }

@@ -10,8 +10,8 @@ const json = (body: object, status = 200) => () => Response.json(body, { status,
 
 /** Returns a client of two nodes that give these answers in turn, and the requests that it makes. */
 function script(...answers: (() => Response)[]) {
-  const calls: { url: string; body: unknown }[] = []
-  vi.stubGlobal('fetch', async (url: string, { body }: RequestInit) => answers[calls.push({ url, body }) - 1]!())
+  const calls: { url: string; method: string | undefined; body: unknown }[] = []
+  vi.stubGlobal('fetch', async (url: string, { method, body }: RequestInit) => answers[calls.push({ url, method, body }) - 1]!())
   return { calls, synod: createServerClient({ url: ['https://a', 'https://b'], apiKey: 'key' }) }
 }
 afterEach(() => { vi.unstubAllGlobals() })
@@ -45,6 +45,12 @@ test('a refusal is a typed error, and an id cannot leave its path segment', asyn
   await expect(synod.putUser('auth0|1/2?')).rejects.toMatchObject({ code: 'invalid_request', status: 400, retryable: false, field: 'custom', requestId: 'r1' })
   await expect(synod.signOutUser('..')).rejects.toMatchObject({ field: 'user' })
   expect(calls.map(({ url }) => url)).toEqual(['https://a/v1/admin/users/auth0%7C1%2F2%3F'])
+})
+
+test('the removal of an avatar is repeated if its response was lost', async () => {
+  const { calls, synod } = script(lost, () => new Response(null, { status: 204 }))
+  await expect(synod.removeUserAvatar('a/b')).resolves.toBeUndefined()
+  expect(calls[1]).toMatchObject({ method: 'DELETE', url: 'https://b/v1/admin/users/a%2Fb/avatar' })
 })
 
 test('the cursor is reported only after its events, and an expired one ends the iteration', async () => {

@@ -329,6 +329,9 @@ class ServerClient extends Routes {
   suspendUser(user: string): Promise<AdminUser> { return this.request('put', '/v1/admin/users/{user}/suspension', { path: { user } }) }
   unsuspendUser(user: string): Promise<AdminUser> { return this.request('delete', '/v1/admin/users/{user}/suspension', { path: { user } }) }
 
+  /** Also works while the user is suspended. */
+  removeUserAvatar(user: string): Promise<void> { return this.request('delete', '/v1/admin/users/{user}/avatar', { path: { user } }) }
+
   /** Returns a response whose body streams all of a user's data as JSON lines. */
   exportUser(user: string): Promise<Response> {
     return this.transport.send('get', '/v1/admin/users/{user}/export' satisfies keyof paths, { path: { user } }, { isStream: true }) as Promise<Response>

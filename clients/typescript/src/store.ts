@@ -252,7 +252,7 @@ export class Store {
     })
   }
 
-  /** Records what this device did to a conversation, ahead of the cluster's list. */
+  /** @internal Records what this device did to a conversation, ahead of the cluster's list. */
   update(id: ConversationId, fields: Pick<Partial<Conversation>, ListFlag | 'left' | 'memberCount' | 'retention' | 'role' | 'roleAsOf'>): Promise<void> {
     return this.#run('write', (tx) => updateConversation(tx, id, (old) => ({ ...old, ...fields })))
   }

@@ -143,7 +143,7 @@ function fromProtoAttachments(files: pb.Attachment[] = []): Attachment[] | undef
   return files.slice(0, ATTACHMENTS_MAX).map(({ asset, name, mediaType, size }) => ({ asset: toHex(asset), name, type: mediaType, size: Number(size) }))
 }
 
-/** Ignores `system`, which the cluster cannot check inside a ciphertext. */
+/** @internal Ignores `system`, which the cluster cannot check inside a ciphertext. */
 export function decodeBody(bytes: Uint8Array): Pick<Message, 'text' | 'custom' | 'uris' | 'attachments' | 'replyTo' | 'thread' | 'mentions' | 'relation'> {
   const { text, custom, attachmentUris, attachments, replyTo, thread, mentions, relation } = fromBinary(pb.MessageBodySchema, bytes)
   if (relation) return { text, uris: [], replyTo: 0, relation: fromProtoRelation(relation) }

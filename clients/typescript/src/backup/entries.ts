@@ -3,10 +3,10 @@
 import { create, fromBinary, toBinary } from '@bufbuild/protobuf'
 import '../utf8.js'
 import * as pb from '../generated/frames_pb.js'
-import { fromHex, toHex } from '../ids.js'
+import { fromHex, isValidId, toHex } from '../ids.js'
 import type { Plaintext } from '../tables.js'
 import type { Contact } from '../verification.js'
-import { contactEntryId, parseMessageEntryId } from './queue.js'
+import { CONTACT_PREFIX, contactEntryId, isHashedContactId, parseMessageEntryId } from './queue.js'
 
 export type EntryContent = Plaintext | Contact
 
@@ -15,15 +15,18 @@ export function encodeEntry(content: EntryContent): Uint8Array {
     const { sender, messageId, body } = content
     return toBinary(pb.BackedUpMessageSchema, create(pb.BackedUpMessageSchema, { sender, messageId, body: fromBinary(pb.MessageBodySchema, body) }))
   }
-  const contact = { signatureKeys: content.keys.map(fromHex), changedAt: BigInt(content.changedAt) }
+  const user = isHashedContactId(contactEntryId(content.user)) ? content.user : ''
+  const contact = { signatureKeys: content.keys.map(fromHex), changedAt: BigInt(content.changedAt), user }
   return toBinary(pb.BackedUpContactSchema, create(pb.BackedUpContactSchema, contact))
 }
 
 /** Throws if the entry is malformed. */
 export function decodeEntry(id: string, bytes: Uint8Array): EntryContent {
-  if (id.startsWith(contactEntryId(''))) {
-    const { signatureKeys, changedAt } = fromBinary(pb.BackedUpContactSchema, bytes)
-    return { user: id.slice(contactEntryId('').length), keys: signatureKeys.map(toHex), changedAt: Number(changedAt) }
+  if (id.startsWith(CONTACT_PREFIX)) {
+    const { signatureKeys, changedAt, user: longId } = fromBinary(pb.BackedUpContactSchema, bytes)
+    const user = longId || id.slice(CONTACT_PREFIX.length)
+    if (!isValidId(user)) throw new Error('the entry names no user')
+    return { user, keys: signatureKeys.map(toHex), changedAt: Number(changedAt) }
   }
   const position = parseMessageEntryId(id)
   const { sender, messageId, body } = fromBinary(pb.BackedUpMessageSchema, bytes)

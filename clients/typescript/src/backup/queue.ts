@@ -1,13 +1,17 @@
 // The stored state of the key backup, and the queue of entries to upload or delete. An entry is
 // queued in the transaction that changes its source, so a closed page loses no change.
 
+import { sha256 } from '@noble/hashes/sha2.js'
 import type { Problem } from '../errors.js'
-import { generateId } from '../ids.js'
+import { generateId, toHex } from '../ids.js'
 import type { Position, Tables } from '../tables.js'
 import type { BackupKeys } from './crypto.js'
 
-/** The cluster's limit. A contact with a longer entry id is not backed up. */
+/** The cluster's limit. */
 const ENTRY_ID_BYTES_MAX = 160
+export const CONTACT_PREFIX = 'v/'
+/** No user id contains a space. */
+const HASHED_CONTACT_PREFIX = `${CONTACT_PREFIX} `
 
 /**
  * A restore downloads the entries after the id `after`. It then fetches the messages that they
@@ -39,7 +43,13 @@ export interface QueuedEntry { action: 'put' | 'delete'; id: string; version: st
 
 export function messageEntryId({ conversation, seq }: Position): string { return `m/${conversation}/${seq.toString(16).padStart(16, '0')}` }
 
-export function contactEntryId(user: string): string { return `v/${user}` }
+/** A user id that does not fit is replaced by its hash. User ids are ASCII. */
+export function contactEntryId(user: string): string {
+  const id = CONTACT_PREFIX + user
+  return id.length <= ENTRY_ID_BYTES_MAX ? id : HASHED_CONTACT_PREFIX + toHex(sha256(new TextEncoder().encode(user)))
+}
+
+export function isHashedContactId(id: string): boolean { return id.startsWith(HASHED_CONTACT_PREFIX) }
 
 /** The inverse of `messageEntryId`; undefined for any other id. */
 export function parseMessageEntryId(id: string): Position | undefined {
@@ -60,7 +70,7 @@ export async function updateActiveBackup(tx: Tables, modify: (old: ActiveBackup)
 /** Queues an upload, if this device has the backup's keys. */
 export async function queuePut(tx: Tables, id: string): Promise<void> {
   const state = await activeBackup(tx)
-  if (!state || id.length > ENTRY_ID_BYTES_MAX) return
+  if (!state) return
   if (!(await tx.backupQueue.get(`put ${id}`))) await tx.meta.put('backup', { ...state, pending: state.pending + 1 })
   await tx.backupQueue.put({ action: 'put', id, version: generateId() })
 }

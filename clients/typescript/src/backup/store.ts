@@ -13,8 +13,8 @@ import { refreshPauses, type Contact } from '../verification.js'
 import type { BackupKeys } from './crypto.js'
 import type { EntryContent } from './entries.js'
 import {
-  activeBackup, contactEntryId, messageEntryId, parseMessageEntryId, queueDelete, queuePut, unqueuePut, updateActiveBackup,
-  type ActiveBackup, type BackupState, type QueuedEntry, type Restore,
+  activeBackup, CONTACT_PREFIX, contactEntryId, isHashedContactId, messageEntryId, parseMessageEntryId, queueDelete, queuePut, unqueuePut,
+  updateActiveBackup, type ActiveBackup, type BackupState, type QueuedEntry, type Restore,
 } from './queue.js'
 
 /** The cluster's limits for one request. */
@@ -103,7 +103,7 @@ export class BackupStore {
       let bytes = 0
       for (const entry of await tx.backupQueue.getAll(queued('put'), BATCH_ENTRIES_MAX)) {
         const position = parseMessageEntryId(entry.id)
-        const content = await (position ? tx.plaintexts.get(keyOf(position)) : tx.contacts.get(entry.id.slice(contactEntryId('').length)))
+        const content = await (position ? tx.plaintexts.get(keyOf(position)) : findContact(tx, entry.id))
         if (content) bytes += ENTRY_OVERHEAD_BYTES + ('body' in content ? content.body.length : content.keys.length * SIGNATURE_KEY_BYTES)
         if (bytes > BATCH_BYTES_MAX && uploads.length > 0) break
         uploads.push({ ...entry, content })
@@ -192,6 +192,11 @@ async function countDamaged(tx: Tables, id: string): Promise<void> {
   await updateActiveBackup(tx, (state) => ({ ...state, damaged: state.damaged + 1 }))
   const position = parseMessageEntryId(id)
   if (position && (await tx.plaintexts.get(keyOf(position)))) await queuePut(tx, id)
+}
+
+async function findContact(tx: Tables, entryId: string): Promise<Contact | undefined> {
+  if (!isHashedContactId(entryId)) return tx.contacts.get(entryId.slice(CONTACT_PREFIX.length))
+  return (await tx.contacts.getAll()).find(({ user }) => contactEntryId(user) === entryId)
 }
 
 /** Keeps the later version, here and in the backup. Returns whether the local one changed. */

@@ -6,7 +6,7 @@ import { ALL_KEYS, keyOf } from '../tables.js'
 import { BackupApi, type BackupRest, type EntryPage } from './api.js'
 import { EntryCipher } from './crypto.js'
 import { decodeEntry, encodeEntry } from './entries.js'
-import { contactEntryId, messageEntryId, type ActiveBackup, type Restore } from './queue.js'
+import { CONTACT_PREFIX, messageEntryId, type ActiveBackup, type Restore } from './queue.js'
 import type { BackupStore, Download } from './store.js'
 
 /** Delay after a change, so that a burst of messages takes one request. */
@@ -165,7 +165,7 @@ export class BackupSync {
   /** Downloads the contacts. It precedes uploads, so that an older version does not overwrite a newer one. */
   async #check(keyId: string, cipher: EntryCipher): Promise<void> {
     for (let after: string | null = ''; after !== null && !this.#isStopped;) {
-      const page = await this.#api.entries(contactEntryId(''), after)
+      const page = await this.#api.entries(CONTACT_PREFIX, after)
       if (await this.store.addDownloads(keyId, this.me, await decryptPage(keyId, cipher, page))) this.listener.onContactsChanged()
       after = nextAfter(page, after)
     }

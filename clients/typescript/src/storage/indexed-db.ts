@@ -3,8 +3,10 @@
 import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
-/** Raising the version discards the stored data. */
+/** Raise it to add a table or to migrate rows. The data of every release must survive the upgrade (see frozen.test.ts). */
 const SCHEMA_VERSION = 5
+/** The version of release 0.1. Older data is discarded. */
+const FIRST_RELEASED_VERSION = 5
 
 /** Returns the storage in the IndexedDB database `name`, which all tabs of an origin share. */
 export function indexedDbStorage(name: string): ClientStorage {
@@ -14,9 +16,9 @@ export function indexedDbStorage(name: string): ClientStorage {
     opening = undefined
   }
   const open = () => openDB(name, SCHEMA_VERSION, {
-    upgrade(db) {
-      for (const table of [...db.objectStoreNames]) db.deleteObjectStore(table)
-      for (const table of TABLES) db.createObjectStore(table)
+    upgrade(db, oldVersion) {
+      if (oldVersion < FIRST_RELEASED_VERSION) for (const table of [...db.objectStoreNames]) db.deleteObjectStore(table)
+      for (const table of TABLES) if (!db.objectStoreNames.contains(table)) db.createObjectStore(table)
     },
     blocking: close, // A newer page needs to upgrade the schema.
     terminated: close,

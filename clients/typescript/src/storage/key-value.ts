@@ -16,7 +16,7 @@ export interface KeyValueStore {
   getAllKeys(): Promise<readonly string[]> | readonly string[]
 }
 
-/** Part of every key. Raising it leaves the stored data behind. */
+/** Part of every key. Raising it leaves the stored data behind, so it needs a migration (see frozen.test.ts). */
 const FORMAT_VERSION = 1
 /** Longer text is split into several items, because Android's AsyncStorage cannot read one above 2 MB. */
 const ITEM_CHARS_MAX = 256 << 10
