@@ -15,6 +15,7 @@ clean_up() {
     for pid in "${init[@]}"; do kill -KILL "$pid" || true; done
     wait
     for name in "$net" "$net"-{1,2,3}; do ip netns delete "$name" 2>/dev/null || true; done
+    for hierarchy in $(hierarchies); do find "$hierarchy/$net" -depth -type d -delete || true; done
     rm -rf --one-file-system "$work"
 }
 trap clean_up EXIT
@@ -34,6 +35,18 @@ within() {
     until "${@:2}"; do [ "$SECONDS" -lt "$deadline" ] && sleep 1 || return 1; done
 }
 
+# Each systemd needs a cgroup of its own, in whichever of these hierarchies the host has.
+hierarchies() { findmnt -rno TARGET -t cgroup2; findmnt -rno TARGET -t cgroup -O name=systemd || true; }
+
+boot() {
+    for hierarchy in $(hierarchies); do
+        mkdir -p "$hierarchy/$net/$1"
+        echo "$BASHPID" >"$hierarchy/$net/$1/cgroup.procs"
+    done
+    exec systemd-nspawn --boot --register=no --keep-unit --console=read-only --directory "$work/$1" \
+        --machine "$net-$1" --network-namespace-path "/run/netns/$net-$1"
+}
+
 has_booted() {
     init[$1]=$(pgrep --parent "${nspawn[$1]}" --exact systemd) && on "$1" <<<'systemctl -q is-active multi-user.target'
 }
@@ -47,12 +60,13 @@ for n in 1 2 3; do
     ip netns add "$net-$n"
     ip -n "$net" link add "port$n" up master bridge type veth peer name eth0 netns "$net-$n"
     ip -n "$net-$n" address add "192.0.2.$n/24" dev eth0
+    ip -n "$net-$n" link set lo up
     ip -n "$net-$n" link set eth0 up
     ip -n "$net-$n" route add default dev eth0
     cp -a "$work/root" "$work/$n"
+    echo "node$n" >"$work/$n/etc/hostname"
     cp "$package" "$work/$n/"
-    systemd-nspawn --quiet --boot --register=no --keep-unit --console=passive --directory "$work/$n" \
-        --machine "node$n" --network-namespace-path "/run/netns/$net-$n" &
+    boot "$n" >"$work/console-$n.log" 2>&1 &
     nspawn[$n]=$!
     within 60 has_booted "$n"
     documented "Install the package" | on "$n"
