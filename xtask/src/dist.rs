@@ -72,7 +72,9 @@ fn lay_out(binary: &Path, prefix: &Path) -> Result {
         let script = File::create(create_parent(path)?)?;
         check(program(binary).args(["completions", shell]).stdout(script))?;
     }
-    check(program(binary).arg("man-pages").arg(prefix.join("share/man/man1")))
+    let pages = prefix.join("share/man/man1");
+    check(program(binary).arg("man-pages").arg(&pages))?;
+    check(program("gzip").args(["--best", "--no-name", "--recursive"]).arg(pages))
 }
 
 fn pack_tarball(prefix: &Path, dist: &Path) -> Result {
