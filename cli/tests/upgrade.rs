@@ -78,7 +78,9 @@ fn rolling_upgrade_works_under_load_and_is_final_once_finished() {
     assert_finish_refused(&home, &cluster, 1, "nodes 2, 3");
     cluster.upgrade(2, &new);
     load.wait_for_acks(60);
-    assert_finish_refused(&home, &cluster, 2, "node 3");
+    for queried in [2, 3] {
+        assert_finish_refused(&home, &cluster, queried, "node 3");
+    }
 
     // A downgrade is possible until the feature level is raised.
     cluster.upgrade(2, &old);

@@ -145,8 +145,7 @@ pub fn send_failure(error: &SendError) -> Failure {
         | SendError::Unknown
         | SendError::Pending => Exit::Unavailable,
         SendError::OutboxFull => Exit::Rejected,
-        // The client only stops by itself when its session has ended.
-        SendError::Stopped => Exit::NotAllowed,
+        SendError::Stopped => return session_ended(),
     };
     Failure::new(exit, error)
 }
@@ -157,9 +156,14 @@ pub fn request_failure(error: &RequestError) -> Failure {
         RequestError::Refused(problem) => exit_for_problem_code(&problem.code),
         RequestError::Timeout => Exit::Unavailable,
         RequestError::Busy => Exit::Rejected,
-        RequestError::Stopped => Exit::NotAllowed,
+        RequestError::Stopped => return session_ended(),
     };
     Failure::new(exit, error)
+}
+
+/// The client stops by itself only when its session has ended.
+fn session_ended() -> Failure {
+    Failure::new(Exit::NotAllowed, "the session has ended; sign in again with `synod login`")
 }
 
 /// Maps a problem code to an exit code.

@@ -24,7 +24,7 @@ pub(crate) async fn run(args: UpgradeCommand) -> CommandResult {
                 &admin,
                 &admin_client(&admin)?.raise_level(&request).await?,
                 |response| {
-                    if dry_run {
+                    if dry_run && response.to > response.status.level {
                         outln!(
                             "the feature level can be raised from {} to {}",
                             response.status.level,

@@ -35,7 +35,7 @@ pub(super) async fn show(
 
 /// Raise the feature level
 ///
-/// Raises the feature level to `level`, or by default to the highest that this node supports. This
+/// Raises the feature level to `level`, or by default to the highest that any node supports. This
 /// cannot be undone. With `dryRun`, only checks that it is possible.
 #[utoipa::path(
     post, path = "/v1/cluster/upgrade",
@@ -50,8 +50,12 @@ pub(super) async fn raise_level(
 ) -> Result<Json<RaisedLevel>, ApiError> {
     let dry_run = request.dry_run;
     let local = SupportedLevels::local();
+    let config = latest_config(&admin).await?;
+    let supported = query_supported_levels(&admin, &config).await;
+    let max_levels = upgrade::max_levels(&supported);
     let to = match request.level {
-        None => local.max,
+        // A node that is not upgraded yet must refuse too, instead of finding nothing to do.
+        None => max_levels.values().copied().fold(local.max, Ord::max),
         Some(level) => {
             let supported =
                 Some(FeatureLevel(level)).filter(|level| (local.min..=local.max).contains(level));
@@ -60,9 +64,6 @@ pub(super) async fn raise_level(
             })?
         }
     };
-    let config = latest_config(&admin).await?;
-    let supported = query_supported_levels(&admin, &config).await;
-    let max_levels = upgrade::max_levels(&supported);
     let raise =
         Command::RaiseLevel { from: config.level(), to, release: local.release, max_levels };
     // Simulate first: an older node might be unable to decode even a refused command in the log.
