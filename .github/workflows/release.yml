@@ -10,7 +10,7 @@ permissions:
 
 jobs:
   dist:
-    # The binary needs the C library of its build machine or a newer one, as in Debian 12.
+    # The binary needs its build machine's glibc or a newer one. This one is older than Debian 12's.
     runs-on: ubuntu-22.04
     timeout-minutes: 90
     steps:

@@ -37,7 +37,7 @@ const WRITTEN_AT: u64 = 1_767_225_600;
 /// The time at which an archive is opened. Its access tokens are still valid.
 const OPENED_AT: u64 = WRITTEN_AT + 20 * 60;
 /// Kinds of row that an archive may lack, because they exist only for moments or only after hours.
-/// `proto/golden` freezes their bytes.
+/// `write` makes a pending cleanup, which a slow machine may finish early. `proto/golden` freezes their bytes.
 const UNARCHIVED_ROWS: [&str; 5] = ["installing", "outbox", "pending_cleanup", "scrub", "staging"];
 
 /// The file `expected.json` of an archive.
@@ -230,7 +230,7 @@ fn assert_backups_are_restored(archive: &[u8]) {
 fn released_archives() -> Vec<Vec<u8>> {
     let paths = fs::read_dir(ARCHIVES).expect("it exists").map(|it| it.expect("readable").path());
     let paths: Vec<PathBuf> = paths.filter(|it| it.extension() == Some("gz".as_ref())).collect();
-    assert!(!paths.is_empty());
+    assert!(paths.contains(&Path::new(ARCHIVES).join("0.1.0.tar.gz")));
     paths.iter().map(|path| fs::read(path).expect("readable")).collect()
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the package on three clean Debian machines, forms a cluster with the commands of
-# deploy/README.md, sends a message, and then upgrades and purges the package.
+# deploy/README.md, sends a message, and then reinstalls and purges the package.
 #
 #   deploy/debian/try.sh [PACKAGE.deb]    by default, the one that `cargo xtask dist` made
 #
@@ -96,5 +96,5 @@ dpkg --purge synod
 test -z "$(ls /proc/*/exe -l 2>/dev/null | grep synod)"
 test -s /etc/synod/node.key -a -d /var/lib/synod/journal
 END
-on 1 <<<'synod history bob | grep Hello'
+on 1 <<<'synod history test-bob | grep Hello'
 echo "the package works"

@@ -13,15 +13,24 @@ use crate::subprocess::{self, check, program};
 use crate::{jepsen, paths, web};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const CARGO_DEB_VERSION: &str = "3.8.0";
+/// The crates that are installed under `target/tools`.
+const TOOLS: [&str; 2] = ["cargo-deb@3.8.0", "cargo-bundle-licenses@5.0.0"];
 /// Files of the source tree, and where they are installed.
 const COPIED: [(&str, &str); 2] = [
     ("deploy/systemd/synod.service", "lib/systemd/system/synod.service"),
     ("deploy/systemd/synod.sysusers", "lib/sysusers.d/synod.conf"),
 ];
-/// Installed under `share/doc/synod` with the same paths, so that their links to each other work.
-const DOCUMENTS: [&str; 6] =
-    ["README.md", "CHANGELOG.md", "LICENSE", "SECURITY.md", "deploy", "docs"];
+/// Installed under `share/doc/synod` with the same paths, so that links among them work.
+const DOCUMENTS: [&str; 8] = [
+    "README.md",
+    "ARCHITECTURE.md",
+    "CONTRIBUTING.md",
+    "CHANGELOG.md",
+    "LICENSE",
+    "SECURITY.md",
+    "deploy",
+    "docs",
+];
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "share/bash-completion/completions/synod"),
     ("zsh", "share/zsh/vendor-completions/_synod"),
@@ -46,9 +55,14 @@ fn build_all() -> Result {
     }
     // The same packages as in `release-check`, so that the binary is the one that was checked.
     check(subprocess::cargo().args(jepsen::BUILD).arg("--locked"))?;
+    // This does nothing if those versions are installed.
+    let install = ["install", "--locked", "--debug", "--root"];
+    check(subprocess::cargo().args(install).arg(target.join("tools")).args(TOOLS))?;
+    let tools = target.join("tools/bin");
     lay_out(&target.join("release/synod"), &prefix)?;
+    add_licenses(&tools, &prefix)?;
     pack_tarball(&prefix, &dist)?;
-    pack_debian(&target.join("tools"), &dist)?;
+    pack_debian(&tools, &dist)?;
     pack_sdk(&dist)?;
     write_checksums(&dist)
 }
@@ -77,6 +91,17 @@ fn lay_out(binary: &Path, prefix: &Path) -> Result {
     check(program("gzip").args(["--best", "--no-name", "--recursive"]).arg(pages))
 }
 
+/// Adds the licenses of the crates that are linked into the binary.
+fn add_licenses(tools: &Path, prefix: &Path) -> Result {
+    let mut bundle = program(tools.join("cargo-bundle-licenses"));
+    // It warns of every text that differs a little from the standard one.
+    bundle.env("RUST_LOG", "error");
+    bundle
+        .args(["--format", "yaml", "--output"])
+        .arg(prefix.join("share/doc/synod/THIRD-PARTY-LICENSES.yaml"));
+    check(bundle.current_dir(paths::workspace_root().join("cli")))
+}
+
 fn pack_tarball(prefix: &Path, dist: &Path) -> Result {
     let name = format!("synod-{VERSION}-{ARCH}-linux");
     let mut tar = Command::new("tar");
@@ -86,10 +111,7 @@ fn pack_tarball(prefix: &Path, dist: &Path) -> Result {
 }
 
 fn pack_debian(tools: &Path, dist: &Path) -> Result {
-    // This does nothing if that version is installed.
-    let install = ["install", "--locked", "--debug", "cargo-deb", "--version", CARGO_DEB_VERSION];
-    check(subprocess::cargo().args(install).arg("--root").arg(tools))?;
-    let mut deb = program(tools.join("bin/cargo-deb"));
+    let mut deb = program(tools.join("cargo-deb"));
     deb.args(["--package", "synod", "--no-build", "--no-strip", "--output"]).arg(dist.join(""));
     check(deb.current_dir(paths::workspace_root()))
 }

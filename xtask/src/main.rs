@@ -61,8 +61,8 @@ enum Task {
     Deploy,
     /// Build the tarball, the Debian package, the SDK's npm tarball and their checksums.
     ///
-    /// They are written to `target/dist`. Needs Node.js and `dpkg-dev`; cargo-deb is installed under
-    /// `target`.
+    /// They are written to `target/dist`. Needs Node.js and `dpkg-dev`; other tools are installed
+    /// under `target`.
     Dist,
     /// Check only the dependencies between crates and on restricted third-party libraries.
     Edges,

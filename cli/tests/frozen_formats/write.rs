@@ -156,8 +156,9 @@ impl Writer {
         let upload = |bytes| {
             text(&self.site.call("POST /asset", (&self.api_key, Some("ann")), bytes)["uri"])
         };
-        let (file, withdrawn) = (upload(b"\xff\x00 a file"), upload(b"\xff\x00 another"));
+        let file = upload(b"\xff\x00 a file");
         self.send("ann", "a file", json!({ "groupId": "team", "attachmentURI": [file] }));
+        let withdrawn = upload(b"\xff\x00 another");
         let deleted = self.send(
             "ann",
             "a mistake",

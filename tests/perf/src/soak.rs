@@ -71,17 +71,19 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     println!("{text}");
     let svg = usage::to_svg(&samples);
     fs::write(cluster.cluster.home.path.join("soak.svg"), &svg)?;
-    if options.minutes >= MINUTES {
+    // This fails unless the cluster is healthy.
+    cluster.run("health")?;
+    if !does_level_off {
+        return Err("a resource keeps growing".into());
+    }
+    if !were_users_served || cluster.pushes_received() == 0 {
+        return Err("users were not served".into());
+    }
+    if minutes >= MINUTES {
         update_page("soak", &text)?;
         fs::write(workspace_root().join("docs/soak.svg"), svg)?;
     }
-    // This fails unless the cluster is healthy, which includes a recent backup.
-    cluster.run("health")?;
-    match (does_level_off, were_users_served) {
-        (false, _) => Err("a resource keeps growing".into()),
-        (_, false) => Err("users were not served".into()),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 fn inject(cluster: &mut Cluster, fault: Fault, node: usize) -> Result<()> {

@@ -5,11 +5,13 @@
 //! has written data that only it can read. One variant also isolates another node during each
 //! restart. An upgrade cannot be undone, so it runs once per run.
 
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, HarnessError, sleep};
+use crate::cluster::{Cluster, ClusterPlan, HarnessError, sleep};
 use crate::nemesis::schedule::{FaultImpact, FaultSpec};
 use crate::nemesis::{Fault, FaultScope, InstalledFault, SkippedFault};
 use crate::rng::SeededRng;
@@ -115,6 +117,12 @@ impl UpgradeFault {
     }
 }
 
+/// Returns the version number that `binary` prints, without its commit.
+fn version(binary: &Path) -> Option<String> {
+    let output = Command::new(binary).arg("--version").output().ok()?;
+    String::from_utf8_lossy(&output.stdout).split_whitespace().nth(1).map(str::to_owned)
+}
+
 /// Kills the busiest leader, restarts it and waits until it is back.
 fn kill_leader(cluster: &mut Cluster) -> Result<Option<u8>, HarnessError> {
     let Some(leader) = cluster.busiest_leader() else { return Ok(None) };
@@ -154,6 +162,13 @@ impl Fault for UpgradeFault {
     fn verify(&mut self, cluster: &mut Cluster) -> Result<String, String> {
         let status = upgrade_status(cluster).map_err(|error| error.to_string())?;
         let level = check_level_is_highest(&status)?;
+        // A build with the same version number only stands in for a release with new formats.
+        let ClusterPlan { synod, next_release, .. } = cluster.plan();
+        if level == self.previous_level
+            && next_release.as_deref().map(version) == Some(version(synod))
+        {
+            return Err(format!("the feature level is still {level}"));
+        }
         Ok(format!(
             "the feature level was {} and is {level}, the highest that the nodes support",
             self.previous_level

@@ -17,7 +17,8 @@ const GROWTH_MAX: f64 = 1.1;
 /// An expired message leaves its ids and its link of the hash chain, so that a retry is still a
 /// duplicate and the chain can be verified. This is the limit for one copy of them.
 const REMAINDER_BYTES_MAX: f64 = 250.0;
-/// The title of each resource, and how many copies of those remainders it holds.
+/// The title of each resource, and how many copies of those remainders it holds. Those without any
+/// belong to the process, and so are judged on the node that is never restarted.
 const RESOURCES: [(&str, f64); 4] =
     [("Memory, MiB", 0.0), ("Descriptors", 0.0), ("Data, MiB", 1.0), ("Backups, MiB", 2.0)];
 const NODE_COLOURS: [&str; 3] = ["#2f81f7", "#d9631a", "#3a9a5b"];
@@ -76,21 +77,22 @@ fn mean(values: impl Iterator<Item = f64>) -> f64 {
     sum / count
 }
 
-/// Compares the last third of the run with the second, for the node that uses most of each
-/// resource. Returns a Markdown table, and whether every resource levels off.
+/// Compares the last third of the run with the second, where disk is that of the fullest node.
+/// Returns a Markdown table, and whether every resource levels off.
 pub(super) fn compare_thirds(samples: &[Sample]) -> (String, bool) {
     let third = samples.len() / 3;
     let thirds = [&samples[third..2 * third], &samples[2 * third..]];
     let [sent_before, sent_after] = thirds.map(|it| mean(it.iter().map(|it| it.sent as f64)));
-    let mut table = "| Mean of the fullest node | Second third | Last third | Limit |\n\
+    let mut table = "| Mean | Second third | Last third | Limit |\n\
                      | --- | --: | --: | --: |\n"
         .to_owned();
     let mut does_level_off = true;
     for (resource, (title, copies)) in RESOURCES.into_iter().enumerate() {
-        let fullest = |sample: &Sample| {
-            sample.nodes.iter().flatten().map(|node| node[resource]).fold(0.0, f64::max)
+        let usage = |sample: &Sample| {
+            let nodes = if copies == 0.0 { &sample.nodes[..1] } else { &sample.nodes };
+            nodes.iter().flatten().map(|node| node[resource]).fold(0.0, f64::max)
         };
-        let [before, after] = thirds.map(|third| mean(third.iter().map(fullest)));
+        let [before, after] = thirds.map(|third| mean(third.iter().map(usage)));
         let remainders = copies * REMAINDER_BYTES_MAX * (sent_after - sent_before) / MIB;
         let limit = before * GROWTH_MAX + remainders;
         does_level_off &= after <= limit;

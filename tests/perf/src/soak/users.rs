@@ -15,6 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 use crate::Result;
@@ -34,6 +35,8 @@ const FILES: &str = "files";
 /// The users, who run until [`Self::stop`].
 pub(super) struct Users {
     runtime: Runtime,
+    /// A user's task ends only if it panics.
+    tasks: Vec<JoinHandle<()>>,
     shared: Arc<Shared>,
 }
 
@@ -52,7 +55,7 @@ impl Users {
         let key = key.ok_or("no API key was printed")?;
         let config = Config::new(cluster.cluster.addresses(), std::fs::read(&cluster.cluster.ca)?);
         let shared = Arc::new(Shared { config, plain, counts: Mutex::default() });
-        let mut sessions = Vec::new();
+        let (mut sessions, mut tasks) = (Vec::new(), Vec::new());
         for user in (0..USERS).map(user_id) {
             shared.call(0, &format!("PUT /v1/admin/users/{user}"), &key, b"{}")?;
             let session =
@@ -75,9 +78,9 @@ impl Users {
             tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         for (number, session) in sessions.into_iter().enumerate() {
             let (shared, rng) = (Arc::clone(&shared), ChaCha8Rng::seed_from_u64(number as u64));
-            runtime.spawn(User { number, shared, rng }.run(session));
+            tasks.push(runtime.spawn(User { number, shared, rng }.run(session)));
         }
-        Ok(Users { runtime, shared })
+        Ok(Users { runtime, tasks, shared })
     }
 
     /// Returns the number of acknowledged messages.
@@ -89,6 +92,7 @@ impl Users {
     pub(super) fn stop(self) -> (String, bool) {
         let counts =
             [SENDS, RECEIPTS, CONNECTIONS, SEARCHES, FILES].map(|it| (it, self.shared.counts(it)));
+        let has_panicked = self.tasks.iter().any(JoinHandle::is_finished);
         self.runtime.shutdown_background();
         let is_served = |(activity, [succeeded, failed]): &(&str, [u64; 2])| {
             *succeeded > 99 * failed && (*activity != SENDS || *failed == 0)
@@ -97,7 +101,10 @@ impl Users {
             0 => format!("{succeeded} {activity}"),
             _ => format!("{succeeded} {activity} ({failed} more failed)"),
         });
-        (format!("{USERS} users: {}.", texts.join(", ")), counts.iter().all(is_served))
+        (
+            format!("{USERS} users: {}.", texts.join(", ")),
+            !has_panicked && counts.iter().all(is_served),
+        )
     }
 }
 
