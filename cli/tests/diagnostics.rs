@@ -433,7 +433,7 @@ fn inspect_is_read_only_and_refuses_a_running_node() {
     assert!(groups.len() > 1 && groups.iter().all(|group| group["last"].is_u64()), "{report}");
     let rows = &report["tables"]["rows"];
     // Recently applied entries may be only in the log, because the tables are flushed later.
-    assert!(rows["cluster-config"] == 1 && rows["applied"].as_u64() >= Some(1), "{report}");
+    assert!(rows["cluster_config"] == 1 && rows["applied"].as_u64() >= Some(1), "{report}");
     assert!(rows["unknown"].is_null(), "{report}");
     let table = stdout(&home.run(&["inspect", node]));
     assert!(table.contains("tables: fjall") && table.contains("journal: "), "{table}");
