@@ -246,9 +246,27 @@ impl JsonCodec {
     }
 
     /// Encodes the responses that waited for the statuses of [`JsonCodec::outdated_acks`].
-    pub(crate) fn encode_acks(&mut self, statuses: &AckStatuses, out: &mut FrameBuffer) {
+    ///
+    /// A status holds for all earlier messages too. The statuses were read at different moments, and
+    /// can be ahead of what the session knows, so each also raises the earlier acknowledgements.
+    pub(crate) fn encode_acks(&mut self, mut statuses: AckStatuses, out: &mut FrameBuffer) {
+        for (id, known) in self.awaiting_status.iter().flatten().filter_map(acked_status) {
+            statuses.entry((id.conversation, id.seq)).or_insert(Ok(known));
+        }
+        let mut later: Option<(ConversationId, DeliveryStatus)> = None;
+        for (&(conversation, seq), status) in statuses.iter_mut().rev() {
+            let Ok(status) = status else { continue };
+            if let Some((_, later)) = later.filter(|(other, _)| *other == conversation) {
+                status.delivered |= later.delivered;
+                status.read |= later.read;
+            }
+            later = Some((conversation, *status));
+            if status.delivered {
+                self.responses.record_progress(conversation, seq);
+            }
+        }
         for ready in std::mem::take(&mut self.awaiting_status) {
-            self.encode_responses(&ready, statuses, out);
+            self.encode_responses(&ready, &statuses, out);
         }
     }
 
@@ -378,12 +396,17 @@ fn known_status(to: &Recipient, ack: &SendAck) -> DeliveryStatus {
 /// Returns the message and its known status if `response` acknowledges a duplicate, or a message that
 /// other members may already have received.
 fn outdated_status(response: &ReadyResponse) -> Option<(CanonicalId, DeliveryStatus)> {
+    let (_, ack) = response.result.as_ref().ok()?;
+    acked_status(response).filter(|_| ack.duplicate || ack.delivered || response.status_changed)
+}
+
+/// Returns the message that `response` acknowledges, if any, and its known status.
+fn acked_status(response: &ReadyResponse) -> Option<(CanonicalId, DeliveryStatus)> {
     let (PendingItem::Message { to, .. }, Ok((id, ack))) = (&response.request, &response.result)
     else {
         return None;
     };
-    (ack.duplicate || ack.delivered || response.status_changed)
-        .then(|| (*id, known_status(to, ack)))
+    Some((*id, known_status(to, ack)))
 }
 
 fn json_problem(invalid: &JsonError) -> Problem {

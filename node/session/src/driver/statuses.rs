@@ -124,7 +124,7 @@ impl Driver {
             });
         }
         let statuses: AckStatuses = join_all(reads).await.into_iter().collect();
-        codec.encode_acks(&statuses, &mut self.out);
+        codec.encode_acks(statuses, &mut self.out);
     }
 }
 

@@ -325,6 +325,48 @@ async fn retry_on_new_connection_gets_current_status() {
     assert_eq!(retry["read"], true);
 }
 
+/// Found by the fault suite: a paused node got a burst of messages, and then their retries.
+#[tokio::test(start_paused = true)]
+async fn status_that_is_read_for_a_retry_holds_for_earlier_acknowledgements() {
+    use crate::protocol::{ClientRequest, SendAck, SessionOutput};
+    let (_fake, _context, alice, bob) = setup();
+    let id = ConversationId::direct(&alice.user, &bob.user);
+    let (mut codec, mut out) = (super::JsonCodec::default(), crate::codec::FrameBuffer::default());
+    let (now, mut requests) = (tokio::time::Instant::now(), Vec::new());
+    let frame =
+        json!({ "connection_id": "c", "payload": [to_bob("m3"), to_bob("m2"), to_bob("m1")] });
+    codec.decode(frame.to_string().as_bytes(), &mut requests);
+    for (request, seq) in requests.into_iter().zip([3, 2, 1]) {
+        let ClientRequest::Send(sent) = request else { panic!("expected a message") };
+        let (at, order) = (chat::Timestamp(1), chat::OrderNumber(seq));
+        let (seq, duplicate) = (chat::Seq(seq), seq > 1);
+        let result = Ok(SendAck {
+            seq,
+            order,
+            at,
+            duplicate,
+            contiguous: false,
+            delivered: false,
+            read: false,
+        });
+        let (tag, conversation, message_id) = (sent.request.tag, Some(id), String::new());
+        codec.encode(
+            SessionOutput::SendResult { tag, conversation, message_id, result },
+            now,
+            &mut out,
+        );
+    }
+    codec.flush(now, &mut out);
+    // The confirmation is applied between the reads for the two retries.
+    let read = |(id, known): (chat::CanonicalId, proto::DeliveryStatus)| {
+        let status = proto::DeliveryStatus { delivered: id.seq.0 == 3, ..known };
+        ((id.conversation, id.seq), Ok(status))
+    };
+    codec.encode_acks(codec.outdated_acks().into_iter().map(read).collect(), &mut out);
+    let frame = String::from_utf8_lossy(&out.frames[0]);
+    assert_eq!(frame.matches(r#""delivered":true"#).count(), 3, "{frame}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn items_share_one_response_frame_and_fail_individually() {
     let (_fake, context, alice, _bob) = setup();
