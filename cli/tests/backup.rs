@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
+use crate::api::start_cluster_with;
 use crate::node_clients::{TestCluster, TestNode};
 use crate::synod;
 use crate::synod::{TestHome, stderr, stdout};
@@ -183,4 +184,31 @@ fn backup_of_three_nodes_is_verified_and_restored_to_one() {
         let read = home.run(&[&["history", "anna", "--local"][..], &as_ben].concat());
         stdout(&read).contains("one") && stdout(&read).contains("four")
     });
+}
+
+#[test]
+fn former_leader_removes_its_backups_once_later_ones_supersede_them() {
+    let home = TestHome::new();
+    let settings = "[backup]\nevery_seconds = 2\nlog_every_seconds = 1\nkeep = 2\n";
+    let (cluster, _) = start_cluster_with::<3>(&home, settings);
+    cluster.wait_for_voters(3);
+    let dir = |node: usize| cluster.nodes[node - 1].data.join("backups");
+    let has_backup = |node: usize| {
+        let mut entries = std::fs::read_dir(dir(node)).into_iter().flatten().flatten();
+        entries.any(|entry| entry.path().join("manifest.json").exists())
+    };
+    let mut former = None;
+    synod::eventually("the leader has a backup", || {
+        let leader = cluster.shards()[0]["leader"].as_u64();
+        former = leader.map(|node| node as usize).filter(|node| has_backup(*node));
+        former.is_some()
+    });
+    let former = former.expect("found above");
+
+    cluster.run_ok(&["node", "drain", &former.to_string()]);
+    let is_empty = |dir: PathBuf| chunk_files(dir.to_str().expect("plain")).is_empty();
+    synod::eventually("its backups and its log archive are gone", || {
+        !has_backup(former) && is_empty(dir(former)) && is_empty(dir(former).join("log"))
+    });
+    assert!((1..=3).any(has_backup));
 }

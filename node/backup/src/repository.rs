@@ -384,6 +384,22 @@ impl BackupRepository {
         Ok(surplus)
     }
 
+    /// Like [`Self::prune`], for the backups that started before `before_ms`.
+    pub(crate) fn prune_before(&self, before_ms: u64) -> Result<usize, Error> {
+        let readable = self.readable_manifests()?;
+        let kept = readable.iter().filter(|it| it.started_at_ms >= before_ms).count();
+        // A crash after the removal of a manifest leaves its chunks.
+        if kept == list_ids(&self.root)?.len() && self.root.join(CHUNKS_DIR).exists() {
+            self.remove_unreferenced(&self.referenced_chunks(readable.iter())?)?;
+        }
+        self.prune(kept, 0, u64::MAX)
+    }
+
+    /// Returns the manifests that the key authenticates, oldest first.
+    pub(crate) fn readable_manifests(&self) -> Result<Vec<Manifest>, Error> {
+        Ok(list_ids(&self.root)?.iter().filter_map(|id| self.read_manifest(id).ok()).collect())
+    }
+
     /// Returns the names of all chunks that these backups need.
     fn referenced_chunks<'a>(
         &self,
@@ -457,4 +473,4 @@ fn read_bounded(path: &Path, bytes_max: u64) -> Result<Vec<u8>, Error> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -3,6 +3,7 @@
 
 mod archiver;
 mod repair;
+mod superseded;
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,6 +27,7 @@ use runtime::blocking::blocking;
 use runtime::clock::{Clock, Entropy};
 use runtime::config::Config;
 use shard::meta::config_watch::ClusterConfigWatch;
+use shard::routing::peers::PeerClient;
 use store::NodeKey;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -57,6 +59,8 @@ pub struct BackupDeps {
     pub raft: Raft,
     /// Reads each shard from one of its replicas.
     pub replicas: ShardReplicas,
+    /// Sends requests to other nodes.
+    pub peers: PeerClient,
     /// The applied state of this node's groups.
     pub tables: Arc<dyn store::tables::Tables>,
     /// The cluster config as applied on this node.
@@ -354,7 +358,8 @@ impl BackupService {
         })
     }
 
-    /// Takes a backup whenever one is due while this node leads the metadata group.
+    /// Takes a backup whenever one is due while this node leads the metadata group, and removes
+    /// those that are superseded by later ones on any node.
     pub async fn run_schedule(self) {
         let interval = Duration::from_secs(self.0.deps.config.backup.every_seconds);
         // Publish the metrics for existing backups right away, also on nodes that take none.
@@ -364,9 +369,15 @@ impl BackupService {
             set_mirrored_gauge(blocking(move || read_mirror_marker(&marker, &store)).await);
         }
         let pause = if interval.is_zero() { POLL_INTERVAL } else { POLL_INTERVAL.min(interval) };
+        let mut done_ms = 0;
         loop {
             tokio::time::sleep(pause).await;
             let Ok(times) = self.load_backup_times().await else { continue };
+            if !self.is_running()
+                && let Err(error) = Box::pin(self.remove_superseded(&times, &mut done_ms)).await
+            {
+                tracing::warn!(%error, "cannot remove superseded backups; trying again later");
+            }
             if self.time_until_next(&times).await.is_some_and(|next| next.is_zero()) {
                 // Fails only if a requested backup has just started.
                 let _ = self.start();

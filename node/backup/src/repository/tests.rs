@@ -70,7 +70,12 @@ fn backup(
 }
 
 /// Publishes a backup with the given start and end times.
-fn backup_at(repo: &mut BackupRepository, id: &str, chunks: Vec<ChunkRef>, times: (u64, u64)) {
+pub(crate) fn backup_at(
+    repo: &mut BackupRepository,
+    id: &str,
+    chunks: Vec<ChunkRef>,
+    times: (u64, u64),
+) {
     let manifest = backup(repo, id, chunks, Vec::new());
     let (started_at_ms, ended_at_ms) = times;
     let manifest = Manifest { started_at_ms, ended_at_ms, ..manifest };
@@ -255,6 +260,28 @@ fn no_chunk_is_removed_while_a_backup_with_another_key_exists() {
     assert_eq!(own.prune(1, 0, NOW).expect("pruned"), 1, "a backup with our key is pruned");
     assert!(foreign.get(&chunk).is_ok(), "the other key's chunk is intact");
     assert_eq!(list_ids(own.root()).expect("readable").len(), 2);
+}
+
+#[test]
+fn pruning_by_time_can_empty_the_directory() {
+    let fixture = Fixture::new();
+    let mut repo = fixture.repo(1);
+    let chunks = [1, 2].map(|day| {
+        let chunk = repo.put(&rows(day)).expect("written");
+        let at_ms = u64::from(day) * DAY;
+        backup_at(&mut repo, &day.to_string(), vec![chunk], (at_ms, at_ms + 1));
+        chunk
+    });
+    let stored = || chunks.map(|chunk| fixture.chunk_path(&chunk).exists());
+    let leftover = repo.put(&rows(4)).expect("written");
+    assert_eq!((repo.prune_before(DAY).expect("pruned"), stored()), (0, [true, true]));
+    assert!(!fixture.chunk_path(&leftover).exists(), "an interrupted removal is completed");
+    assert_eq!((repo.prune_before(DAY + 1).expect("pruned"), stored()), (1, [false, true]));
+    assert_eq!((repo.prune_before(NOW).expect("pruned"), stored()), (1, [false, false]));
+    assert!(ids(&repo).is_empty());
+    let leftover = repo.put(&rows(3)).expect("written");
+    repo.prune_before(0).expect("pruned");
+    assert!(!fixture.chunk_path(&leftover).exists());
 }
 
 #[test]

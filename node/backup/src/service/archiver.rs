@@ -170,7 +170,10 @@ impl BackupService {
         Ok(at_ms)
     }
 
-    async fn mirror_archive(&self, mirror_index: &mut Option<FileIndex>) -> Result<(), Error> {
+    pub(super) async fn mirror_archive(
+        &self,
+        mirror_index: &mut Option<FileIndex>,
+    ) -> Result<(), Error> {
         let Some(objects) = self.open_mirror().await? else { return Ok(()) };
         let config = &self.0.deps.config;
         let dir = config.backup.dir(&config.data).join(ARCHIVE_DIR);

@@ -115,7 +115,7 @@ fn backup_problem(error: &Error) -> Problem {
         }
         error => {
             tracing::error!(%error, "cannot list or start backups");
-            Problem::from_code(ProblemCode::Internal)
+            Problem::new(ProblemCode::Internal, error.to_string())
         }
     }
 }

@@ -1,0 +1,225 @@
+//! Applies `backup.keep` to the cluster as a whole.
+//!
+//! A node prunes its directory when it takes a backup, and only the metadata group's leader does that
+//! on a schedule. A former leader would otherwise keep its backups for ever, and with them the
+//! messages that were deleted since.
+//!
+//! A backup is *superseded* once the nodes together have `keep` later ones. Only new backups
+//! therefore remove old ones: neither failures nor an outage nor a wrong clock does.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use runtime::blocking::blocking;
+use serde::{Deserialize, Serialize};
+use shard::routing::rpc::{PeerRequest, RpcHandlers};
+
+use super::{BackupService, BackupTimes, Error, read_mirror_marker};
+use crate::repository::BackupRepository;
+use crate::{archive, mirror};
+
+/// How long a node may take to answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Asks when a node's backups were taken, in Unix milliseconds.
+#[derive(Serialize, Deserialize)]
+struct ListBackupTimes {
+    /// Leaves out the backups that are not in an object store.
+    only_mirrored: bool,
+}
+
+impl PeerRequest for ListBackupTimes {
+    const NAME: &'static str = "backup_times";
+    type Response = Vec<u64>;
+}
+
+impl BackupService {
+    /// Tells the other nodes about this node's backups from now on.
+    pub fn register_handlers(&self, handlers: &RpcHandlers) {
+        let inner = Arc::downgrade(&self.0);
+        handlers.register(move |_from, request: ListBackupTimes| {
+            let service = inner.upgrade().map(Self);
+            async move {
+                let Some(service) = service else { return Vec::new() };
+                // Backups that cannot be listed supersede nothing.
+                service.list_times(&request).await.unwrap_or_default()
+            }
+        });
+    }
+
+    /// Answers `request` from this node's directory. A node without backups skips loading the backup key.
+    async fn list_times(&self, request: &ListBackupTimes) -> Result<Vec<u64>, Error> {
+        let cluster = self.0.deps.configured.borrow().as_ref().map(|it| it.cluster.to_string());
+        let Some(cluster) = cluster.filter(|_| self.status().newest_at_ms.is_some()) else {
+            return Ok(Vec::new());
+        };
+        let (repo, marker) = (self.open_repository().await?, self.mirror_marker_path());
+        let mirror = self.0.deps.config.backup.copy_to.clone();
+        let only_mirrored = request.only_mirrored;
+        blocking(move || {
+            let until_ms = match only_mirrored {
+                true => mirrored_until_ms(&marker, mirror.as_deref()),
+                false => u64::MAX,
+            };
+            superseding_times(&repo, &cluster, until_ms)
+        })
+        .await
+    }
+
+    /// Removes the superseded backups, and the archive segments of their time, from the directory and
+    /// its mirror. `own` has the times of the directory's backups. `done_ms` is the time before
+    /// which this process has removed everything.
+    pub(super) async fn remove_superseded(
+        &self,
+        own: &[BackupTimes],
+        done_ms: &mut u64,
+    ) -> Result<(), Error> {
+        // Nothing is from before 0, so only an interrupted removal is then completed.
+        let before_ms = self.find_superseded(own).await?.unwrap_or(0);
+        let config = &self.0.deps.config;
+        let dir = config.backup.dir(&config.data);
+        // This file exists during a removal, so that one that was interrupted is completed even if
+        // it has left no backup.
+        let unfinished = dir.join(format!("removing.n{}", config.node));
+        let path = unfinished.clone();
+        if before_ms <= *done_ms && !blocking(move || path.exists()).await {
+            return Ok(());
+        }
+        let mut archive_index = self.0.archive.lock().await;
+        let (repo, path) = (self.open_repository().await?, unfinished.clone());
+        let removed = blocking(move || {
+            let lock = repo.lock()?;
+            File::create(&path).map_err(Error::io(&path))?;
+            Ok::<_, Error>((lock, remove_before(&repo, before_ms)?))
+        });
+        let (_lock, (backups, segments)) = removed.await?;
+        tracing::info!(backups, segments, "removed superseded backups");
+        if let Some(objects) = self.open_mirror().await? {
+            mirror::push(dir, &objects, &mut None).await?;
+            self.mirror_archive(&mut archive_index).await?;
+        }
+        *done_ms = before_ms.max(*done_ms);
+        blocking(move || fs::remove_file(&unfinished).map_err(Error::io(&unfinished))).await
+    }
+
+    /// Returns the time before which backups are superseded, if this node has anything that old.
+    async fn find_superseded(&self, own: &[BackupTimes]) -> Result<Option<u64>, Error> {
+        let deps = &self.0.deps;
+        let (keep, now_ms) = (deps.config.backup.keep, deps.clock.now().0);
+        let every_ms = deps.config.backup.every_seconds.saturating_mul(1000);
+        let dir = deps.config.backup.dir(&deps.config.data);
+        let segments = blocking(move || archive::list_segments(&dir)).await?;
+        let times = own.iter().map(|(started_at_ms, _)| *started_at_ms);
+        let oldest_ms = times.chain(segments.iter().map(|it| it.at_ms)).min().unwrap_or(now_ms);
+        // Most of the time nothing is old enough to be worth asking the other nodes.
+        let is_old = now_ms.saturating_sub(oldest_ms) > every_ms.saturating_mul(keep as u64);
+        let cluster = deps.configured.borrow().clone();
+        let Some(cluster) = cluster.filter(|_| is_old && every_ms > 0) else { return Ok(None) };
+        // A backup in an object store is superseded only by others that are in one.
+        let request = ListBackupTimes { only_mirrored: deps.config.backup.copy_to.is_some() };
+        let mut requests = Vec::new();
+        for node in cluster.nodes.keys().filter(|node| node.0 != deps.config.node) {
+            requests.push(deps.peers.request(*node, &request, QUERY_TIMEOUT));
+        }
+        // A set, because nodes that share a directory report the same backups.
+        let mut all: BTreeSet<u64> =
+            join_all(requests).await.into_iter().flatten().flatten().collect();
+        all.extend(self.list_times(&request).await?);
+        Ok(oldest_to_keep(&all, keep, every_ms / 2, now_ms).filter(|at_ms| *at_ms > oldest_ms))
+    }
+}
+
+/// Returns the start time of the newest backup that is in the object store `mirror`, or 0.
+fn mirrored_until_ms(marker: &Path, mirror: Option<&str>) -> u64 {
+    mirror.and_then(|store| read_mirror_marker(marker, store)).unwrap_or(0)
+}
+
+/// Returns when the backups of `cluster` that started up to `until_ms` were taken. A machine may have
+/// kept those of a cluster that it was part of before, which could not restore this one.
+fn superseding_times(
+    repo: &BackupRepository,
+    cluster: &str,
+    until_ms: u64,
+) -> Result<Vec<u64>, Error> {
+    let manifests = repo.readable_manifests()?.into_iter();
+    let own = manifests.filter(|it| it.cluster == cluster && it.started_at_ms <= until_ms);
+    // After a clock was ahead, start times stay in the future.
+    Ok(own.map(|it| it.started_at_ms.min(it.ended_at_ms)).collect())
+}
+
+/// Returns the time of the `keep`-th newest backup, or `None` if there are fewer. A backup that is
+/// dated after `now_ms` does not count, and those that count are at least `min_gap_ms` apart.
+fn oldest_to_keep(times: &BTreeSet<u64>, keep: usize, min_gap_ms: u64, now_ms: u64) -> Option<u64> {
+    let mut counted: Vec<u64> = Vec::new();
+    for &at_ms in times.range(..=now_ms).rev() {
+        if counted.last().is_none_or(|later_ms| later_ms - at_ms >= min_gap_ms) {
+            counted.push(at_ms);
+        }
+    }
+    counted.get(keep.checked_sub(1)?).copied()
+}
+
+/// Removes the backups and the archive segments from before `before_ms`, and returns how many of
+/// each. The caller must hold the lock.
+fn remove_before(repo: &BackupRepository, before_ms: u64) -> Result<(usize, usize), Error> {
+    let backups = repo.prune_before(before_ms)?;
+    // Replay on top of a backup needs the last segment before it, which proves that there is no gap.
+    let segments = archive::list_segments(repo.root())?;
+    let oldest_ms = repo.readable_manifests()?.first().map(|it| it.started_at_ms);
+    let needed = oldest_ms.and_then(|at_ms| segments.iter().rfind(|it| it.at_ms <= at_ms));
+    let archive = repo.archive();
+    let _lock = archive.lock()?;
+    let before_ms = needed.map_or(before_ms, |segment| segment.at_ms.min(before_ms));
+    Ok((backups, archive.prune_before(before_ms)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::repository::tests::backup_at;
+    use crate::service::write_mirror_marker;
+
+    /// With `keep = 3` and a backup every 10 ms.
+    fn oldest_of(times: &[u64], now_ms: u64) -> Option<u64> {
+        oldest_to_keep(&times.iter().copied().collect(), 3, 5, now_ms)
+    }
+
+    #[test]
+    fn backup_is_superseded_by_as_many_later_ones_as_are_kept() {
+        assert_eq!(oldest_of(&[10, 20], 25), None);
+        assert_eq!(oldest_of(&[10, 20, 30, 40, 50], 55), Some(30));
+    }
+
+    #[test]
+    fn neither_an_outage_nor_a_burst_nor_a_wrong_clock_displaces_the_history() {
+        assert_eq!(oldest_of(&[10, 20, 30], 9_000), Some(10), "no backup succeeds");
+        assert_eq!(oldest_of(&[10, 20, 30, 9_000], 9_000), Some(20), "the first after an outage");
+        assert_eq!(oldest_of(&[10, 20, 30, 31, 32, 33], 35), Some(10), "a burst");
+        assert_eq!(oldest_of(&[10, 20, 30, 7_000, 8_000, 9_000], 35), Some(10), "a clock is ahead");
+    }
+
+    #[test]
+    fn only_copied_backups_of_this_cluster_and_key_supersede_others() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let [mut repo, mut foreign] = [1, 2].map(|byte| {
+            BackupRepository::new(dir.path().to_owned(), &store::NodeKey::from_bytes([byte; 32]))
+        });
+        backup_at(&mut repo, "copied", Vec::new(), (10, 11));
+        backup_at(&mut foreign, "foreign", Vec::new(), (20, 21));
+        backup_at(&mut repo, "after-a-clock-was-ahead", Vec::new(), (9_000, 31));
+        let times =
+            |cluster, until_ms| superseding_times(&repo, cluster, until_ms).expect("listed");
+        assert_eq!(times("test", u64::MAX), [10, 31]);
+        let marker = dir.path().join("copied.n1");
+        let copied_to = |mirror| times("test", mirrored_until_ms(&marker, mirror));
+        assert!(copied_to(Some("s3://safe")).is_empty());
+        write_mirror_marker(&marker, "s3://safe", 10).expect("writable");
+        assert_eq!(copied_to(Some("s3://safe")), [10], "the last one was not copied yet");
+        assert!(copied_to(Some("s3://other")).is_empty() && copied_to(None).is_empty());
+        assert!(times("staging", u64::MAX).is_empty());
+    }
+}
