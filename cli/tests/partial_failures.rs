@@ -1,10 +1,13 @@
 //! Nodes that half work, on the shipped defaults: who serves, who sends its clients away, and what
 //! the operator is told.
 
+use api_types::cluster::ShardInfo;
+use client::Config;
 use serde_json::{Value, json};
 
 use crate::api::{as_user, create_api_key, start_cluster_with, start_default_cluster};
 use crate::node_clients::{TestCluster, post_signed};
+use crate::remote_shards::{User, name_in};
 use crate::synod::{TestHome, eventually, http_request, stdout};
 
 fn cut(cluster: &TestCluster<'_>, node: usize, from: &[u64]) {
@@ -59,6 +62,36 @@ fn leaders_avoid_a_cut_link_and_an_isolated_node_sends_its_clients_away() {
     assert!(http_request(cluster.nodes[0].operations, "GET", "/readyz").contains(" 503 "));
     cut(&cluster, 1, &[]);
     wait_for_health(&cluster, "healthy", "");
+}
+
+/// With two cut links, every node misses one other, so no leadership moves.
+#[test]
+fn node_that_misses_only_the_leader_of_a_shard_disconnects_its_users() {
+    let home = TestHome::new();
+    let (cluster, apis) = start_cluster_with::<4>(&home, "[faults]\nenabled = true\n");
+    let mut found = None;
+    eventually("no move is left, and shard 1 has its preferred leader", || {
+        let plan = cluster.try_run(&["rebalance", "status"]).unwrap_or_default();
+        let shard = serde_json::from_value::<ShardInfo>(cluster.shards()[1].clone()).ok();
+        found = shard.filter(|it| it.voters.len() == 3 && it.leader == it.voters.first().copied());
+        found.is_some() && plan["moving"] == json!([]) && plan["moves"] == json!([])
+    });
+    let shard = found.expect("found above");
+    cluster.run_ok(&["shard", "freeze", &shard.group.to_string()]);
+    let (leader, follower) = (shard.voters[0], shard.voters[1]);
+    let others: Vec<u64> = (1..=4).filter(|node| ![leader, follower].contains(node)).collect();
+    let (node, api) = (&cluster.nodes[follower as usize - 1], apis[follower as usize - 1]);
+    let config = Config::new(vec![node.client], std::fs::read(&cluster.ca).expect("PEM"));
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let user = runtime.block_on(User::sign_up(&name_in(&shard, "eve"), api, config));
+    let mut chat = runtime.block_on(user.connect(""));
+
+    cut(&cluster, others[0] as usize, &[others[1]]);
+    eventually("the preferred leader leads", || cluster.shards()[1]["leader"] == leader);
+    cut(&cluster, follower as usize, &[leader]);
+    runtime.block_on(chat.field("goAway", |_| true));
+    let reason = format!("disconnecting its users shard={}", shard.group);
+    eventually("the node has seen that it could miss a logout", || node.log().contains(&reason));
 }
 
 #[test]

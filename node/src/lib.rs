@@ -32,6 +32,7 @@ pub mod fuzzing;
 mod node_handle;
 mod peer_server;
 mod progress;
+mod revocation;
 mod run;
 mod systemd;
 #[cfg(test)]

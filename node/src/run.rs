@@ -360,6 +360,7 @@ impl RunningNode {
         let replicas = backup::ShardReplicas::start(deps, &access.queries, &self.node.handlers);
         let backups = BackupService::new(backup::BackupDeps {
             replicas: replicas.clone(),
+            peers: self.node.peers.clone(),
             config: self.config.clone(),
             raft: self.node.raft.clone(),
             configured: meta.watch_config(),
@@ -369,6 +370,7 @@ impl RunningNode {
             entropy: Arc::clone(&self.entropy),
             stop: self.stop.clone(),
         });
+        backups.register_handlers(&self.node.handlers);
         assert!(self.node.backups.set(backups.clone()).is_ok(), "a node joins only once");
         let repairs = backup::finish_repairs(meta.clone(), access.shards.clone(), backups.clone());
         self.tasks.spawn_until_stopped("repairs", repairs);

@@ -93,7 +93,7 @@ enum Completion {
     History(Ticket, Result<HistoryPage, Problem>, MemoryReservation),
     /// The user is within `limits.log_bytes` again.
     LogAvailable,
-    /// The node is stopping, or closes all its connections.
+    /// The node is stopping, or can no longer serve this connection.
     Stop,
     /// A drain of this node was started or cancelled.
     DrainChanged(DrainWindow),

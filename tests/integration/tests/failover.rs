@@ -240,14 +240,17 @@ async fn validate_session_at(cluster: &Cluster, node: u64, client: &ExternalClie
     client.via(cluster.plain_address(node)).request_ok("GET", &path, None).await;
 }
 
-/// Asserts that a partitioned node refuses a message, in time and with a retryable error.
-async fn assert_message_refused(sender: &RetryingSender, chat: &mut ChatConnection) {
-    let response = timeout(REFUSAL_TIMEOUT, chat.request(sender.next_message()))
+/// Asserts that a partitioned node refuses a message, in time and with a retryable error, or else
+/// closes the connection. Returns whether it is still open.
+async fn assert_message_refused(sender: &RetryingSender, chat: &mut ChatConnection) -> bool {
+    let response = timeout(REFUSAL_TIMEOUT, chat.try_request(sender.next_message()))
         .await
         .expect("the node responds in time");
+    let Some(response) = response else { return false };
     assert_eq!(response["receivedServer"], json!(false), "{response}");
     assert_eq!(response["error"]["retryable"], json!(true), "{response}");
     assert!(response["error"]["retry_after_ms"].is_u64(), "{response}");
+    true
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -262,16 +265,9 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
         let mut writers = Vec::new();
         let mut listeners = Vec::new();
         for sender in &senders {
-            writers.push(sender.client.via(address).open_chat().await);
-            listeners.push(
-                sender
-                    .client
-                    .new_device(&format!("at {node}"))
-                    .await
-                    .via(address)
-                    .open_chat()
-                    .await,
-            );
+            writers.push((sender, sender.client.via(address).open_chat().await));
+            let device = sender.client.new_device(&format!("at {node}")).await.via(address);
+            listeners.push((device.open_chat().await, device));
         }
         let acked_before =
             senders.iter().map(|sender| sender.acknowledged.len()).collect::<Vec<_>>();
@@ -286,22 +282,25 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
         futures::future::join_all(reading).await;
         // Check once before the nodes have detected the partition, and once after.
         for _ in 0..2 {
-            let sends = senders.iter().zip(&mut writers);
-            let sends = sends.map(|(sender, chat)| assert_message_refused(sender, chat));
+            let sends =
+                writers.iter_mut().map(|(sender, chat)| assert_message_refused(sender, chat));
             let requests = senders.iter().take(REST_CLIENTS);
             let requests = requests.map(|sender| assert_requests_refused(&cluster, node, sender));
             let (sends, requests) =
                 (futures::future::join_all(sends), futures::future::join_all(requests));
-            tokio::join!(sends, requests);
+            let mut is_open = tokio::join!(sends, requests).0.into_iter();
+            writers.retain(|_| is_open.next() == Some(true));
         }
+        drop(writers);
         for sender in &mut senders {
             sender.nodes = others.iter().map(|other| cluster.plain_address(*other)).collect();
             sender.chat = None;
         }
         send_from_all(&mut senders, 5).await;
         cluster.partition(node, &[]).await;
-        // Clients that stayed connected to the node receive the missed messages once and in order.
-        for (n, chat) in listeners.iter_mut().enumerate() {
+        // The node's clients receive the missed messages once and in order. If the partition has
+        // lasted 4 s, it has closed their connections.
+        for (n, (chat, device)) in listeners.iter_mut().enumerate() {
             let pair = n / 2 * 2;
             let missed = senders[pair].acknowledged.len() - acked_before[pair]
                 + senders[pair + 1].acknowledged.len()
@@ -309,7 +308,11 @@ async fn partitioned_node_refuses_in_time_and_catches_up_after_healing() {
             let first = acked_before[pair] + acked_before[pair + 1];
             let mut next = first;
             while next < first + missed {
-                let frame = chat.next_frame().await;
+                let Some(frame) = chat.try_next_frame().await else {
+                    validate_session_at(&cluster, node, device).await;
+                    (*chat, next) = (device.open_chat().await, first);
+                    continue;
+                };
                 for message in
                     payload_items(&frame).iter().filter(|item| item.get("messageText").is_some())
                 {

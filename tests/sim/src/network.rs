@@ -249,7 +249,13 @@ impl SimNetwork {
             return Ok((call, response_rx));
         }
         let number = lane_number(lane);
-        for at in state.delivery_times(from, to, number) {
+        let times = state.delivery_times(from, to, number);
+        // The real transport delivers a call at most once. A command runs twice only if its caller
+        // repeats it after a lost connection, so no copy's refusal may pass for the call's outcome.
+        if times.len() > 1 && lane == Lane::Forward {
+            state.push(times[0], Event::Response { to: from, call, result: Err(PeerError::Lost) });
+        }
+        for at in times {
             let event = NodeEvent::Call { from, lane, request: request.clone(), call };
             let incarnation = state.incarnations[to];
             state.push(at.max(request_until), Event::Node { node: to, incarnation, event });

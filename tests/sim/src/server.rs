@@ -92,6 +92,8 @@ pub(crate) struct Server {
     pub(crate) startup_violations: Vec<String>,
     /// The operator runs `synod recover accept-loss` before the next start.
     pub(crate) accepts_loss: bool,
+    /// The number of fsyncs that had failed when the process was last started.
+    pub(crate) failed_syncs_at_start: u64,
     process: Option<NodeProcess>,
 }
 
@@ -133,6 +135,7 @@ impl Server {
             before_corruption: None,
             startup_violations: Vec::new(),
             accepts_loss: false,
+            failed_syncs_at_start: 0,
             process: None,
             settings,
             network,
@@ -142,6 +145,7 @@ impl Server {
     /// Starts the process. A corrupted data directory or a failing disk keeps it down.
     pub(crate) fn start(&mut self) {
         assert!(self.process.is_none(), "the process is already running");
+        self.failed_syncs_at_start = self.disk.failed_syncs();
         match self.boot() {
             Ok(process) => {
                 self.process = Some(process);

@@ -228,6 +228,18 @@ impl SessionRegistry {
         }
     }
 
+    /// Makes the users in `slots` reconnect to another node. Their mailboxes end with `unavailable`.
+    pub fn send_away_users_in(&self, slots: &Range<u16>) {
+        for partition in &self.0.partitions {
+            // The iteration order does not matter.
+            for (user, queues) in partition.read().iter() {
+                if slots.contains(&user.slot()) {
+                    queues.iter().for_each(|queue| queue.end(ProblemCode::Unavailable));
+                }
+            }
+        }
+    }
+
     /// Ends every local session of `device`.
     pub(super) fn end_device_sessions(&self, user: &UserId, device: DeviceId) {
         if let Some(queues) = self.partition(user).read().get(user) {

@@ -219,8 +219,13 @@ impl Driver {
             self.session.handle_lag(lag);
         }
         self.reload_lagging_slots();
-        if let Some(reason) = self.mailbox.as_ref().and_then(Mailbox::end_reason) {
-            self.session.handle_session_ended(reason);
+        match self.mailbox.as_ref().and_then(Mailbox::end_reason) {
+            // This node cannot tell whether the session has ended, so the client must try another.
+            Some(proto::ProblemCode::Unavailable) => {
+                self.background.push(Box::pin(std::future::ready(Completion::Stop)));
+            }
+            Some(reason) => self.session.handle_session_ended(reason),
+            None => {}
         }
     }
 

@@ -115,7 +115,8 @@ impl InvariantMonitor {
     fn check_failed_fsyncs(&mut self, now: Time, server: &Server, run_log: &mut RunLog) {
         let (known, failed) = self.failed_fsyncs.entry(server.index).or_default();
         let count = server.disk.failed_syncs();
-        if std::mem::replace(known, count) < count {
+        // The process that an fsync failed for may have exited and restarted since the last check.
+        if std::mem::replace(known, count).max(server.failed_syncs_at_start) < count {
             *failed = server
                 .incarnation()
                 .map(|incarnation| FailedFsync { incarnation, deadline: now + FSYNC_EXIT_TIMEOUT });

@@ -167,6 +167,8 @@ impl World {
 }
 
 fn reports_a_fault(status: &NodeStatus) -> bool {
-    status.nodes.iter().any(|peer| !peer.alive)
+    // A voter whose journal hangs need not be stalled: it can still install snapshots.
+    status.disk.stalled
+        || status.nodes.iter().any(|peer| !peer.alive)
         || status.shards.iter().any(|shard| !shard.stalled_voters.is_empty())
 }

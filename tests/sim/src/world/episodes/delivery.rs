@@ -54,6 +54,9 @@ impl World {
         self.sign_out(fixture, signed_out)?;
         self.run_for(SHORT_REMOTE_EVENTS_RETENTION + 500 * MS);
         self.network.heal();
+        // The episode needs open connections, which a gateway closes after 4 s out of contact.
+        self.run_for(2 * SECOND);
+        ensure("the gateway is soon back in contact", !self.probes[receiver].is_closed())?;
 
         let violation = "delivery: unseen: a message that was stored during a partition is missing";
         self.expect(receiver, violation, |probe| probe.has_received(direct, seq))?;

@@ -3,7 +3,6 @@
 use super::{Fixture, Verdict, check};
 use crate::faults::Fault;
 use crate::network::{Delay, MS, SECOND, Time};
-use crate::probe::Probe;
 use crate::world::World;
 use crate::world::script::ensure;
 
@@ -20,16 +19,13 @@ impl World {
         self.set_network_fault(&Fault::Partition([gateway, source].into()), true);
         self.sign_out(fixture, receiver)?;
         self.run_for(REJECTED_WITHIN);
+        let violation = "sign-out: open: a connection outlasts its session in a partition";
+        check(violation, self.probes[receiver].is_closed())?;
 
         let path = format!("/v1/conversations/{direct}/messages?consistency=local");
         self.probes[receiver].request(gateway, "GET", &path, "");
-        self.probes[receiver].read_local_history(direct);
         self.run_for(300 * MS);
-        self.network.heal();
-        let violation = "sign-out: open: a connection outlasts its session after a partition";
-        self.expect(receiver, violation, Probe::is_closed)?;
-        let probe = &self.probes[receiver];
-        let is_rejected = probe.history_end().is_none() && probe.status != Some(200);
+        let is_rejected = self.probes[receiver].status != Some(200);
         check("sign-out: served: a session reads history 5 s after it has ended", is_rejected)
     }
 

@@ -1,0 +1,73 @@
+//! Closes the connections whose sessions could have ended without this node hearing of it.
+//!
+//! The end of a session is an event of the user's shard. A node that is cut off from that shard
+//! misses it, and would go on serving the connection from the other shards. A shard that has no
+//! leader although all of its voters are reachable can end no session, so its users stay connected.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use cluster_config::GroupId;
+use futures::future::join_all;
+use shard::routing::replica_status::has_quorum;
+use shard::routing::router::Router;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::node_handle::NodeHandle;
+
+/// The time between two checks, which is also how long a read barrier may take.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long checks must fail before connections close: seven checks. An ended session must be closed
+/// within 5 s, and the failure detector needs another 0.4 s, or 2 s if one direction works.
+const CLOSE_AFTER: Duration = Duration::from_millis(3_400);
+
+/// Runs the checks. Never returns. Sends no requests unless a shard is out of reach.
+pub(crate) async fn close_unconfirmed_sessions(node: NodeHandle, router: Router) {
+    // With whether the shard's users have been disconnected.
+    let mut failing_since = BTreeMap::<GroupId, (Instant, bool)>::new();
+    loop {
+        let (started_at, suspects) = (Instant::now(), unreachable_shards(&node));
+        // A node that reaches one follower can still read through it.
+        let mut barriers = Vec::new();
+        for (_, slots) in &suspects {
+            barriers.push(timeout(CHECK_INTERVAL, router.read_barrier(slots.start)));
+        }
+        let (results, ()) = tokio::join!(join_all(barriers), sleep(CHECK_INTERVAL));
+        let before = std::mem::take(&mut failing_since);
+        for ((group, slots), result) in suspects.into_iter().zip(results) {
+            if matches!(result, Ok(Ok(()))) {
+                continue;
+            }
+            let (since, was_closed) = before.get(&group).copied().unwrap_or((started_at, false));
+            let is_closed = since.elapsed() >= CLOSE_AFTER;
+            failing_since.insert(group, (since, is_closed));
+            if is_closed && !was_closed {
+                tracing::warn!(shard = group.0, "cannot reach a shard; disconnecting its users");
+            }
+            if is_closed {
+                node.session_registry.send_away_users_in(&slots);
+            }
+        }
+    }
+}
+
+/// Returns the shards that could commit without this node hearing of it, with their slots: most of
+/// their voters are unreachable, or one that may be the leader.
+fn unreachable_shards(node: &NodeHandle) -> Vec<(GroupId, Range<u16>)> {
+    let Some(config) = node.cluster_config() else { return Vec::new() };
+    let is_reachable = |other: raft::NodeId| other == node.id || node.peers.is_alive(other.0);
+    let reaches_leader = |group: GroupId| {
+        let local = node.raft.group(group).and_then(|group| group.status().leader);
+        local.is_some() || node.remote_reports.leader(group).0.is_some_and(is_reachable)
+    };
+    let shards = config.shards.iter();
+    shards
+        .filter(|(_, shard)| !shard.replicas.iter().copied().all(is_reachable))
+        .filter(|(group, shard)| {
+            let voters = shard.replicas.iter().copied().collect();
+            !has_quorum(&voters, is_reachable) || !reaches_leader(**group)
+        })
+        .map(|(group, shard)| (*group, shard.slots.clone()))
+        .collect()
+}
