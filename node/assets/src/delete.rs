@@ -39,8 +39,7 @@ impl AssetService {
             Outcome::Refused(Refusal::NoSuchAsset) => {}
             outcome => require_accepted(&outcome)?,
         }
-        // Only a linearizable read is sure to follow the command.
-        if matches!(self.current_record(id).await, Ok(None)) {
+        if self.is_known_absent(id).await {
             // Awaited so that the owner's next upload finds the space. `discard` tries again.
             let _ = self.release_quota(owner, id).await;
             self.discard(id, owner).await;
@@ -57,7 +56,7 @@ impl AssetService {
         let Some(asset) = self.current_record(id).await? else { return Ok(()) };
         let command = proto::encode_asset_command(id, &AssetCommand::SetHold { report, is_held });
         propose(self.deps.shards.router(), id.slot(), command).await?;
-        if !is_held && matches!(self.current_record(id).await, Ok(None)) {
+        if !is_held && self.is_known_absent(id).await {
             self.discard(id, &asset.owner).await;
         }
         Ok(())

@@ -112,12 +112,13 @@ impl AssetService {
         }
     }
 
-    /// Returns `true` only if a linearizable read confirms that the asset has no record.
+    /// Returns whether a linearizable read confirms that the asset has no record.
     pub async fn is_known_absent(&self, id: AssetId) -> bool {
-        !self.known_absent(vec![id]).await.is_empty()
+        matches!(self.current_record(id).await, Ok(None))
     }
 
-    /// Returns those of `ids` for which a linearizable read confirms that they have no record.
+    /// Returns those of `ids` for which a linearizable read confirms that they have no record. It can
+    /// omit an asset that was just deleted, so only periodic sweeps use it.
     pub(crate) async fn known_absent(&self, mut ids: Vec<AssetId>) -> Vec<AssetId> {
         // Most assets exist, and any replica can say so.
         for recency in [Recency::Monotonic, Recency::Linearizable] {
