@@ -89,6 +89,8 @@ pub(crate) struct Core {
     boundaries: EncryptionBoundaries,
     /// The latest resume token, sent in the next `Hello`. If empty, it asks the node for one.
     resume_token: String,
+    /// The connection whose `CaughtUp` frame is not reported yet, because a gap holds messages back.
+    pending_caught_up: Option<ConnectionId>,
     /// The users whose presence is watched. `None` until the application sets a list.
     watched: Option<Vec<UserId>>,
     jitter: Jitter,
@@ -127,6 +129,7 @@ impl Core {
             encryption: EncryptionState::default(),
             boundaries: EncryptionBoundaries::default(),
             resume_token: String::new(),
+            pending_caught_up: None,
             watched: None,
             jitter: Jitter::new(seed),
             actions: VecDeque::new(),

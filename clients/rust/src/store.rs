@@ -20,7 +20,7 @@
 
 pub(crate) mod index;
 mod memory;
-mod merge;
+pub(crate) mod merge;
 #[cfg(feature = "sqlite")]
 mod sqlite;
 

@@ -187,6 +187,10 @@ impl DeliveryTracker {
         self.gaps.contains(&conversation)
     }
 
+    pub(super) fn has_any_gap(&self) -> bool {
+        !self.gaps.is_empty()
+    }
+
     /// Returns the seq of the last message that was delivered to the application, or 0.
     pub(super) fn last_delivered(&self, conversation: ConversationId) -> Seq {
         Seq(self.conversations.get(&conversation).map_or(0, |state| state.last_delivered))

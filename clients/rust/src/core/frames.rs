@@ -128,7 +128,7 @@ impl Core {
             ServerFrame::Deliver(deliver) => self.on_deliver(now, deliver),
             ServerFrame::CaughtUp(_) => {
                 self.on_caught_up();
-                self.incoming.push_back(ClientEvent::CaughtUp);
+                self.pending_caught_up = Some(id);
             }
             ServerFrame::ChannelHeads(frame) => self.on_channel_heads(frame.heads),
             ServerFrame::Status(status) => self.delivery.on_status(&status, &mut self.incoming),
@@ -166,9 +166,21 @@ impl Core {
             }
         }
         self.release_changes();
+        self.report_caught_up();
         self.decrypt_incoming(now);
         self.tick_connections(now);
         self.flush(now);
+    }
+
+    /// Emits [`ClientEvent::CaughtUp`] once no gap holds back a message of the backlog. A gap arises if
+    /// the device's cursor is ahead of the store. If the connection was replaced, the new one reports.
+    fn report_caught_up(&mut self) {
+        if !self.delivery.has_any_gap()
+            && let Some(id) = self.pending_caught_up.take()
+            && self.connections.active_id() == Some(id)
+        {
+            self.incoming.push_back(ClientEvent::CaughtUp);
+        }
     }
 
     /// Stores a new resume token. An empty one means that the previous token is still current.
@@ -228,8 +240,13 @@ impl Core {
 
     fn on_changes(&mut self, changes: frames::Changes) {
         for change in changes.changes {
-            let has_gap = ConversationId::from_bytes(&change.conversation)
-                .is_ok_and(|conversation| self.delivery.has_gap(conversation));
+            let Ok(conversation) = ConversationId::from_bytes(&change.conversation) else {
+                continue;
+            };
+            if self.changes.is_behind(conversation, change.number) {
+                self.reads.on_change(&change);
+            }
+            let has_gap = self.delivery.has_gap(conversation);
             self.changes.on_change(change, has_gap, &mut self.incoming);
         }
     }

@@ -81,7 +81,7 @@ fn version_key(message: &frames::Message) -> (bool, bool, u32, u64) {
 }
 
 /// Returns the seq of the message that a change applies to, if any.
-pub(super) fn target_seq(change: &frames::Change) -> Option<u64> {
+pub(crate) fn target_seq(change: &frames::Change) -> Option<u64> {
     match change.kind.as_ref()?.kind.as_ref()? {
         Kind::Edited(edited) => Some(edited.seq),
         Kind::Deleted(seq) => Some(*seq),
@@ -95,7 +95,7 @@ pub(super) fn target_seq(change: &frames::Change) -> Option<u64> {
 }
 
 /// Applies an edit, deletion or reaction. A change that the message already reflects has no effect.
-pub(super) fn apply_change(message: &mut frames::Message, change: &frames::Change) {
+pub(crate) fn apply_change(message: &mut frames::Message, change: &frames::Change) {
     let Some(what) = change.kind.as_ref().and_then(|what| what.kind.as_ref()) else { return };
     let status = EncryptionStatus::of(message);
     let is_encrypted = status != EncryptionStatus::Plaintext;

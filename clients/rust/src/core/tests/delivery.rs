@@ -222,6 +222,19 @@ fn reconnect_delivers_no_duplicates() {
 }
 
 #[test]
+fn caught_up_follows_the_messages_behind_a_gap() {
+    let (mut harness, conn) = Harness::connected(1);
+    harness.receive(conn, deliver(&[1, 3]));
+    harness.receive(conn, ServerFrame::CaughtUp(frames::CaughtUp {}));
+    assert!(!harness.incoming().contains(&ClientEvent::CaughtUp));
+    harness.advance(ms(50));
+    let requests = take_history_requests(&mut harness, conn);
+    harness.receive(conn, page(&requests[0], &[2, 3], 3));
+    let items = harness.incoming();
+    assert!(matches!(items[..], [_, ClientEvent::Message(_), ClientEvent::CaughtUp]), "{items:?}");
+}
+
+#[test]
 fn readded_member_receives_no_duplicates() {
     let (mut harness, conn) = Harness::connected(2);
     harness.receive(conn, deliver(&[1, 2, 3]));
@@ -395,6 +408,26 @@ fn confirmation_beyond_the_end_is_refused_and_not_retried() {
     );
     confirm(&mut harness, None, 3, false);
     assert_eq!(take_confirmations(&mut harness, conn)[0].seq, 3);
+}
+
+#[test]
+fn history_page_gets_the_changes_that_overtook_it() {
+    let (mut harness, conn) = Harness::connected(1);
+    harness.core.read_history(harness.now, 80, frames::ReadHistory::default());
+    harness.drain_actions();
+    let read = take_history_requests(&mut harness, conn).remove(0);
+    let deletion = |conversation, seq| {
+        let kind = Some(frames::ChangeKind { kind: Some(frames::change_kind::Kind::Deleted(seq)) });
+        frames::Change { conversation, number: 1, kind, ..Default::default() }
+    };
+    let changes = vec![deletion(message(1).conversation, 1), deletion(vec![7; 16].into(), 2)];
+    harness.receive(conn, ServerFrame::Changes(frames::Changes { changes }));
+    harness.receive(conn, page(&read, &[1, 2], 2));
+    let [Completion::Page(80, Ok(page))] = &harness.other_completions[..] else {
+        panic!("{:?}", harness.other_completions);
+    };
+    assert!(page.messages[0].state.as_ref().is_some_and(|state| state.deleted));
+    assert_eq!(page.messages[1], message(2), "its deletion is in another conversation");
 }
 
 #[test]
