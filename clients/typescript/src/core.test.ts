@@ -329,6 +329,15 @@ describe('receiving', () => {
     expect(recorded(core.handle({ kind: 'frame', frame: { type: 'left', conversation: A } }, 1))).toEqual([{ type: 'left', conversation: A }])
   })
 
+  test('a history page is recorded with the changes of its conversation that overtook it', () => {
+    const { core } = connected()
+    const [request] = framesSent(core.handle({ kind: 'fetch', conversation: A, before: 2 }, 1)).filter((frame) => frame.type === 'history')
+    const deletion = { conversation: A, number: 1, after: 1, by: 'bob', at: 1, what: { kind: 'deleted' as const, seq: 1 } }
+    core.handle({ kind: 'frame', frame: { type: 'changes', changes: [deletion, { ...deletion, conversation: B }] } }, 2)
+    const page = { type: 'page' as const, tag: request!.tag, conversation: A, messages: [message(1)], expired: 0, last: 1 }
+    expect(recorded(core.handle({ kind: 'frame', frame: page }, 3))).toMatchObject([{ page: { changes: [deletion] } }])
+  })
+
   test('repeated requests for a history page are rate limited', () => {
     const { core } = connected()
     expect(framesSent(core.handle({ kind: 'fetch', conversation: A, before: 9 }, 1))).toHaveLength(1)

@@ -11,7 +11,7 @@
 import { isAuthProblem, localProblem, type Problem } from './errors.js'
 import { fingerprint, type ConversationId } from './ids.js'
 import type { StoredIdentity, StoredGroup } from './keys/index.js'
-import { withChange, type Change, type ChannelHead, type Message, type OutgoingMessage, type EncryptedPayload, type MessageOp, type SeqRange } from './records.js'
+import type { Change, ChannelHead, Message, OutgoingMessage, EncryptedPayload, MessageOp, SeqRange } from './records.js'
 import type { PartialMessage, Presence, UploadProgress } from './types.js'
 import type { ClientFrame, ServerFrame } from './wire.js'
 
@@ -46,7 +46,8 @@ export type CoreEvent =
 
 /** An update to the store. All records of one batch are written in one transaction. */
 export type StoreRecord =
-  | { type: 'messages'; messages: Message[]; page?: { conversation: ConversationId; before: number; expired: number; last: number } }
+  /** A page's `changes` are those that arrived since it was requested. It may predate them. */
+  | { type: 'messages'; messages: Message[]; page?: { conversation: ConversationId; before: number; expired: number; last: number; changes?: Change[] } }
   | { type: 'changes'; changes: Change[] }
   | { type: 'heads'; heads: ChannelHead[]; at: number }
   | { type: 'tried'; id: string }
@@ -139,7 +140,6 @@ const REVERSIBLE_CODES = new Set([
 type PendingRequest = { at: number } & (
   | { kind: 'message'; id: string; conversation: ConversationId; counted: boolean }
   | { kind: 'op'; id: string }
-  /** `changes` are those of a channel that arrived since the request. The page may predate them. */
   | { kind: 'page'; conversation: ConversationId; before: number; changes: Change[] }
   | { kind: 'channelRead'; conversation: ConversationId }
   | { kind: 'ping' }
@@ -386,8 +386,8 @@ export class Core {
       case 'changed': if (pending?.kind === 'op') this.#onOpResponse(pending.id, frame.problem, now); break
       case 'page':
         if (pending?.kind === 'page' && !frame.problem) {
-          const page = { conversation: pending.conversation, before: pending.before, expired: frame.expired, last: frame.last }
-          this.#record({ type: 'messages', messages: frame.messages.map((message) => pending.changes.reduce(withChange, message)), page })
+          const page = { conversation: pending.conversation, before: pending.before, expired: frame.expired, last: frame.last, changes: pending.changes }
+          this.#record({ type: 'messages', messages: frame.messages, page })
         }
         break
       case 'channelHeads': this.#onChannelHeads(frame.heads, now); break
@@ -508,8 +508,7 @@ export class Core {
   #onChanges(changes: Change[], now: number): void {
     this.#record({ type: 'changes', changes })
     for (const pending of this.#inFlight.values()) {
-      if (pending.kind !== 'page' || !this.#channels.has(pending.conversation)) continue
-      pending.changes.push(...changes.filter((change) => change.conversation === pending.conversation))
+      if (pending.kind === 'page') pending.changes.push(...changes.filter((change) => change.conversation === pending.conversation))
     }
     // The store applies a channel's changes by itself, so that its members do not all fetch their lists at once.
     const others = changes.filter((change) => !this.#channels.has(change.conversation))

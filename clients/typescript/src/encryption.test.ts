@@ -44,6 +44,8 @@ async function signIn(user: string, storage = memoryStorage()): Promise<Client> 
   return client
 }
 
+const announced = async (client: Client) => (await view(client)).messages.flatMap(({ newDevices }) => newDevices ?? [])
+
 async function start(members?: string[], storage = memoryStorage()): Promise<{ anna: Client; ben: Client }> {
   node = new FakeNode(await (members ? groupCluster(members) : directCluster()))
   vi.stubGlobal('fetch', node.fetch)
@@ -88,10 +90,10 @@ test('edits and reactions are encrypted, applied, and neither shown nor counted'
 test('a new device is announced to the others, and reports earlier messages as unreadable', async () => {
   const { anna, ben } = await start()
   const late = await signIn('ben')
-  await send(anna, 'second')
-  const announced = async (client: Client) => (await view(client)).messages.flatMap(({ newDevices }) => newDevices ?? [])
-  await eventually(() => texts(late)).toEqual(['(before)', 'second'])
+  // A sender encrypts for the devices that it knows of.
   for (const client of [anna, ben]) await eventually(() => announced(client)).toEqual([{ user: 'ben', device: '0000000000000003' }])
+  await send(anna, 'second')
+  await eventually(() => texts(late)).toEqual(['(before)', 'second'])
   expect(await announced(late)).toEqual([])
   late.markRead({ conversation: node.log.id, seq: 4 })
   await eventually(() => node.reads.at(-1)).toEqual({ user: 'ben', seq: 4, unreadable: [{ first: 2, last: 2 }] })
@@ -108,6 +110,7 @@ test.each([['a direct conversation', undefined], ['a group', ['anna', 'ben']]])(
 
   const late = await signIn('ben')
   await eventually(state).toEqual(['changed', ['ben']])
+  await eventually(() => announced(ben)).toHaveLength(1)
   const sent = [send(anna, 'held'), anna.react({ conversation: node.log.id, seq: 2 }, '🙂')]
   await send(ben, 'passes')
   await eventually(() => texts(anna)).toEqual(['first', 'passes'])

@@ -4,7 +4,7 @@ import 'fake-indexeddb/auto'
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { StoreRecord } from './core.js'
 import type { Problem } from './errors.js'
-import { newConversation, type Message } from './records.js'
+import { newConversation, type Change, type Message } from './records.js'
 import { indexedDbStorage } from './storage/indexed-db.js'
 import { keyValueStorage, type KeyValueStore } from './storage/key-value.js'
 import { memoryStorage } from './storage/memory.js'
@@ -21,6 +21,7 @@ let store: Store
 const write = (id: string) => store.enqueue({ id, conversation: A, peer: bob, text: id, replyTo: 0, files: [], at: 1 })
 const record = (...entries: StoreRecord[]) => store.record(entries, 'alice', '1')
 const orders = async () => (await store.outbox()).messages.map(({ id, order }) => `${id}${order}`)
+const change = (number: number, what: Change['what']): Change => ({ conversation: A, number, after: 1, by: 'bob', at: 1, what })
 function message(seq: number, over: Partial<Message> = {}): Message {
   return {
     conversation: A, seq, sender: 'bob', peer: { kind: 'direct', name: 'alice' }, messageId: `m${seq}`, at: seq, text: `${seq}`,
@@ -208,6 +209,46 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await store.mergeList([{ ...all, first: 6 }], true, 0)
     expect(await store.latestMessages(A, 9)).toEqual([])
     expect((await store.conversation(A))?.lastMessage).toBeUndefined()
+  })
+
+  test('a list that was read before a reaction does not undo it', async () => {
+    await record({ type: 'messages', messages: [message(1)] })
+    const listed = (await store.conversation(A))!
+    await record({ type: 'changes', changes: [change(1, { kind: 'reacted', seq: 1, text: '+1' })] })
+    await store.mergeList([listed], true, 0)
+    expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
+  })
+
+  test('a list that was read before a deletion does not store the message', async () => {
+    await store.mergeList([{ ...newConversation(A, bob), last: 1 }], true, 0)
+    await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 1 })] })
+    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }], true, 0)
+    expect(await store.latestMessages(A, 9)).toEqual([])
+  })
+
+  test('a late acknowledgement does not undo a reaction', async () => {
+    await write('a')
+    await record({ type: 'messages', messages: [message(1, { sender: 'alice', messageId: 'a', reactions: [{ user: 'bob', text: '+1' }] })] })
+    await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 })
+    expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
+  })
+
+  test('a page gets the changes that overtook it, except for an edit of an encrypted message', async () => {
+    await record({ type: 'messages', messages: [message(4)] })
+    const changes = [
+      change(1, { kind: 'deleted', seq: 1 }), change(2, { kind: 'edited', seq: 2, text: 'new' }),
+      change(3, { kind: 'edited', seq: 3, text: 'forged' }), change(4, { kind: 'reacted', seq: 4, text: '+1' }),
+    ]
+    const messages = [message(1), message(2), message(3, { encryption: 'opened' }), message(4)]
+    await record({ type: 'changes', changes }, { type: 'messages', messages, page: { conversation: A, before: 5, expired: 0, last: 4, changes } })
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ deleted: true }, { text: 'new' }, { text: '3' }, { reactions: [{ text: '+1' }] }])
+  })
+
+  test('a redelivered change does not undo a later one in a page', async () => {
+    const [added, removed] = [change(1, { kind: 'reacted', seq: 1, text: '+1' }), change(2, { kind: 'reacted', seq: 1, text: '' })]
+    await record({ type: 'messages', messages: [message(2)] }, { type: 'changes', changes: [added, removed, added] })
+    await record({ type: 'messages', messages: [message(1)], page: { conversation: A, before: 2, expired: 0, last: 2, changes: [added] } })
+    expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([])
   })
 
   test('a change is applied once, including to the list preview', async () => {

@@ -326,8 +326,12 @@ export class Store {
         const old = local.get(row.id)
         const listed = row.lastMessage && !row.lastMessage.encryption
           ? hideUnexpectedPlaintext(row.lastMessage, (await tx.keys.get(row.lastMessage.conversation)) as StoredGroup | undefined) : row.lastMessage
-        // In a channel, this copy may predate a change that is not sent again.
-        const lastMessage = listed && row.kind !== 'channel' ? await putMessage(tx, listed) : listed
+        // A copy is not stored if it may predate a change that is not sent again: one that has been applied, or any of a channel.
+        let lastMessage = listed
+        if (listed && row.kind !== 'channel') {
+          const isStale = row.changes < (old?.changes ?? 0)
+          lastMessage = isStale ? (await tx.messages.get(numbered(row.id, listed.seq))) ?? listed : await putMessage(tx, listed)
+        }
         await expireBefore(tx, row.id, row.first)
         let conversation = withListed(old ?? newConversation(row.id, row.peer), { ...row, lastMessage })
         const needsCorrection = conversation.unread > 0 || (lastMessage && isControl(lastMessage) && conversation.last !== old?.last)
@@ -521,6 +525,7 @@ async function applyMessages(
   // A page reflects every acknowledged write. If it ends before the local history, the cluster has
   // lost those messages.
   if (page && page.last < page.before - 1) await discardHistory(tx, page.conversation, rewritten)
+  if (page?.changes) messages = await withOvertakingChanges(tx, messages, page.changes)
   const rows = new Map<string, Conversation>()
   /** Conversations whose preview or unread count may depend on a message that is not their newest. */
   const inexact = new Set<ConversationId>()
@@ -553,6 +558,19 @@ async function applyMessages(
   await updateConversation(tx, page.conversation, (old) => ({ ...old, first: Math.max(old.first, Math.min(first, old.last + 1)) }))
 }
 
+/** Applies to a page the changes that arrived while it was in flight, in ascending order. */
+async function withOvertakingChanges(tx: Tables, messages: Message[], changes: Change[]): Promise<Message[]> {
+  const last = changes.at(-1)
+  // If a later change has been applied, these were redelivered, and the page reflects them and that one.
+  if (!last || last.number < ((await tx.conversations.get(last.conversation))?.changes ?? 0)) return messages
+  return messages.map((message) => changes.filter((change) => mayChange(change, message)).reduce(withChange, message))
+}
+
+/** Only a relation changes the content of an encrypted message, since a node could forge a change. */
+function mayChange({ what }: Change, message: Message): boolean {
+  return !message.encryption || what.kind === 'deleted'
+}
+
 /** Discards a conversation's history, to be fetched again. Two histories are never mixed. */
 async function discardHistory(tx: Tables, id: ConversationId, known: Set<ConversationId>): Promise<void> {
   known.add(id)
@@ -570,8 +588,7 @@ async function applyChange(tx: Tables, change: Change, me: string): Promise<void
   if (row && change.number <= row.changes) return // Redelivered after a late confirmation.
   if ('seq' in what) {
     const old = await tx.messages.get(numbered(conversation, what.seq))
-    // Only a relation changes the content of an encrypted message, since a node could forge a change.
-    if (old?.encryption && what.kind !== 'deleted') return advanceChanges(tx, change)
+    if (old && !mayChange(change, old)) return advanceChanges(tx, change)
     const now = old && withChange(old, change)
     const event = { conversation, seq: what.seq, by: change.by, message: now }
     if (what.kind === 'deleted' && !old?.relation) tx.updates.push({ type: 'deleted', event })
@@ -621,7 +638,9 @@ async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stor
   const sent = await tx.outbox.get(entry.id)
   if (!sent) return
   await tx.outbox.delete(entry.id)
-  const message = toStoredMessage(sent, me, entry.seq, entry.at)
+  // The message and its reactions can arrive before its acknowledgement.
+  const reactions = (await tx.messages.get(numbered(sent.conversation, entry.seq)))?.reactions ?? []
+  const message = { ...toStoredMessage(sent, me, entry.seq, entry.at), reactions }
   // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
   const mayBeStale = entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
   const stored = mayBeStale ? message : await putMessage(tx, { ...message, body: sent.sealed && encodeBody(sent) })
