@@ -168,6 +168,13 @@ fn piped_chat_delivers_every_message_once_and_in_order() {
     assert_eq!(refused.status.code(), Some(3), "{}", stderr(&refused));
     let all = [questions, answers, numbered("beside", 1), numbered("after", 5)].concat();
     assert_eq!(users.history(), all);
+
+    // The last message is edited even if it was never delivered to this device.
+    assert!(users.run("alice", &["send", "bob", "typo"], "").status.success());
+    assert!(users.run("alice", &["login", "alice"], "correct horse battery\n").status.success());
+    let edited = users.run("alice", &["chat", "bob"], "/edit corrected\n");
+    assert!(edited.status.success(), "{}", stderr(&edited));
+    assert_eq!(users.history(), [all, vec!["corrected".to_owned()]].concat());
 }
 
 #[test]
@@ -216,12 +223,17 @@ fn nodes_cannot_read_an_encrypted_conversation() {
     let found = users.run("alice", &["search", "secret", "--with", "bob"], "");
     assert!(stdout(&found).is_empty() && stderr(&found).contains("`synod chat`"));
 
+    // A command first receives what the device has missed, so the message is printed and then found.
+    assert!(users.run("bob", &["chat", "alice"], "while you were away\n").status.success());
+    let found = users.run("alice", &["chat", "bob"], "/search away\n");
+    assert_eq!(stdout(&found).matches("while you were away").count(), 2, "{found:?}");
+
     // A new login is a new device. Bob keeps the messages that he has read, although they could not
     // be decrypted again.
     let login = users.run("bob", &["login", "bob"], "correct horse battery\n");
     assert!(login.status.success(), "{}", stderr(&login));
     let list = users.run("bob", &["chat"], "");
-    assert!(stdout(&list).trim_end().ends_with("  /encrypt"), "{}", stdout(&list));
+    assert!(stdout(&list).trim_end().ends_with("were away"), "{}", stdout(&list));
 
     let found = users.run("alice", &["chat", "bob"], "typo\n/edit corrected\n/search CORRECT\n");
     assert!(stdout(&found).contains("alice → bob  corrected"), "{}", stderr(&found));

@@ -208,6 +208,15 @@ mod tests {
     }
 
     #[test]
+    fn stopped_client_asks_the_user_to_sign_in() {
+        for failure in [send_failure(&SendError::Stopped), request_failure(&RequestError::Stopped)]
+        {
+            assert_eq!(failure.exit, Exit::NotAllowed);
+            assert!(failure.message.contains("`synod login`"), "{failure}");
+        }
+    }
+
+    #[test]
     fn call_failure_says_whether_the_call_may_have_taken_effect() {
         let lost = call_failure(&RestError::Unknown("connection lost".to_owned()));
         assert_eq!(lost.exit, Exit::Unavailable);

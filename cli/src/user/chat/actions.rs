@@ -16,7 +16,7 @@ const COMMANDS: [&str; 7] = ["edit", "react", "search", "safety", "verify", "unv
 /// Search results that are shown: few enough to fit on a screen.
 const HITS_MAX: u32 = 10;
 /// How many of the newest messages `/edit` and `/react` consider.
-const RECENT_MESSAGES: usize = 100;
+pub(super) const RECENT_MESSAGES: u32 = 100;
 const BACKUP_USAGE: &str =
     "use /backup, /backup create, /backup restore KEY, /backup replace or /backup delete";
 
@@ -88,7 +88,7 @@ async fn newest_message(
     is_wanted: impl Fn(&Message) -> bool,
 ) -> Result<CanonicalId, Failure> {
     let conversation = to.conversation(client.user());
-    let page = client.stored_history(conversation, None, RECENT_MESSAGES).await;
+    let page = client.stored_history(conversation, None, RECENT_MESSAGES as usize).await;
     let page = page.map_err(|error| request_failure(&error))?;
     let found = page.messages.iter().rfind(|message| {
         let status = EncryptionStatus::of(message);

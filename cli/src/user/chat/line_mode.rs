@@ -4,15 +4,18 @@
 //! Incoming messages are printed as by `synod tail`. The command exits once stdin has ended and
 //! every message is acknowledged.
 
-use std::{pin::pin, time::Duration};
+use std::time::Duration;
 
-use chat::ConversationId;
-use client::{Client, ClientEvent, Inbox, OutgoingMessage, Recipient, SendError, SendFuture};
+use chat::{ConversationId, Seq};
+use client::{
+    Client, ClientEvent, Consistency, HistoryQuery, Inbox, OutgoingMessage, Recipient, SendError,
+    SendFuture,
+};
 use common::exit::{CommandResult, Exit, Failure, request_failure, send_failure};
 use common::outln;
 use common::style::sanitize;
 use futures::{StreamExt as _, stream::FuturesUnordered};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::actions;
 use super::input::{self, LineReader};
@@ -21,18 +24,29 @@ use crate::user::message_output::print_event;
 
 /// How long to wait without any acknowledgement, while no more input is being read.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the first command waits for the messages that were sent while this device was away.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reading pauses at this many unacknowledged messages, just below the outbox's capacity.
 const IN_FLIGHT_MAX: usize = 4000;
 /// How often the outbox is polled. Messages left by an earlier run have no future to wait on.
 const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Sends each line of stdin and prints incoming messages.
-pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> CommandResult {
+/// Sends each line of stdin and prints incoming messages, until Ctrl-C at the latest.
+pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> CommandResult {
+    tokio::select! {
+        biased;
+        // Unacknowledged messages stay in the outbox.
+        _ = tokio::signal::ctrl_c() => Ok(Exit::Ok),
+        result = Box::pin(send_lines(client, inbox, to)) => result,
+    }
+}
+
+async fn send_lines(client: &Client, mut inbox: Inbox, to: Recipient) -> CommandResult {
     let conversation = to.conversation(client.user());
     let mut lines = LineReader::new(input::spawn_reader());
     let mut in_flight: FuturesUnordered<SendFuture> = FuturesUnordered::new();
-    let mut interrupted = pin!(tokio::signal::ctrl_c());
     let (mut stdin_ended, mut first_error) = (false, None);
+    let mut awaits_backlog = true;
     let (mut last_progress, mut fewest_pending) = (Instant::now(), usize::MAX);
     let mut poll_timer = interval(OUTBOX_POLL_INTERVAL);
     poll_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -50,6 +64,9 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> Com
                         outln!("{output}");
                     }
                     Some(Ok(line)) if line.strip_prefix('/').is_some_and(actions::is_command) => {
+                        if std::mem::take(&mut awaits_backlog) {
+                            receive_backlog(&mut inbox, conversation).await?;
+                        }
                         run_command(client, &mut inbox, &to, &line[1..], &mut first_error).await?;
                     }
                     Some(Ok(line)) => {
@@ -68,9 +85,12 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> Com
                 }
                 last_progress = Instant::now();
             }
-            incoming = inbox.next() => print_incoming(conversation, incoming)?,
-            // Unacknowledged messages stay in the outbox.
-            _ = &mut interrupted => return Ok(Exit::Ok),
+            incoming = inbox.next() => {
+                if incoming == Some(ClientEvent::CaughtUp) {
+                    awaits_backlog = false;
+                }
+                print_incoming(conversation, incoming)?;
+            }
             _ = poll_timer.tick(), if !is_reading => {
                 let pending = client.pending_sends().await.map_err(|error| request_failure(&error))?;
                 let pending_count = pending.len();
@@ -90,6 +110,23 @@ pub(super) async fn run(client: &Client, mut inbox: Inbox, to: Recipient) -> Com
     }
 }
 
+/// Prints incoming messages until the client has caught up. Commands read the store, and an encrypted
+/// message is decrypted only when it is delivered. Warns and returns after [`BACKLOG_TIMEOUT`].
+async fn receive_backlog(inbox: &mut Inbox, conversation: ConversationId) -> Result<(), Failure> {
+    let receive = async {
+        loop {
+            match inbox.next().await {
+                Some(ClientEvent::CaughtUp) => return Ok(()),
+                incoming => print_incoming(conversation, incoming)?,
+            }
+        }
+    };
+    timeout(BACKLOG_TIMEOUT, receive).await.unwrap_or_else(|_| {
+        eprintln!("synod: this device has not caught up, so commands may miss the newest messages");
+        Ok(())
+    })
+}
+
 /// Runs a command and prints its output. Incoming messages are printed meanwhile, because a full
 /// inbox would block the command's requests.
 async fn run_command(
@@ -102,6 +139,7 @@ async fn run_command(
     let mut command = Box::pin(async {
         if line.starts_with("edit") || line.starts_with("react") {
             wait_for_outbox(client).await?;
+            store_newest_page(client, to).await?;
         }
         actions::run(client, Some(to), line).await
     });
@@ -132,6 +170,20 @@ async fn wait_for_outbox(client: &Client) -> Result<(), Failure> {
         sleep(OUTBOX_POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Reads the newest messages into the store, where a command looks for the last one. Some are never
+/// delivered to this client: those that `synod tail` has consumed, those from before the login, and
+/// the missed posts of a channel.
+async fn store_newest_page(client: &Client, to: &Recipient) -> Result<(), Failure> {
+    let query = HistoryQuery {
+        conversation: to.clone(),
+        after: Seq(0),
+        before: Some(Seq(u64::MAX)),
+        limit: actions::RECENT_MESSAGES,
+        consistency: Consistency::Linearizable,
+    };
+    client.history(query).await.map(drop).map_err(|error| request_failure(&error))
 }
 
 fn print_incoming(conversation: ConversationId, event: Option<ClientEvent>) -> Result<(), Failure> {
