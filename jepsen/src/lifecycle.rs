@@ -85,6 +85,9 @@ pub struct LifecycleArgs {
     /// Run in network namespaces and start each step while another node is isolated. Needs root.
     #[arg(long)]
     pub partitions: bool,
+    /// Limit a planned change by its longest stall, like a kill, and only report its slowdown.
+    #[arg(long)]
+    pub stalls_only: bool,
 }
 
 /// A single kind of step to repeat instead of the full lifecycle.
@@ -160,6 +163,8 @@ pub struct StepResult {
 pub enum StepKind {
     /// A planned change, limited by [`CHANGE_SLOWDOWN_MAX`].
     Change,
+    /// A planned change with `--stalls-only`. The limit is the same as for a kill.
+    ChangeByStall,
     /// A replacement that copies gigabytes and saturates the disk that all nodes share. Only its
     /// duration is limited.
     LargeReplacement,
@@ -176,7 +181,9 @@ impl StepResult {
     #[must_use]
     pub fn is_within_limit(&self) -> bool {
         match self.kind {
-            StepKind::Kill | StepKind::Partition => self.max_ms <= STALL_MS_MAX,
+            StepKind::Kill | StepKind::Partition | StepKind::ChangeByStall => {
+                self.max_ms <= STALL_MS_MAX
+            }
             StepKind::LeaderTransfer => self.max_ms <= TRANSFER_STALL_MS_MAX,
             StepKind::Change => self.p99_ms <= CHANGE_SLOWDOWN_MAX * self.baseline_p99_ms,
             StepKind::LargeReplacement => self.took <= LARGE_REPLACEMENT_TIME_MAX,
@@ -215,6 +222,7 @@ impl LifecycleReport {
             || self.stall_percentile(StepKind::LeaderTransfer, 99) > TRANSFER_STALL_MS_MAX;
         let mut changes = self
             .steps_of_kind(StepKind::Change)
+            .chain(self.steps_of_kind(StepKind::ChangeByStall))
             .chain(self.steps_of_kind(StepKind::LargeReplacement));
         let over_limit = self.idle_cpu > IDLE_CPU_MAX || !changes.all(StepResult::is_within_limit);
         u8::from(!is_consistent || stalled || over_limit)
@@ -323,7 +331,10 @@ impl LifecycleArgs {
         ));
         let load = self.traffic.start(&cluster, rate)?;
         let mut report = LifecycleReport { rate, idle_cpu, ..LifecycleReport::default() };
-        let result = steps::run(self, &mut cluster, &load, |step| {
+        let result = steps::run(self, &mut cluster, &load, |mut step| {
+            if self.stalls_only && step.kind == StepKind::Change {
+                step.kind = StepKind::ChangeByStall;
+            }
             print_line(&step.to_string());
             report.steps.push(step);
         });
@@ -406,6 +417,11 @@ mod tests {
         );
         let slow = vec![step(StepKind::Change, 10.0, 51.0, 60)];
         assert_eq!(LifecycleReport { steps: slow, ..passing_report() }.exit_code(), 1);
+        let by_stall = |max_ms| {
+            let steps = vec![step(StepKind::ChangeByStall, 10.0, 51.0, max_ms)];
+            LifecycleReport { steps, ..passing_report() }.exit_code()
+        };
+        assert_eq!([1000, 1001].map(by_stall), [0, 1]);
         let large = |seconds| {
             let took = Duration::from_secs(seconds);
             LifecycleReport {
