@@ -7,8 +7,8 @@ mod builder;
 use builder::{HistoryBuilder, sample_hash};
 use checkers::report::{NodeLog, RunMetadata, html};
 use checkers::{
-    ChangeKind, Expectations, ExpectedFaults, FaultPhase, OpKind, OpValue, Outcome, ReadLevel,
-    analyze,
+    ChangeKind, Expectations, ExpectedFaults, FaultPhase, InboxEntry, OpKind, OpValue, Outcome,
+    ReadLevel, analyze,
 };
 
 /// Asserts that `checker` reports `anomaly` and that the run's outcome is violated.
@@ -804,6 +804,39 @@ fn detects_stale_presence() {
     assert_valid(build(10, true));
     assert_valid(build(LONG_WAIT_NS, false));
     assert_anomaly(build(LONG_WAIT_NS, true), "presence", "stale-presence");
+}
+
+#[test]
+fn unread_count_may_stop_only_at_a_limit_and_must_say_so() {
+    // Alice has read nothing. Bob sends first, then she does, and Bob sends the last message.
+    let build = |[by_bob, by_alice]: [u64; 2], unread, is_unread_capped| {
+        let mut builder = HistoryBuilder::new();
+        builder.connect_devices(&["alice/1", "bob/1"]);
+        builder.create_direct("c", &["alice", "bob"]);
+        for order in 1..by_bob {
+            builder.send_ok("bob/1", "c", order);
+        }
+        for order in 1..=by_alice {
+            builder.send_ok("alice/1", "c", order);
+        }
+        builder.send_ok("bob/1", "c", by_bob);
+        for device in ["alice/1", "bob/1"] {
+            builder.deliver_all("c", device, 1);
+            builder.caught_up(device, 1);
+        }
+        builder.final_reads("c");
+        let entry = builder.inbox_entry("c", by_bob + by_alice, unread);
+        let entries = vec![InboxEntry { is_unread_capped, ..entry }];
+        builder.observe(OpValue::Inbox { user: builder.user("alice"), entries });
+        builder
+    };
+    assert_valid(build([1684, 0], 1000, true));
+    assert_anomaly(build([1684, 0], 1000, false), "inbox", "inbox-unread");
+    assert_anomaly(build([1684, 0], 999, true), "inbox", "inbox-unread");
+    assert_anomaly(build([1000, 0], 1000, true), "inbox", "inbox-capped");
+    assert_valid(build([3, 5000], 1, true));
+    assert_anomaly(build([3, 5000], 0, true), "inbox", "inbox-unread");
+    assert_anomaly(build([3, 4997], 3, true), "inbox", "inbox-capped");
 }
 
 #[test]

@@ -10,9 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chat::Seq;
-use checkers::{
-    DeviceRef, Expectations, InboxEntry, MessageEntry, OpKind, OpTransport, OpValue, ReadLevel,
-};
+use checkers::{DeviceRef, Expectations, MessageEntry, OpKind, OpTransport, OpValue, ReadLevel};
 use client::{Client, Consistency, HistoryQuery, MessagePage, Recipient};
 use futures::future::{join, join_all};
 use futures::{StreamExt as _, stream};
@@ -356,9 +354,9 @@ async fn read_inboxes(shared: &SharedState, deadline: Instant) -> Vec<String> {
             continue;
         };
         let mut entries = Vec::new();
-        for (chat, [last_seq, unread, delivered, read]) in lines {
-            let (conv, device) = (shared.conv_refs[chat], slot.device);
-            entries.push(InboxEntry { conv, last_seq, unread });
+        for (entry, [delivered, read]) in lines {
+            let (conv, device) = (entry.conv, slot.device);
+            entries.push(entry);
             shared.recorder.record_observation(
                 0,
                 OpTransport::Rest,

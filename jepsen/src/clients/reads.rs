@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use chat::ConversationId;
-use checkers::{MessageEntry, OpKind, OpTransport, OpValue, ReadLevel, payload_hash};
+use checkers::{InboxEntry, MessageEntry, OpKind, OpTransport, OpValue, ReadLevel, payload_hash};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -257,13 +257,13 @@ async fn inbox_loop(shared: Arc<SharedState>, mut rng: SeededRng) {
     }
 }
 
-/// Reads a user's whole conversation list. Each entry is a conversation and its
-/// `[last seq, unread, delivered, read]`.
+/// Reads a user's whole conversation list. Each entry comes with the user's `[delivered, read]`
+/// cursors.
 pub(crate) async fn read_inbox(
     shared: &SharedState,
     node: usize,
     actor: usize,
-) -> Option<Vec<(usize, [u64; 4])>> {
+) -> Option<Vec<(InboxEntry, [u64; 2])>> {
     let mut entries = Vec::new();
     let mut after = String::new();
     loop {
@@ -278,8 +278,13 @@ pub(crate) async fn read_inbox(
             let id: ConversationId = entry["conversationId"].as_str()?.parse().ok()?;
             let Some(chat) = shared.chat_index(id.as_bytes()) else { continue };
             let number = |field: &str| entry[field].as_u64().unwrap_or(0);
-            let numbers = ["lastSequence", "unread", "delivered", "read"].map(number);
-            entries.push((chat, numbers));
+            let listed = InboxEntry {
+                conv: shared.conv_refs[chat],
+                last_seq: number("lastSequence"),
+                unread: number("unread"),
+                is_unread_capped: entry["unreadCapped"] == true,
+            };
+            entries.push((listed, ["delivered", "read"].map(number)));
         }
         match page["next_after"].as_str() {
             Some(next) => after = format!("&after={}", percent_encode(next)),

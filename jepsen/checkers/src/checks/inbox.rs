@@ -7,6 +7,11 @@ use crate::indexes::{Memberships, ObservedLogs};
 use crate::int_map::{IntMap, IntSet};
 use crate::verdict::{Findings, Verdict, Violation};
 
+/// A node may stop counting above this many unread messages (`docs/reference/rest-api.md`).
+const UNREAD_MAX: u64 = 1000;
+/// It may also stop after this many of the newest messages, the user's own included.
+const SCAN_MAX: u64 = 5000;
+
 pub(super) struct InboxChecker;
 
 impl Checker for InboxChecker {
@@ -134,7 +139,18 @@ impl InboxState<'_> {
                 .filter(|observed| self.history.names.user_of(observed.entry.from) != user)
                 .count() as u64
         };
-        let (min_unread, max_unread) = (count_unread(requested), count_unread(acknowledged));
+        let (mut min_unread, mut max_unread) =
+            (count_unread(requested), count_unread(acknowledged));
+        if entry.is_unread_capped {
+            let last_unscanned = entry.last_seq.saturating_sub(SCAN_MAX);
+            self.findings.check(max_unread > UNREAD_MAX || acknowledged < last_unscanned, || {
+                let description = "inbox-capped: an unread count stopped before either limit";
+                Violation::new(description, [op.index])
+                    .in_conversation(entry.conv, [entry.last_seq])
+            });
+            min_unread = count_unread(requested.max(last_unscanned)).min(UNREAD_MAX);
+            max_unread = max_unread.min(UNREAD_MAX);
+        }
         self.findings.check((min_unread..=max_unread).contains(&entry.unread), || {
             let description = format!(
                 "inbox-unread: the inbox reports {} unread messages, expected {min_unread} to \

@@ -118,6 +118,9 @@ pub struct InboxEntry {
     pub last_seq: u64,
     /// The number of messages that the user has not read.
     pub unread: u64,
+    /// The node says that it stopped counting at a limit.
+    #[serde(default)]
+    pub is_unread_capped: bool,
 }
 
 /// The function of an op and its arguments: Jepsen's `:f` and `:value`.

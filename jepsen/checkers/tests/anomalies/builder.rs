@@ -49,7 +49,7 @@ impl HistoryBuilder {
     }
 
     pub(crate) fn inbox_entry(&self, conv: &str, last: u64, unread: u64) -> InboxEntry {
-        InboxEntry { conv: self.conv(conv), last_seq: last, unread }
+        InboxEntry { conv: self.conv(conv), last_seq: last, unread, is_unread_capped: false }
     }
 
     pub(crate) fn wait(&mut self, time: u64) {

@@ -202,6 +202,7 @@ impl World {
                     .conversation(item["conversationId"].as_str().unwrap_or("")),
                 last_seq: number(item, "lastSequence"),
                 unread: number(item, "unread"),
+                is_unread_capped: item["unreadCapped"] == true,
             })
             .collect();
         let user_ref = self.run_log.recorder().user(&user_name(user));
