@@ -18,9 +18,11 @@ const GROWTH_MAX: f64 = 1.1;
 /// duplicate and the chain can be verified. This is the limit for one copy of them.
 const REMAINDER_BYTES_MAX: f64 = 250.0;
 /// The title of each resource, and how many copies of those remainders it holds. Those without any
-/// belong to the process, and so are judged on the node that is never restarted.
+/// belong to the process, and so are judged on the node that is never restarted. The leader keeps
+/// two backups, and the node that led during its pause has a third until two later ones exist.
 const RESOURCES: [(&str, f64); 4] =
-    [("Memory, MiB", 0.0), ("Descriptors", 0.0), ("Data, MiB", 1.0), ("Backups, MiB", 2.0)];
+    [("Memory, MiB", 0.0), ("Descriptors", 0.0), ("Data, MiB", 1.0), ("Backups, MiB", 3.0)];
+const BACKUPS: usize = 3;
 const NODE_COLOURS: [&str; 3] = ["#2f81f7", "#d9631a", "#3a9a5b"];
 
 /// What the nodes use at one moment.
@@ -77,7 +79,8 @@ fn mean(values: impl Iterator<Item = f64>) -> f64 {
     sum / count
 }
 
-/// Compares the last third of the run with the second, where disk is that of the fullest node.
+/// Compares the last third of the run with the second. Data is that of the fullest node. Backups are
+/// summed, because they move with the leader of the metadata group.
 /// Returns a Markdown table, and whether every resource levels off.
 pub(super) fn compare_thirds(samples: &[Sample]) -> (String, bool) {
     let third = samples.len() / 3;
@@ -90,7 +93,8 @@ pub(super) fn compare_thirds(samples: &[Sample]) -> (String, bool) {
     for (resource, (title, copies)) in RESOURCES.into_iter().enumerate() {
         let usage = |sample: &Sample| {
             let nodes = if copies == 0.0 { &sample.nodes[..1] } else { &sample.nodes };
-            nodes.iter().flatten().map(|node| node[resource]).fold(0.0, f64::max)
+            let values = nodes.iter().flatten().map(|node| node[resource]);
+            if resource == BACKUPS { values.sum() } else { values.fold(0.0, f64::max) }
         };
         let [before, after] = thirds.map(|third| mean(third.iter().map(usage)));
         let remainders = copies * REMAINDER_BYTES_MAX * (sent_after - sent_before) / MIB;
