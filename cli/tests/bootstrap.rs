@@ -14,8 +14,7 @@ use std::path::PathBuf;
 fn three_nodes_form_a_cluster_with_the_commands_that_init_prints() {
     let home = TestHome::new();
     let cluster = TestCluster::start(&home, 3);
-    let nodes = cluster.run_ok(&["node", "show", "3"]);
-    assert_eq!((&nodes["state"], &nodes["alive"]), (&"ready".into(), &true.into()));
+    wait_until_shown_as_ready(&cluster, "3");
     let table = stdout(&home.run(&["node", "ls", "--ctx", "synod"]));
     let first = table.lines().nth(1).unwrap_or_default();
     assert!(first.starts_with("1     ready"), "columns align with their headings: {table}");
@@ -107,7 +106,16 @@ fn join_token_admits_only_its_number_of_nodes() {
     let created = cluster.run_ok(&["node", "join-token", "--addr", "2"]);
     let token = created["token"].as_str().expect("a token").to_owned();
     cluster.join(late, &token);
-    assert_eq!(cluster.run_ok(&["node", "show", "3"])["state"], Value::from("ready"));
+    wait_until_shown_as_ready(&cluster, "3");
+}
+
+/// `node show` reports a ready node as unreachable while the node that answers has no recent heartbeat
+/// from it, as just after it has joined.
+fn wait_until_shown_as_ready(cluster: &TestCluster<'_>, node: &str) {
+    eventually("the node is shown as ready", || {
+        let shown = cluster.run_ok(&["node", "show", node]);
+        shown["state"] == "ready" && shown["alive"] == true
+    });
 }
 
 #[test]

@@ -48,6 +48,9 @@ fn push_files_traces_backups_and_restarts_work_on_the_shipped_defaults() {
         cluster.join(TestNode::with_defaults(&home, number, &services), &join);
     }
     cluster.wait_for_voters(3);
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.nodes[0].pid()));
+    let has_huge_pages = status.expect("the node runs").contains("THP_enabled:\t1");
+    assert!(!has_huge_pages, "with huge pages, the memory of a node does not level off");
     assert!(cluster.nodes[0].log().contains(env!("SYNOD_COMMIT")), "the log names the build");
     let ca = std::fs::read(&cluster.ca).expect("the CA file");
     let nodes = cluster.addresses();

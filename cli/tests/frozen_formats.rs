@@ -203,12 +203,10 @@ fn assert_data_and_client_stores_are_served(archive: &[u8]) {
     site.assert_serves(&expected);
     // The unsent message leaves the outbox, and both devices still have their keys.
     site.client_ok("dan", &["chat", "eve"], "a new secret\n");
-    eventually("eve has decrypted all three", || {
-        let found = site.client_ok("eve", &["chat", "dan"], "/search secret\n");
-        [write::LAST_SECRET, write::UNSENT_SECRET, "a new secret"]
-            .iter()
-            .all(|it| found.contains(it))
-    });
+    let found = site.client_ok("eve", &["chat", "dan"], "/search secret\n");
+    for text in [write::LAST_SECRET, write::UNSENT_SECRET, "a new secret"] {
+        assert!(found.contains(text), "{text}: {found}");
+    }
     site.client_ok("dan", &["login", "dan"], write::PASSWORD);
 }
 

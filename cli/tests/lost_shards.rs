@@ -2,12 +2,13 @@
 //! shards in the running cluster, and the lost nodes cannot start a second history.
 
 use api_types::cluster::ShardInfo;
+use harness::Polling;
 use serde_json::{Value, json};
 
 use crate::api::{BackendClient, as_user, start_default_cluster};
 use crate::node_clients::TestCluster;
 use crate::remote_shards::{name_in, wait_until_balanced};
-use crate::synod::{TestHome, eventually};
+use crate::synod::{TestHome, eventually, stderr, stdout};
 
 impl BackendClient {
     fn post(&self, user: &str, group: &str, text: &str) -> Value {
@@ -28,7 +29,13 @@ fn message(group: &str, text: &str) -> Value {
 fn lost_shards_are_repaired_in_place_and_the_lost_nodes_serve_nothing() {
     let home = TestHome::new();
     let (mut cluster, apis) = start_default_cluster::<6>(&home);
+    eventually("group 0 has five voters", || {
+        let groups = cluster.get(&["shards"]);
+        groups["shards"][0]["voters"].as_array().is_some_and(|voters| voters.len() == 5)
+    });
     let shards = wait_until_balanced(&cluster);
+    // `health` adds every node to the context. So far it has only node 1, which may be among the lost.
+    eventually("the cluster is healthy", || cluster.try_run(&["health"]).is_some());
     // With the node that does not vote in group 0 among the lost, that group keeps its quorum.
     let meta: Vec<u64> =
         serde_json::from_value(cluster.shards()[0]["voters"].clone()).expect("ids");
@@ -106,10 +113,13 @@ fn repair(cluster: &TestCluster<'_>, shards: &[ShardInfo], gone: &ShardInfo) {
     let mut lost = gone.voters.clone();
     lost.sort_unstable();
     let mut plan = Value::Null;
-    eventually("the plan names the lost nodes", || {
-        plan = cluster.try_run(&["shard", "repair"]).unwrap_or_default();
-        plan["lostNodes"] == json!(lost)
+    let planned = Polling::TEST.until(&format!("the plan names the lost nodes {lost:?}"), || {
+        let output = cluster.run_plain(&["shard", "repair", "--json"]);
+        plan = serde_json::from_str(&stdout(&output)).unwrap_or_default();
+        let is_complete = plan["lostNodes"] == json!(lost);
+        is_complete.then_some(true).ok_or_else(|| format!("{plan} {}", stderr(&output)))
     });
+    planned.unwrap_or_else(|error| panic!("{error}\n{}", cluster.run_unchecked(&["health"])));
     for shard in shards {
         let mut planned = plan["shards"].as_array().expect("a list").iter();
         let source = planned.find(|it| it["group"] == shard.group).map(|it| &it["source"]);

@@ -65,6 +65,7 @@ fn damaged_tables_are_quarantined_rebuilt_and_reported() {
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
     let all = cluster.addresses();
+    cluster.wait_for_voters(4);
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(60);
     cluster.kill(2);
@@ -135,6 +136,7 @@ fn node_with_a_damaged_journal_rejoins_under_a_new_id_without_loss() {
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
     let all = cluster.addresses();
+    cluster.wait_for_voters(4);
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(60);
     cluster.kill(2);
@@ -196,6 +198,7 @@ fn copied_or_rolled_back_disk_cannot_act_as_the_original_node() {
     let mut cluster = TestCluster::start(&home, 3);
     let ca = std::fs::read(&cluster.ca).expect("the CA certificate is readable");
     let all = cluster.addresses();
+    cluster.wait_for_voters(4);
     let load = BackgroundLoad::start(&Config::new(all.clone(), ca.clone()));
     load.wait_for_acks(60);
     cluster.kill(2);

@@ -19,6 +19,8 @@ NUMBERS = itertools.count()
 
 # The chunks of a tus upload are raw bytes.
 schemathesis.serializer.alias("application/offset+octet-stream", "application/octet-stream")
+# The body of an import is a string of lines.
+schemathesis.serializer.alias("application/x-ndjson", "text/plain")
 
 
 @schemathesis.auth()

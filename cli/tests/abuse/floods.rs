@@ -124,11 +124,21 @@ async fn large_pages_are_cut_and_paced(bystander: &mut Bystander<'_>, mallory: &
     assert_eq!(list["conversations"][0]["unread"], MESSAGES);
     let before = throttled(target, "cpu");
     let fetch = |_| target.request("GET /messages/victim?limit=100", mallory, b"");
-    for page in bystander.beside(join_all((0..32).map(fetch))).await {
-        assert!(page.body.len() < 1 << 20);
-        assert!(page.status == 429 || page.json()["next_after_id"].is_string(), "{}", page.head);
+    // A faster machine needs more pages to use up the account's CPU time.
+    for _ in 0..10 {
+        for page in bystander.beside(join_all((0..32).map(fetch))).await {
+            assert!(page.body.len() < 1 << 20);
+            assert!(
+                page.status == 429 || page.json()["next_after_id"].is_string(),
+                "{}",
+                page.head
+            );
+        }
+        if throttled(target, "cpu") > before {
+            return;
+        }
     }
-    assert!(throttled(target, "cpu") > before);
+    panic!("the account is never slowed");
 }
 
 async fn typing_is_limited(target: &Target<'_>, kind: TransportKind) {

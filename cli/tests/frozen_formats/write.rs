@@ -226,9 +226,8 @@ impl Writer {
             site.client("dan", &["chat", "eve"], "/encrypt\n").status.success()
         });
         site.client_ok("dan", &["chat", "eve"], &format!("{LAST_SECRET}\n"));
-        eventually("eve has decrypted it", || {
-            site.client_ok("eve", &["chat", "dan"], "/search secret\n").contains(LAST_SECRET)
-        });
+        let found = site.client_ok("eve", &["chat", "dan"], "/search secret\n");
+        assert!(found.contains(LAST_SECRET), "{found}");
     }
 
     /// Waits until the deleted user, the ended device and the withdrawn file are cleaned up, and the
