@@ -299,7 +299,7 @@ impl ClientTask {
         match event {
             ConnectionEvent::Frame(bytes) => match proto::frame::decode_server_frame(bytes) {
                 Ok(Some(mut frame)) => {
-                    self.core.sanitize_frame(&mut frame);
+                    self.core.prepare_frame(id, &mut frame);
                     self.store_writer.record_frame(&frame);
                     self.core.on_frame(now, id, frame);
                 }

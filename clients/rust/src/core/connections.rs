@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use chat::ConversationId;
+use proto::frames;
 
 use super::action::Ticket;
 use super::limits::{
@@ -64,6 +65,8 @@ pub(super) struct Connection {
     progress_at: Option<Duration>,
     /// Unanswered requests by tag, with their send time. Tags increase, so the first is the oldest.
     in_flight: BTreeMap<u64, (RequestKind, Duration)>,
+    /// Changes that arrived while history pages were in flight, each with the newest such tag.
+    overtaking: Vec<(u64, frames::Change)>,
 }
 
 /// What the core must do next about its connections.
@@ -178,6 +181,7 @@ impl ConnectionSet {
             slow_link_grace: None,
             progress_at: None,
             in_flight: BTreeMap::new(),
+            overtaking: Vec::new(),
         });
         (id, node)
     }
@@ -504,10 +508,26 @@ impl Connection {
     /// Removes the request whose response has just arrived, and updates the round-trip estimate.
     pub(super) fn take_request(&mut self, tag: u64) -> Option<RequestKind> {
         let (kind, sent_at) = self.in_flight.remove(&tag)?;
+        let oldest = self.in_flight.keys().next().copied().unwrap_or(u64::MAX);
+        self.overtaking.retain(|(newest, _)| *newest >= oldest);
         let elapsed = self.last_heard.saturating_sub(sent_at);
         self.min_rtt = self.min_rtt.min(elapsed);
         self.progress_at.take_if(|_| elapsed < SILENCE_TIMEOUT + self.min_rtt * 2);
         Some(kind)
+    }
+
+    /// Keeps a change for the history pages that are in flight, if there are any.
+    pub(super) fn note_change(&mut self, change: &frames::Change) {
+        use RequestKind::{CheckHistory, FillGap, Read};
+        let mut requests = self.in_flight.iter();
+        let newest =
+            requests.rfind(|(_, (kind, _))| matches!(kind, Read(_) | FillGap(_) | CheckHistory(_)));
+        self.overtaking.extend(newest.map(|(tag, _)| (*tag, change.clone())));
+    }
+
+    /// Returns the changes that have arrived since the history request `tag` was sent.
+    pub(super) fn changes_since(&self, tag: u64) -> impl Iterator<Item = &frames::Change> {
+        self.overtaking.iter().filter(move |(newest, _)| tag <= *newest).map(|(_, change)| change)
     }
 
     /// Returns since when the oldest request has been waiting, not counting grace periods.

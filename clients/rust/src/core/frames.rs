@@ -14,7 +14,7 @@ use super::connections::{ConnectionAction, ConnectionPhase, RequestKind};
 use super::limits::{DISCOVERED_NODES_MAX, GO_AWAY_DELAY, OWN_UNCONFIRMED_MAX};
 use super::{Action, AddressSource, Completion, Confirmation, ConnectionId, Core};
 use crate::core::session::RejectionAction;
-use crate::store::Record;
+use crate::store::{Record, merge};
 use crate::{ClientEvent, SendError};
 use crate::{Credentials, RestError};
 
@@ -134,7 +134,7 @@ impl Core {
             ServerFrame::Status(status) => self.delivery.on_status(&status, &mut self.incoming),
             ServerFrame::Confirmed(confirmed) => self.on_confirmed(now, id, confirmed),
             ServerFrame::HistoryPage(page) => self.on_history_page(now, id, page),
-            ServerFrame::Changes(changes) => self.on_changes(changes),
+            ServerFrame::Changes(changes) => self.on_changes(id, changes),
             ServerFrame::ChangesConfirmed(confirmed) => {
                 self.on_changes_confirmed(now, id, &confirmed)
             }
@@ -238,13 +238,35 @@ impl Core {
         }
     }
 
-    fn on_changes(&mut self, changes: frames::Changes) {
+    /// Makes a frame fit for the store and for [`Self::on_frame`]. A history page gets the changes
+    /// that overtook it, because it may predate them and they are not sent again.
+    pub(crate) fn prepare_frame(&mut self, id: ConnectionId, frame: &mut ServerFrame) {
+        if let (ServerFrame::HistoryPage(page), Some(conn)) =
+            (&mut *frame, self.connections.get(id))
+        {
+            for change in conn.changes_since(page.tag) {
+                let target = page.messages.iter_mut().find(|message| {
+                    message.conversation == change.conversation
+                        && Some(message.seq) == merge::target_seq(change)
+                });
+                if let Some(target) = target {
+                    merge::apply_change(target, change);
+                }
+            }
+        }
+        // Last, because a node can forge changes too.
+        self.sanitize_frame(frame);
+    }
+
+    fn on_changes(&mut self, id: ConnectionId, changes: frames::Changes) {
+        let conn = self.connections.get(id).expect("checked by the caller");
         for change in changes.changes {
             let Ok(conversation) = ConversationId::from_bytes(&change.conversation) else {
                 continue;
             };
-            if self.changes.is_behind(conversation, change.number) {
-                self.reads.on_change(&change);
+            let is_new = self.changes.is_behind(conversation, change.number);
+            if is_new {
+                conn.note_change(&change);
             }
             let has_gap = self.delivery.has_gap(conversation);
             self.changes.on_change(change, has_gap, &mut self.incoming);

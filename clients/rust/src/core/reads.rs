@@ -2,7 +2,6 @@
 //! until their deadline.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use chat::Seq;
@@ -11,7 +10,6 @@ use proto::frames;
 use super::action::{Completion, Ticket};
 use super::backoff::Jitter;
 use super::limits::READS_MAX;
-use crate::store::merge;
 use crate::{MessagePage, RequestError};
 
 /// A history request. Its tag is set when it is written.
@@ -28,9 +26,6 @@ struct PendingRead {
     deadline: Duration,
     state: ReadState,
     attempts: u32,
-    /// The changes that arrived since the last attempt was sent. Its page may predate them, and
-    /// they are not delivered again.
-    changes: Vec<Arc<frames::Change>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,13 +42,7 @@ impl HistoryReads {
 
     pub(super) fn push(&mut self, ticket: Ticket, query: HistoryRequest, deadline: Duration) {
         assert!(self.pending.len() < READS_MAX, "the caller checks the capacity");
-        let read = PendingRead {
-            query,
-            deadline,
-            state: ReadState::Ready,
-            attempts: 0,
-            changes: Vec::new(),
-        };
+        let read = PendingRead { query, deadline, state: ReadState::Ready, attempts: 0 };
         let before = self.pending.insert(ticket, read);
         assert!(before.is_none(), "tickets are unique");
     }
@@ -64,36 +53,18 @@ impl HistoryReads {
         ready.map(|(ticket, read)| {
             read.state = ReadState::InFlight;
             read.attempts += 1;
-            read.changes.clear();
             (*ticket, read.query.clone())
         })
-    }
-
-    /// Keeps a new change for the pages that are in flight.
-    pub(super) fn on_change(&mut self, change: &frames::Change) {
-        let mut shared = None;
-        for read in self.pending.values_mut().filter(|read| read.state == ReadState::InFlight) {
-            read.changes.push(Arc::clone(shared.get_or_insert_with(|| Arc::new(change.clone()))));
-        }
     }
 
     pub(super) fn on_response(
         &mut self,
         now: Duration,
         ticket: Ticket,
-        mut page: frames::HistoryPage,
+        page: frames::HistoryPage,
         jitter: &mut Jitter,
     ) -> Option<Completion> {
         let read = self.pending.get_mut(&ticket)?;
-        for change in &read.changes {
-            let target = page.messages.iter_mut().find(|message| {
-                message.conversation == change.conversation
-                    && Some(message.seq) == merge::target_seq(change)
-            });
-            if let Some(target) = target {
-                merge::apply_change(target, change);
-            }
-        }
         let result = match page.problem {
             Some(problem) if problem.retryable || problem.unknown => {
                 let retry_after = Duration::from_millis(problem.retry_after_ms);

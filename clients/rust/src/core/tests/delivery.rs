@@ -422,12 +422,14 @@ fn history_page_gets_the_changes_that_overtook_it() {
     };
     let changes = vec![deletion(message(1).conversation, 1), deletion(vec![7; 16].into(), 2)];
     harness.receive(conn, ServerFrame::Changes(frames::Changes { changes }));
-    harness.receive(conn, page(&read, &[1, 2], 2));
-    let [Completion::Page(80, Ok(page))] = &harness.other_completions[..] else {
-        panic!("{:?}", harness.other_completions);
-    };
+    let mut frame = page(&read, &[1, 2], 2);
+    harness.core.prepare_frame(conn, &mut frame);
+    let ServerFrame::HistoryPage(page) = &frame else { panic!("{frame:?}") };
     assert!(page.messages[0].state.as_ref().is_some_and(|state| state.deleted));
     assert_eq!(page.messages[1], message(2), "its deletion is in another conversation");
+    harness.receive(conn, frame);
+    let connection = harness.core.connections.get(conn).expect("still open");
+    assert_eq!(connection.changes_since(0).count(), 0, "no other page needs them");
 }
 
 #[test]
