@@ -374,8 +374,8 @@ function mergedUnread(old: Conversation, listed: Conversation): number {
 /** Merges an entry of the cluster's conversation list into the local one. */
 export function withListed(old: Conversation, listed: Conversation): Conversation {
   const { lastMessage } = listed
-  // A channel's changes are not sent again, so nothing would correct an outdated preview.
-  const lacksChanges = listed.kind === 'channel' && listed.changes < old.changes
+  // Applied changes are not sent again, so nothing would correct an outdated preview.
+  const lacksChanges = listed.changes < old.changes
   const isBehind = listed.last < old.last || lacksChanges || (lastMessage !== undefined && isControl(lastMessage))
   const unread = mergedUnread(old, listed)
   // In an encrypted conversation, the cluster's count trusts a sender's claim that a message is a relation.
@@ -386,7 +386,7 @@ export function withListed(old: Conversation, listed: Conversation): Conversatio
     peer: listed.peer, title: listed.title, memberCount: listed.memberCount, custom: listed.custom, muted: listed.muted, left: false, listed: true,
     pinned: listed.pinned, archived: listed.archived, unreadCapped: (listed.unreadCapped && unread >= listed.unread) || undefined,
     noUnreadUpTo: hasNoUnread ? listed.last : old.noUnreadUpTo,
-    retention: listed.changes < old.changes ? old.retention : listed.retention,
+    retention: lacksChanges ? old.retention : listed.retention,
     last: Math.max(old.last, listed.last), at: Math.max(old.at, listed.at),
     lastMessage: isBehind ? unexpired : lastMessage && lastMessage.seq === old.lastMessage?.seq ? mergeCopies(old.lastMessage, lastMessage) : lastMessage,
     encrypted: old.encrypted || listed.encrypted,

@@ -224,6 +224,7 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 1 })] })
     await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }], true, 0)
     expect(await store.latestMessages(A, 9)).toEqual([])
+    expect((await store.conversation(A))?.lastMessage).toBeUndefined()
   })
 
   test('a late acknowledgement does not undo a reaction', async () => {

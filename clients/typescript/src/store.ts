@@ -326,12 +326,9 @@ export class Store {
         const old = local.get(row.id)
         const listed = row.lastMessage && !row.lastMessage.encryption
           ? hideUnexpectedPlaintext(row.lastMessage, (await tx.keys.get(row.lastMessage.conversation)) as StoredGroup | undefined) : row.lastMessage
-        // A copy is not stored if it may predate a change that is not sent again: one that has been applied, or any of a channel.
-        let lastMessage = listed
-        if (listed && row.kind !== 'channel') {
-          const isStale = row.changes < (old?.changes ?? 0)
-          lastMessage = isStale ? (await tx.messages.get(numbered(row.id, listed.seq))) ?? listed : await putMessage(tx, listed)
-        }
+        // Applied changes, and those that a channel skips, are not sent again to correct an outdated copy.
+        const mayBeStale = row.kind === 'channel' || row.changes < (old?.changes ?? 0)
+        const lastMessage = listed && !mayBeStale ? await putMessage(tx, listed) : listed
         await expireBefore(tx, row.id, row.first)
         let conversation = withListed(old ?? newConversation(row.id, row.peer), { ...row, lastMessage })
         const needsCorrection = conversation.unread > 0 || (lastMessage && isControl(lastMessage) && conversation.last !== old?.last)
@@ -558,10 +555,10 @@ async function applyMessages(
   await updateConversation(tx, page.conversation, (old) => ({ ...old, first: Math.max(old.first, Math.min(first, old.last + 1)) }))
 }
 
-/** Applies to a page the changes that arrived while it was in flight, in ascending order. */
+/** Applies to a page the changes that arrived while it was in flight. */
 async function withOvertakingChanges(tx: Tables, messages: Message[], changes: Change[]): Promise<Message[]> {
   const last = changes.at(-1)
-  // If a later change has been applied, these were redelivered, and the page reflects them and that one.
+  // Changes below the cursor are redeliveries. The page is newer than they are, so they could only undo later ones.
   if (!last || last.number < ((await tx.conversations.get(last.conversation))?.changes ?? 0)) return messages
   return messages.map((message) => changes.filter((change) => mayChange(change, message)).reduce(withChange, message))
 }
