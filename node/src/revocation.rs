@@ -23,8 +23,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CLOSE_AFTER: Duration = Duration::from_millis(3_400);
 
 /// Runs the checks. Never returns. Sends no requests unless a shard is out of reach.
-pub(crate) async fn close_unconfirmed_sessions(node: NodeHandle, router: Router) {
-    // With whether the shard's users have been disconnected.
+pub(crate) async fn disconnect_users_of_unreachable_shards(node: NodeHandle, router: Router) {
+    // For each shard, the first failed check, and whether its users have been disconnected since.
     let mut failing_since = BTreeMap::<GroupId, (Instant, bool)>::new();
     loop {
         let (started_at, suspects) = (Instant::now(), unreachable_shards(&node));

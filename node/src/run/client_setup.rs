@@ -41,7 +41,7 @@ use workers::retention;
 use super::shard_access::ShardAccess;
 use super::{Error, RunningNode, read_file};
 use crate::progress;
-use crate::revocation::close_unconfirmed_sessions;
+use crate::revocation::disconnect_users_of_unreachable_shards;
 use crate::systemd::SystemdNotifier;
 
 impl RunningNode {
@@ -242,8 +242,9 @@ impl RunningNode {
         let drain_period = Arc::clone(&self.drain_period);
         let monitor = progress::monitor(self.node.clone(), config_rx.clone(), drain_period);
         self.tasks.spawn_finite("progress", self.tasks.until_stopped(monitor));
-        let unconfirmed = close_unconfirmed_sessions(self.node.clone(), context.router.clone());
-        self.tasks.spawn_until_stopped("unconfirmed sessions", unconfirmed);
+        let revocation =
+            disconnect_users_of_unreachable_shards(self.node.clone(), context.router.clone());
+        self.tasks.spawn_until_stopped("revocation", revocation);
         let other_addresses = self.watch_redirect_addresses(config_rx.clone());
         let drain_period = self.drain_period.subscribe();
         let (wake_batcher, stop) = (self.node.wake_batcher.clone(), self.stop.clone());
