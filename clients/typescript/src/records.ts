@@ -464,6 +464,11 @@ export function withChange(old: Message, change: Change): Message {
   return { ...old, reactions: what.text ? [...others, { user: change.by, text: what.text }] : others }
 }
 
+/** Only a relation changes the content of an encrypted message, since a node could forge a change. */
+export function mayChange({ what }: Change, message: Message): boolean {
+  return !message.encryption || what.kind === 'deleted'
+}
+
 /** Converts an outgoing message that the cluster accepted. */
 export function toStoredMessage(sent: OutgoingMessage, me: string, seq: number, at: number): Message {
   return {

@@ -219,12 +219,26 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     expect((await store.latestMessages(A, 9))[0]?.reactions).toEqual([{ user: 'bob', text: '+1' }])
   })
 
-  test('a list that was read before a deletion does not store the message', async () => {
+  test('a list that lags too far to be updated does not store its last message', async () => {
     await store.mergeList([{ ...newConversation(A, bob), last: 1 }], true, 0)
-    await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 1 })] })
+    await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
     await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }], true, 0)
     expect(await store.latestMessages(A, 9)).toEqual([])
     expect((await store.conversation(A))?.lastMessage).toBeUndefined()
+  })
+
+  test('the first list gets the changes that overtook it', async () => {
+    await record({ type: 'changes', changes: [change(1, { kind: 'edited', seq: 1, text: 'listed' }), change(2, { kind: 'edited', seq: 1, text: 'new' })] })
+    await store.mergeList([{ ...newConversation(A, bob), last: 1, changes: 1, lastMessage: message(1, { text: 'listed', edits: 1 }) }], true, 0)
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'new', edits: 2 }])
+    expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
+  })
+
+  test('a sent message gets the changes that overtook its acknowledgement, but none from before a restore', async () => {
+    for (const id of ['a', 'b']) await write(id)
+    await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 1 }), change(2, { kind: 'deleted', seq: 2 })] })
+    await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 }, { type: 'stored', id: 'b', seq: 2, at: 9, order: 2 })
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ deleted: true, text: '' }, { deleted: false, text: 'b' }])
   })
 
   test('a late acknowledgement does not undo a reaction', async () => {

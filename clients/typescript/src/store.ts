@@ -15,10 +15,11 @@ import { hideUnexpectedPlaintext, MEMBERSHIP, withoutHistory, type StoredIdentit
 import { ProfileStore } from './profiles/store.js'
 import { expireBefore, forgetBefore, onDeleted, preloadFor, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
+import { RecentChanges } from './recent-changes.js'
 import {
   CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
   withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
-  type SeqRange, withRole,
+  type SeqRange, withRole, mayChange,
 } from './records.js'
 import { toRelation } from './relations.js'
 import { requireWebCrypto } from './runtime.js'
@@ -51,6 +52,7 @@ const ROLES: Record<number, Role> = { 1: 'member', 2: 'admin', 3: 'owner' }
 
 export class Store {
   readonly #run: RunTransaction = (mode, body) => this.storage.transaction(mode, (tx) => body(openTables(tx)))
+  readonly #recent = new RecentChanges()
   readonly backup = new BackupStore(this.#run)
   readonly contacts = new ContactStore(this.#run)
   readonly profiles = new ProfileStore(this.#run)
@@ -322,7 +324,7 @@ export class Store {
       const local = new Map((await tx.conversations.getAll()).map((row) => [row.id, row]))
       const me = await tx.meta.get('owner')
       if (!me) return []
-      for (const row of all) {
+      for (const row of all.map((listed) => this.#recent.applyToListed(listed))) {
         const old = local.get(row.id)
         const listed = row.lastMessage && !row.lastMessage.encryption
           ? hideUnexpectedPlaintext(row.lastMessage, (await tx.keys.get(row.lastMessage.conversation)) as StoredGroup | undefined) : row.lastMessage
@@ -350,8 +352,9 @@ export class Store {
     return this.#run(entries.some((entry) => entry.type === 'failed') ? 'durable' : 'write', async (tx) => {
       if ((await tx.meta.get('owner')) !== me) return { updates: [], rewritten: false }
       const rewritten = new Set<ConversationId>()
-      for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten)
+      for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten, this.#recent)
       for (const id of rewritten) {
+        this.#recent.forget(id)
         const row = await tx.keys.get(id)
         if (row && 'note' in row) await tx.keys.put(withoutHistory(row))
       }
@@ -401,12 +404,12 @@ async function nextPosition(tx: Tables): Promise<number> {
   return place
 }
 
-async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: string, rewritten: Set<ConversationId>): Promise<void> {
+async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: string, rewritten: Set<ConversationId>, recent: RecentChanges): Promise<void> {
   switch (entry.type) {
     case 'messages': return applyMessages(tx, entry, me, device, rewritten)
-    case 'changes': for (const change of entry.changes) await applyChange(tx, change, me); return
+    case 'changes': for (const change of entry.changes) await applyChange(tx, change, me, recent); return
     case 'heads': for (const head of entry.heads) await applyHead(tx, head, entry.at); return
-    case 'stored': return applyStored(tx, entry, me)
+    case 'stored': return applyStored(tx, entry, me, recent)
     case 'tried': return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
     case 'failed': return applyFailed(tx, entry)
     case 'unnumbered': return updateOutgoing(tx, entry.id, (old) => ({ ...old, order: 0 }))
@@ -563,11 +566,6 @@ async function withOvertakingChanges(tx: Tables, messages: Message[], changes: C
   return messages.map((message) => changes.filter((change) => mayChange(change, message)).reduce(withChange, message))
 }
 
-/** Only a relation changes the content of an encrypted message, since a node could forge a change. */
-function mayChange({ what }: Change, message: Message): boolean {
-  return !message.encryption || what.kind === 'deleted'
-}
-
 /** Discards a conversation's history, to be fetched again. Two histories are never mixed. */
 async function discardHistory(tx: Tables, id: ConversationId, known: Set<ConversationId>): Promise<void> {
   known.add(id)
@@ -579,10 +577,11 @@ async function discardHistory(tx: Tables, id: ConversationId, known: Set<Convers
   await updateConversation(tx, id, resetConversation)
 }
 
-async function applyChange(tx: Tables, change: Change, me: string): Promise<void> {
+async function applyChange(tx: Tables, change: Change, me: string, recent: RecentChanges): Promise<void> {
   const { conversation, what } = change
   const row = await tx.conversations.get(conversation)
   if (row && change.number <= row.changes) return // Redelivered after a late confirmation.
+  recent.add(change)
   if ('seq' in what) {
     const old = await tx.messages.get(numbered(conversation, what.seq))
     if (old && !mayChange(change, old)) return advanceChanges(tx, change)
@@ -631,13 +630,13 @@ function withGroupChange(old: Conversation, { what, number }: Change, me: string
   return what.kind === 'role' && what.member === me ? withRole(old, ROLES[what.role] ?? 'member', number) : old
 }
 
-async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string): Promise<void> {
+async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string, recent: RecentChanges): Promise<void> {
   const sent = await tx.outbox.get(entry.id)
   if (!sent) return
   await tx.outbox.delete(entry.id)
-  // The message and its reactions can arrive before its acknowledgement.
-  const reactions = (await tx.messages.get(numbered(sent.conversation, entry.seq)))?.reactions ?? []
-  const message = { ...toStoredMessage(sent, me, entry.seq, entry.at), reactions }
+  // A copy of the message, or only its changes, can arrive before its acknowledgement.
+  const [original, copy] = [toStoredMessage(sent, me, entry.seq, entry.at), await tx.messages.get(numbered(sent.conversation, entry.seq))]
+  const message = copy ? { ...original, reactions: copy.reactions } : recent.applyToSent(original)
   // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
   const mayBeStale = entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
   const stored = mayBeStale ? message : await putMessage(tx, { ...message, body: sent.sealed && encodeBody(sent) })
