@@ -175,6 +175,12 @@ fn piped_chat_delivers_every_message_once_and_in_order() {
     let edited = users.run("alice", &["chat", "bob"], "/edit corrected\n");
     assert!(edited.status.success(), "{}", stderr(&edited));
     assert_eq!(users.history(), [all, vec!["corrected".to_owned()]].concat());
+
+    // An interrupted run does not claim that everything is stored.
+    let mut alice = users.spawn_chat("alice", "bob");
+    alice.run_command("/search corrected");
+    harness::signal(alice.child.id(), "INT");
+    assert_eq!(alice.child.wait().expect("it exits").code(), Some(7));
 }
 
 #[test]

@@ -35,8 +35,11 @@ const OUTBOX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) async fn run(client: &Client, inbox: Inbox, to: Recipient) -> CommandResult {
     tokio::select! {
         biased;
-        // Unacknowledged messages stay in the outbox.
-        _ = tokio::signal::ctrl_c() => Ok(Exit::Ok),
+        _ = tokio::signal::ctrl_c() => Err(Failure::new(
+            Exit::Partial,
+            "interrupted. The next `synod chat` sends the saved messages, but the last lines may \
+             not have been saved; check with `synod history` after it",
+        )),
         result = Box::pin(send_lines(client, inbox, to)) => result,
     }
 }
