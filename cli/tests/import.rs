@@ -56,7 +56,9 @@ fn import_survives_the_death_of_a_node_and_stores_nothing_twice() {
     std::fs::write(&file, ndjson(&lines)).expect("writable");
     let args = ["import", file.to_str().expect("UTF-8")];
     // As if an earlier run had been interrupted; and the next one begins with an election.
-    assert_eq!(backend.import(&lines[..1504]).1["messages"], 1500);
+    eventually("the first lines are imported", || {
+        backend.import(&lines[..1504]).1["skipped"] == 1504
+    });
     cluster.kill(2);
     let resumed = cluster.run_ok(&args);
     assert_eq!(

@@ -136,6 +136,13 @@ impl FaultHarness<'_> {
             if fault.verdict == "non_preferred_leader" && explanation["verdict"] == "healthy" {
                 (fault.inject)(self);
             }
+            // If the leader was replaced, it cannot take the shard back during the partition.
+            let reports = explanation["evidence"][0].as_str().unwrap_or_default();
+            let has_other_leader = ["leader 2", "leader 3"].iter().any(|it| reports.contains(it));
+            if fault.verdict == "leader_unreachable" && has_other_leader {
+                (fault.heal)(self);
+                (fault.inject)(self);
+            }
             if seen.last() != Some(&explanation) {
                 seen.push(explanation);
             }
