@@ -45,6 +45,9 @@ pub const MESSAGES_PER_CONVERSATION_MAX: u64 = 10_000;
 pub const STORED_MESSAGES_MAX: u64 = 200_000;
 /// How many refused messages are retained for display. Above it, the oldest is evicted.
 pub const REFUSED_MESSAGES_MAX: usize = 256;
+/// How many changes per conversation may wait for an acknowledgement; see [`Record::Change`]. Above
+/// it, the oldest is evicted.
+const EARLY_CHANGES_MAX: usize = 1_000;
 
 /// The user and device that a store belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,6 +140,10 @@ pub enum Record {
     Message(Box<frames::Message>),
     /// Applies a change received from a node. Changes arrive in order per conversation, but may be
     /// repeated.
+    ///
+    /// A change can overtake the acknowledgement of its message, and is not sent again. So if its
+    /// message is not stored, it is kept for [`Record::Sent`] until the conversation has no message
+    /// in the outbox.
     Change(Box<frames::Change>),
     /// Notes that a channel's changes continue after `last_change`. Unless that is the last change
     /// that was applied, deletes the channel's messages, which may have been edited or deleted.

@@ -254,7 +254,7 @@ impl Core {
                 }
             }
         }
-        // Last, because a node can forge changes too.
+        // Last, because a forged edit could put text into a message whose text must be hidden.
         self.sanitize_frame(frame);
     }
 

@@ -36,6 +36,13 @@ pub(super) trait MessageTable {
     /// Removes the conversation's index rows up to and including `last`. Returns whether there were
     /// any.
     fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, Self::Error>;
+
+    /// Keeps a change to the missing message `id`, if its conversation has a message in the outbox.
+    fn keep_early_change(
+        &mut self,
+        id: CanonicalId,
+        change: &frames::Change,
+    ) -> Result<(), Self::Error>;
 }
 
 /// Returns the mark that a message gets when it reaches its current state.
@@ -96,7 +103,7 @@ pub(super) fn apply_change<T: MessageTable>(
         mark_deleted(table, id)?;
         erase_relations(table, id.seq, id)?;
     }
-    Ok(())
+    table.keep_early_change(id, change)
 }
 
 /// Updates the index for the expiry of all messages up to `last`. The caller then deletes them.

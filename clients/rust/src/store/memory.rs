@@ -10,10 +10,11 @@ use proto::frames::{self, Problem};
 
 use super::index::{self, MessageTable};
 use super::{
-    ChainHead, CommitMode, ConversationProgress, KeyBackupMark, MESSAGES_PER_CONVERSATION_MAX,
-    OutboxMessage, REFUSED_MESSAGES_MAX, Record, RefusedMessage, Store, StoreError, StoreOwner,
-    StoredConversation, StoredPage, StoredState, merge,
+    ChainHead, CommitMode, ConversationProgress, EARLY_CHANGES_MAX, KeyBackupMark,
+    MESSAGES_PER_CONVERSATION_MAX, OutboxMessage, REFUSED_MESSAGES_MAX, Record, RefusedMessage,
+    Store, StoreError, StoreOwner, StoredConversation, StoredPage, StoredState, merge,
 };
+use crate::SendReceipt;
 
 /// A [`Store`] that lasts as long as the process. Clones share their contents, so a stopped client
 /// can be restarted on the same state, and tests can inspect it.
@@ -34,6 +35,8 @@ struct MemoryState {
     rows: BTreeMap<CanonicalId, (KeyBackupMark, Option<Seq>)>,
     /// The number of the last change applied in each conversation.
     last_change: BTreeMap<ConversationId, u64>,
+    /// Changes whose message is not stored, and may be one in the outbox.
+    early_changes: BTreeMap<ConversationId, Vec<frames::Change>>,
     secrets: BTreeMap<(Option<ConversationId>, Vec<u8>), Vec<u8>>,
 }
 
@@ -195,13 +198,11 @@ impl MemoryState {
                 }
             }
             Record::Sent { ticket, receipt, epoch } => {
-                let send = self.outbox.remove(ticket)?;
-                let owner =
-                    self.owner.clone().expect("the store is loaded before the first commit");
-                return self.store_message(&merge::sent_message(&owner, send, receipt, *epoch));
+                return self.on_sent(*ticket, receipt, *epoch);
             }
             Record::Refused { ticket, problem } => {
                 let send = self.outbox.remove(ticket)?;
+                self.release_early_changes(send.conversation);
                 self.refused.push_back((send, (**problem).clone()));
                 if self.refused.len() > REFUSED_MESSAGES_MAX {
                     self.refused.pop_front();
@@ -237,6 +238,7 @@ impl MemoryState {
             Record::ResetConversation(conversation) => {
                 self.delete_up_to(*conversation, u64::MAX);
                 self.last_change.remove(conversation);
+                self.early_changes.remove(conversation);
                 *self.progress_mut(*conversation) = super::empty_progress(*conversation);
             }
             Record::OrderCounter { conversation, .. }
@@ -247,6 +249,30 @@ impl MemoryState {
             }
         }
         None
+    }
+
+    fn on_sent(
+        &mut self,
+        ticket: u64,
+        receipt: &SendReceipt,
+        epoch: Option<u64>,
+    ) -> Option<ConversationId> {
+        let send = self.outbox.remove(&ticket)?;
+        let owner = self.owner.as_ref().expect("the store is loaded before the first commit");
+        let early = self.early_changes.get(&receipt.conversation).map_or(&[][..], Vec::as_slice);
+        let message = merge::sent_message(owner, send, receipt, epoch, early);
+        self.release_early_changes(receipt.conversation);
+        self.store_message(&message)
+    }
+
+    fn is_sending(&self, conversation: ConversationId) -> bool {
+        self.outbox.values().any(|send| send.conversation == conversation)
+    }
+
+    fn release_early_changes(&mut self, conversation: ConversationId) {
+        if self.early_changes.contains_key(&conversation) && !self.is_sending(conversation) {
+            self.early_changes.remove(&conversation);
+        }
     }
 
     fn store_message(&mut self, message: &frames::Message) -> Option<ConversationId> {
@@ -352,6 +378,19 @@ impl MessageTable for MemoryState {
             Some(row) => self.rows.insert(id, row),
             None => self.rows.remove(&id),
         };
+        Ok(())
+    }
+
+    fn keep_early_change(
+        &mut self,
+        id: CanonicalId,
+        change: &frames::Change,
+    ) -> Result<(), Infallible> {
+        if self.is_sending(id.conversation) {
+            let early = self.early_changes.entry(id.conversation).or_default();
+            early.push(change.clone());
+            early.drain(..early.len().saturating_sub(EARLY_CHANGES_MAX));
+        }
         Ok(())
     }
 

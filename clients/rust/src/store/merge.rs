@@ -9,12 +9,13 @@ use super::{OutboxMessage, StoreOwner};
 use crate::{EncryptionStatus, SendReceipt, encryption_status, relations};
 
 /// Builds the history entry for an acknowledged outbox message. Its chain value stays empty until a
-/// node delivers the message.
+/// node delivers the message. Those of `early_changes` that name it are applied in order.
 pub(super) fn sent_message(
     owner: &StoreOwner,
     send: OutboxMessage,
     receipt: &SendReceipt,
     epoch: Option<u64>,
+    early_changes: &[frames::Change],
 ) -> frames::Message {
     let (receiver, group) = match &send.request.to {
         SendTarget::Receiver(user) => (user.as_str().to_owned(), String::new()),
@@ -27,7 +28,7 @@ pub(super) fn sent_message(
         Some(epoch) => encryption_status::decrypted_body(epoch, body),
         None => body,
     };
-    frames::Message {
+    let mut message = frames::Message {
         conversation: bytes::Bytes::copy_from_slice(receipt.conversation.as_bytes()),
         seq: receipt.seq.0,
         sender: owner.user.as_str().to_owned(),
@@ -41,7 +42,11 @@ pub(super) fn sent_message(
         chain: bytes::Bytes::new(),
         state: None,
         salt: bytes::Bytes::new(),
+    };
+    for change in early_changes.iter().filter(|change| target_seq(change) == Some(receipt.seq.0)) {
+        apply_change(&mut message, change);
     }
+    message
 }
 
 /// Merges two copies of the message at one seq. Returns `None` if they conflict.

@@ -149,6 +149,7 @@ impl SqliteStore {
                 .pragma_update(None, "application_id", APPLICATION_ID)
                 .map_err(store_error)?;
         }
+        transaction.execute_batch(include_str!("sqlite/early_changes.sql")).map_err(store_error)?;
         transaction.pragma_update(None, "user_version", SCHEMA_VERSION).map_err(store_error)?;
         transaction.commit().map_err(store_error)?;
         // A new file is durable only after its directory has been fsynced.

@@ -189,6 +189,51 @@ fn sent_message_merges_with_its_delivery_but_not_with_another() {
 }
 
 #[test]
+fn sent_messages_get_the_changes_that_overtook_their_acknowledgements() {
+    for epoch in [None, Some(1)] {
+        for_each_store(|store| {
+            let conversation = direct_with("ben");
+            let queued = |ticket, id| Record::Queued { ticket, conversation, request: request(id) };
+            let sent =
+                |seq, id| Record::Sent { ticket: seq, receipt: receipt(seq, id, seq), epoch };
+            let deletion = |number, seq| change_record(number, "ben", Kind::Deleted(seq));
+            commit_durably(
+                store,
+                &[queued(1, "a"), queued(2, "b"), deletion(1, 2), deletion(2, 3)],
+            );
+            commit_durably(store, &[sent(1, "a"), sent(2, "b")]);
+            // Nothing is kept once the outbox is empty, nor while it is.
+            commit_durably(store, &[deletion(3, 3), queued(3, "c"), sent(3, "c")]);
+            let text = |message: frames::Message| message.body.expect("a body").text;
+            let texts: Vec<_> = history(store).messages.into_iter().map(text).collect();
+            assert_eq!(texts, ["text of a", "", "text of c"]);
+        });
+    }
+}
+
+#[test]
+fn early_changes_are_bounded_and_do_not_survive_a_reset() {
+    let conversation = direct_with("ben");
+    let flood =
+        |count| (0..count as u64).map(|at| change_record(at + 2, "ben", reacted(9, "+"))).collect();
+    let cases: [(Vec<Record>, bool); 3] = [
+        (flood(EARLY_CHANGES_MAX - 1), true),
+        (flood(EARLY_CHANGES_MAX), false),
+        (vec![Record::ResetConversation(conversation)], false),
+    ];
+    for (between, is_applied) in cases {
+        for_each_store(|store| {
+            let queued = Record::Queued { ticket: 1, conversation, request: request("a") };
+            commit_durably(store, &[queued, change_record(1, "ben", reacted(1, "+"))]);
+            commit_durably(store, &between);
+            let sent = Record::Sent { ticket: 1, receipt: receipt(1, "a", 1), epoch: None };
+            commit_durably(store, &[sent]);
+            assert_eq!(history(store).messages[0].state.is_some(), is_applied);
+        });
+    }
+}
+
+#[test]
 fn decrypted_content_survives_redelivery_and_plaintext_edits() {
     for_each_store(|store| {
         let conversation = direct_with("ben");

@@ -163,6 +163,22 @@ pub(super) fn message(
     Ok(query_rows(connection, sql, row, |row| decode_message(row, 0))?.pop())
 }
 
+/// Returns the changes that have overtaken the acknowledgement of the message at `seq`, in order.
+pub(super) fn early_changes(
+    connection: &Connection,
+    conversation: ConversationId,
+    seq: Seq,
+) -> Result<Vec<frames::Change>, StoreError> {
+    let sql =
+        "SELECT change FROM early_change WHERE conversation = ?1 AND seq = ?2 ORDER BY number";
+    let decode = |row: &Row<'_>| match decode_frame(row, 0)? {
+        ServerFrame::Changes(frame) => Ok(frame.changes),
+        _ => Err(corrupt("early change", "not a Changes frame")),
+    };
+    Ok(query_rows(connection, sql, params![conversation.as_bytes(), sql_seq(seq)], decode)?
+        .concat())
+}
+
 pub(super) fn history(
     connection: &Connection,
     conversation: ConversationId,

@@ -9,8 +9,8 @@ use super::{read, store_error};
 use crate::EncryptionStatus;
 use crate::store::index::{self, MessageTable};
 use crate::store::{
-    KeyBackupMark, MESSAGES_PER_CONVERSATION_MAX, REFUSED_MESSAGES_MAX, Record, StoreError,
-    StoreOwner, merge,
+    EARLY_CHANGES_MAX, KeyBackupMark, MESSAGES_PER_CONVERSATION_MAX, REFUSED_MESSAGES_MAX, Record,
+    StoreError, StoreOwner, merge,
 };
 
 /// Selects the conversations whose messages may be evicted: those without a decrypted message,
@@ -70,9 +70,10 @@ pub(super) fn apply_record(
     match record {
         Record::Sent { ticket, receipt, epoch } => {
             let Some(send) = read::outbox_message(connection, *ticket)? else { return Ok(None) };
+            let early = read::early_changes(connection, receipt.conversation, receipt.seq)?;
             execute(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])
                 .map_err(store_error)?;
-            store_message(connection, &merge::sent_message(owner, send, receipt, *epoch))
+            store_message(connection, &merge::sent_message(owner, send, receipt, *epoch, &early))
         }
         Record::Message(received) => store_message(connection, received),
         Record::Change(received) => apply_change(connection, received).map(|()| None),
@@ -141,6 +142,7 @@ fn apply_simple_record(connection: &Connection, record: &Record) -> Result<()> {
         Record::ResetConversation(conversation) => {
             let id = conversation.as_bytes();
             execute(connection, "DELETE FROM message WHERE conversation = ?1", [id])?;
+            execute(connection, "DELETE FROM early_change WHERE conversation = ?1", [id])?;
             execute(connection, "DELETE FROM lane WHERE conversation = ?1", [id])?;
             ensure_progress_row(connection, *conversation)
         }
@@ -257,7 +259,7 @@ fn store_message(
     Ok(None)
 }
 
-/// The tables `message` and `message_index`.
+/// The tables `message`, `message_index` and `early_change`.
 struct Tables<'a>(&'a Connection);
 
 impl MessageTable for Tables<'_> {
@@ -296,6 +298,24 @@ impl MessageTable for Tables<'_> {
         let sql = "INSERT OR REPLACE INTO message_index VALUES (?1, ?2, ?3, ?4)";
         let target = target.map(read::sql_seq);
         execute(self.0, sql, params![conversation, seq, mark as i64, target]).map_err(store_error)
+    }
+
+    fn keep_early_change(
+        &mut self,
+        id: CanonicalId,
+        change: &frames::Change,
+    ) -> Result<(), StoreError> {
+        let (conversation, seq) = (id.conversation.as_bytes(), read::sql_seq(id.seq));
+        let changes = frames::Changes { changes: vec![change.clone()] };
+        let frame = encode_server_frame(ServerFrame::Changes(changes));
+        let sql = "INSERT OR REPLACE INTO early_change SELECT ?1, ?2, ?3, ?4
+                   WHERE EXISTS (SELECT 1 FROM outbox WHERE conversation = ?1)";
+        execute(self.0, sql, params![conversation, change.number, seq, &frame[..]])
+            .map_err(store_error)?;
+        let sql = "DELETE FROM early_change WHERE conversation = ?1 AND number <=
+                   (SELECT number FROM early_change WHERE conversation = ?1
+                    ORDER BY number DESC LIMIT 1 OFFSET ?2)";
+        execute(self.0, sql, params![conversation, EARLY_CHANGES_MAX]).map_err(store_error)
     }
 
     fn clear_rows(&mut self, last: CanonicalId) -> Result<bool, StoreError> {
