@@ -1,8 +1,10 @@
-// The newest changes, kept in memory for the responses that they overtook. A change is delivered once,
-// so if its message is not stored yet, nothing else would correct the older copy that arrives after it.
+// Changes that are kept for the responses that they overtook. A change is delivered once, so if its
+// message is not stored yet, nothing else would correct the older copy that arrives after it.
+// Those for the conversation list are in memory, like its request. Those for the outbox are stored with it.
 
 import type { ConversationId } from './ids.js'
 import { mayChange, withChange, type Change, type Conversation, type Message } from './records.js'
+import type { Tables } from './tables.js'
 
 /** For all conversations together. It has to cover the time of one request. */
 const CHANGES_MAX = 1_000
@@ -20,15 +22,12 @@ export class RecentChanges {
   /** Call this when a conversation's history is rewritten, since its numbers are then used again. */
   forget(id: ConversationId): void { this.#changes = this.#changes.filter((change) => change.conversation !== id) }
 
-  /** Updates a message as it was first sent. */
-  applyToSent(sent: Message): Message { return this.#of(sent.conversation).reduce(replay, sent) }
-
-  /** Advances an entry of the conversation list, up to the first change that is missing or not about a message. */
+  /** Updates the last message of a listed conversation. `changes` stops before one that is missing or not about a message. */
   applyToListed(listed: Conversation): Conversation {
     let { changes, lastMessage } = listed
     for (const change of this.#of(listed.id)) {
-      if (change.number !== changes + 1 || !('seq' in change.what)) continue
-      changes = change.number
+      if (change.number <= changes || !('seq' in change.what)) continue
+      if (change.number === changes + 1) changes = change.number
       lastMessage &&= replay(lastMessage, change)
     }
     return { ...listed, changes, lastMessage }
@@ -37,7 +36,26 @@ export class RecentChanges {
   #of(id: ConversationId): Change[] { return this.#changes.filter((change) => change.conversation === id) }
 }
 
-/** A change that is older than its message is from before the cluster was restored. */
+/** Keeps a change whose message is not stored, if that may be a message in the outbox. */
+export async function keepEarlyChange(tx: Tables, change: Change): Promise<void> {
+  if (!(await sendingConversations(tx)).has(change.conversation)) return
+  await tx.meta.put('earlyChanges', [...(await tx.meta.get('earlyChanges')) ?? [], change].slice(-CHANGES_MAX))
+}
+
+/** Updates a message that has just left the outbox, and drops the changes that no other can need. */
+export async function withEarlyChanges(tx: Tables, sent: Message): Promise<Message> {
+  const changes = await tx.meta.get('earlyChanges')
+  if (!changes?.length) return sent
+  const sending = await sendingConversations(tx)
+  await tx.meta.put('earlyChanges', changes.filter((change) => sending.has(change.conversation)))
+  return changes.filter((change) => change.conversation === sent.conversation).reduce(replay, sent)
+}
+
+async function sendingConversations(tx: Tables): Promise<Set<ConversationId>> {
+  return new Set((await tx.outbox.getAll()).filter((item) => !item.failed).map((item) => item.conversation))
+}
+
+/** A change that is older than its message is from before a restore of the cluster. */
 function replay(message: Message, change: Change): Message {
   return change.at >= message.at && mayChange(change, message) ? withChange(message, change) : message
 }

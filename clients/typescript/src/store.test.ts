@@ -234,9 +234,16 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     expect((await store.conversation(A))?.lastMessage?.text).toBe('new')
   })
 
-  test('a sent message gets the changes that overtook its acknowledgement, but none from before a restore', async () => {
+  test('the first list gets a deletion that follows a change which it lacks', async () => {
+    await record({ type: 'changes', changes: [change(2, { kind: 'deleted', seq: 1 })] })
+    await store.mergeList([{ ...newConversation(A, bob), last: 1, lastMessage: message(1) }], true, 0)
+    expect(await store.conversation(A)).toMatchObject({ changes: 0, lastMessage: { deleted: true, text: '' } })
+  })
+
+  test('a sent message gets the changes that overtook its acknowledgement, even after a reload, but none from before a restore', async () => {
     for (const id of ['a', 'b']) await write(id)
     await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 1 }), change(2, { kind: 'deleted', seq: 2 })] })
+    store = new Store(reopen())
     await record({ type: 'stored', id: 'a', seq: 1, at: 1, order: 1 }, { type: 'stored', id: 'b', seq: 2, at: 9, order: 2 })
     expect(await store.latestMessages(A, 9)).toMatchObject([{ deleted: true, text: '' }, { deleted: false, text: 'b' }])
   })

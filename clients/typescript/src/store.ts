@@ -15,7 +15,7 @@ import { hideUnexpectedPlaintext, MEMBERSHIP, withoutHistory, type StoredIdentit
 import { ProfileStore } from './profiles/store.js'
 import { expireBefore, forgetBefore, onDeleted, preloadFor, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
-import { RecentChanges } from './recent-changes.js'
+import { keepEarlyChange, RecentChanges, withEarlyChanges } from './recent-changes.js'
 import {
   CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
   withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
@@ -409,7 +409,7 @@ async function applyRecord(tx: Tables, entry: StoreRecord, me: string, device: s
     case 'messages': return applyMessages(tx, entry, me, device, rewritten)
     case 'changes': for (const change of entry.changes) await applyChange(tx, change, me, recent); return
     case 'heads': for (const head of entry.heads) await applyHead(tx, head, entry.at); return
-    case 'stored': return applyStored(tx, entry, me, recent)
+    case 'stored': return applyStored(tx, entry, me)
     case 'tried': return updateOutgoing(tx, entry.id, (old) => ({ ...old, tried: true }))
     case 'failed': return applyFailed(tx, entry)
     case 'unnumbered': return updateOutgoing(tx, entry.id, (old) => ({ ...old, order: 0 }))
@@ -585,6 +585,7 @@ async function applyChange(tx: Tables, change: Change, me: string, recent: Recen
   if ('seq' in what) {
     const old = await tx.messages.get(numbered(conversation, what.seq))
     if (old && !mayChange(change, old)) return advanceChanges(tx, change)
+    if (!old) await keepEarlyChange(tx, change)
     const now = old && withChange(old, change)
     const event = { conversation, seq: what.seq, by: change.by, message: now }
     if (what.kind === 'deleted' && !old?.relation) tx.updates.push({ type: 'deleted', event })
@@ -630,13 +631,14 @@ function withGroupChange(old: Conversation, { what, number }: Change, me: string
   return what.kind === 'role' && what.member === me ? withRole(old, ROLES[what.role] ?? 'member', number) : old
 }
 
-async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string, recent: RecentChanges): Promise<void> {
+async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stored' }>, me: string): Promise<void> {
   const sent = await tx.outbox.get(entry.id)
   if (!sent) return
   await tx.outbox.delete(entry.id)
   // A copy of the message, or only its changes, can arrive before its acknowledgement.
   const [original, copy] = [toStoredMessage(sent, me, entry.seq, entry.at), await tx.messages.get(numbered(sent.conversation, entry.seq))]
-  const message = copy ? { ...original, reactions: copy.reactions } : recent.applyToSent(original)
+  const changed = await withEarlyChanges(tx, original)
+  const message = copy ? { ...original, reactions: copy.reactions } : changed
   // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
   const mayBeStale = entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
   const stored = mayBeStale ? message : await putMessage(tx, { ...message, body: sent.sealed && encodeBody(sent) })

@@ -58,6 +58,8 @@ interface Meta extends MetaLists {
   place: number
   encryptionRequests: EncryptionRequest[]
   listSynced: boolean
+  /** Changes whose message is not stored, and may be one in the outbox. */
+  earlyChanges: Change[]
   backup: BackupState
   /** The ids of the backup's damaged entries, so that each is counted once. */
   damagedEntries: string[]
