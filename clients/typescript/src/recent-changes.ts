@@ -6,7 +6,7 @@ import type { ConversationId } from './ids.js'
 import { mayChange, withChange, type Change, type Conversation, type Message } from './records.js'
 import type { Tables } from './tables.js'
 
-/** For all conversations together. It has to cover the time of one request. */
+/** For all conversations together, in memory and again in the store. The oldest are dropped. */
 const CHANGES_MAX = 1_000
 
 export class RecentChanges {
@@ -42,13 +42,18 @@ export async function keepEarlyChange(tx: Tables, change: Change): Promise<void>
   await tx.meta.put('earlyChanges', [...(await tx.meta.get('earlyChanges')) ?? [], change].slice(-CHANGES_MAX))
 }
 
-/** Updates a message that has just left the outbox, and drops the changes that no other can need. */
+/** Updates a message as it was first sent. */
 export async function withEarlyChanges(tx: Tables, sent: Message): Promise<Message> {
-  const changes = await tx.meta.get('earlyChanges')
-  if (!changes?.length) return sent
-  const sending = await sendingConversations(tx)
-  await tx.meta.put('earlyChanges', changes.filter((change) => sending.has(change.conversation)))
+  const changes = (await tx.meta.get('earlyChanges')) ?? []
   return changes.filter((change) => change.conversation === sent.conversation).reduce(replay, sent)
+}
+
+/** Drops the changes that no message in the outbox can need, and those of a history that was `rewritten`. */
+export async function pruneEarlyChanges(tx: Tables, rewritten?: ConversationId): Promise<void> {
+  const changes = await tx.meta.get('earlyChanges')
+  if (!changes?.length) return
+  const sending = await sendingConversations(tx)
+  await tx.meta.put('earlyChanges', changes.filter(({ conversation }) => sending.has(conversation) && conversation !== rewritten))
 }
 
 async function sendingConversations(tx: Tables): Promise<Set<ConversationId>> {

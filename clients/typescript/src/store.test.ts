@@ -248,6 +248,14 @@ describe.each(Object.entries(STORAGES))('%s', (_, create) => {
     expect(await store.latestMessages(A, 9)).toMatchObject([{ deleted: true, text: '' }, { deleted: false, text: 'b' }])
   })
 
+  test('changes are not kept once the outbox is empty', async () => {
+    await write('a')
+    await record({ type: 'changes', changes: [change(1, { kind: 'deleted', seq: 2 })] }, { type: 'stored', id: 'a', seq: 1, at: 1, order: 1 })
+    await write('b')
+    await record({ type: 'stored', id: 'b', seq: 2, at: 1, order: 2 })
+    expect(await store.latestMessages(A, 9)).toMatchObject([{ text: 'a' }, { text: 'b' }])
+  })
+
   test('a late acknowledgement does not undo a reaction', async () => {
     await write('a')
     await record({ type: 'messages', messages: [message(1, { sender: 'alice', messageId: 'a', reactions: [{ user: 'bob', text: '+1' }] })] })

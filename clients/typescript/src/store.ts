@@ -15,7 +15,7 @@ import { hideUnexpectedPlaintext, MEMBERSHIP, withoutHistory, type StoredIdentit
 import { ProfileStore } from './profiles/store.js'
 import { expireBefore, forgetBefore, onDeleted, preloadFor, putMessage, refreshConversation, withStoredMessages } from './message-store.js'
 import { unreadableRanges } from './receipts.js'
-import { keepEarlyChange, RecentChanges, withEarlyChanges } from './recent-changes.js'
+import { keepEarlyChange, pruneEarlyChanges, RecentChanges, withEarlyChanges } from './recent-changes.js'
 import {
   CACHED_FILE_BYTES_MAX, toStoredMessage, hasDiverged, isControl, newConversation, isUnread, renumber, resetConversation, withChange, withHead, withListed, withMessage,
   withOwnPeer, withRead, type Change, type ChannelHead, type Conversation, type Message, type OutgoingMessage, type Upload, type MessageOp,
@@ -353,6 +353,7 @@ export class Store {
       if ((await tx.meta.get('owner')) !== me) return { updates: [], rewritten: false }
       const rewritten = new Set<ConversationId>()
       for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten, this.#recent)
+      if (entries.some(({ type }) => type === 'stored' || type === 'failed')) await pruneEarlyChanges(tx)
       for (const id of rewritten) {
         this.#recent.forget(id)
         const row = await tx.keys.get(id)
@@ -574,6 +575,7 @@ async function discardHistory(tx: Tables, id: ConversationId, known: Set<Convers
   if (row?.encrypted) await requestEncryption(tx, id, row.peer)
   // The plaintexts stay, and fill the messages that both histories have.
   await Promise.all([forgetBefore(tx, id, Infinity), tx.changes.delete(between(id, 0, Infinity))])
+  await pruneEarlyChanges(tx, id)
   await updateConversation(tx, id, resetConversation)
 }
 
@@ -637,8 +639,7 @@ async function applyStored(tx: Tables, entry: Extract<StoreRecord, { type: 'stor
   await tx.outbox.delete(entry.id)
   // A copy of the message, or only its changes, can arrive before its acknowledgement.
   const [original, copy] = [toStoredMessage(sent, me, entry.seq, entry.at), await tx.messages.get(numbered(sent.conversation, entry.seq))]
-  const changed = await withEarlyChanges(tx, original)
-  const message = copy ? { ...original, reactions: copy.reactions } : changed
+  const message = copy ? { ...original, reactions: copy.reactions } : await withEarlyChanges(tx, original)
   // A change that a channel's head skipped may have edited or deleted it, so a timeline fetches it instead.
   const mayBeStale = entry.seq <= ((await tx.conversations.get(sent.conversation))?.skipped?.seq ?? 0)
   const stored = mayBeStale ? message : await putMessage(tx, { ...message, body: sent.sealed && encodeBody(sent) })

@@ -43,8 +43,11 @@ pub(super) fn sent_message(
         state: None,
         salt: bytes::Bytes::new(),
     };
-    for change in early_changes.iter().filter(|change| target_seq(change) == Some(receipt.seq.0)) {
-        apply_change(&mut message, change);
+    for change in early_changes {
+        // A change that is older than the message is from before a restore of the cluster.
+        if target_seq(change) == Some(message.seq) && change.at_ms >= message.at_ms {
+            apply_change(&mut message, change);
+        }
     }
     message
 }

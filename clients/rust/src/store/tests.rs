@@ -204,9 +204,11 @@ fn sent_messages_get_the_changes_that_overtook_their_acknowledgements() {
             commit_durably(store, &[sent(1, "a"), sent(2, "b")]);
             // Nothing is kept once the outbox is empty, nor while it is.
             commit_durably(store, &[deletion(3, 3), queued(3, "c"), sent(3, "c")]);
+            // This message is newer than the deletion, so the cluster has reused the seq.
+            commit_durably(store, &[queued(200, "d"), deletion(4, 200), sent(200, "d")]);
             let text = |message: frames::Message| message.body.expect("a body").text;
             let texts: Vec<_> = history(store).messages.into_iter().map(text).collect();
-            assert_eq!(texts, ["text of a", "", "text of c"]);
+            assert_eq!(texts, ["text of a", "", "text of c", "text of d"]);
         });
     }
 }

@@ -70,6 +70,7 @@ pub(super) fn apply_record(
     match record {
         Record::Sent { ticket, receipt, epoch } => {
             let Some(send) = read::outbox_message(connection, *ticket)? else { return Ok(None) };
+            // First, because the trigger `outbox_deleted` may delete them.
             let early = read::early_changes(connection, receipt.conversation, receipt.seq)?;
             execute(connection, "DELETE FROM outbox WHERE ticket = ?1", [ticket])
                 .map_err(store_error)?;
