@@ -3,6 +3,9 @@
 //!
 //! Retention, erasure and backups run with periods of minutes instead of days, so that the hour has
 //! many of each. The first node is only ever paused, because a restart would hide a leak.
+//!
+//! The hour starts with more data than the block cache holds, so that a cache that is still filling
+//! cannot explain growth.
 
 mod usage;
 mod users;
@@ -17,7 +20,7 @@ use harness::{Polling, signal};
 use self::usage::Sample;
 use self::users::Users;
 use super::cluster::{Cluster, NODES};
-use super::{PerfOptions, Result, update_page, workspace_root};
+use super::{FILL_ROUND, PerfOptions, Result, update_page, workspace_root};
 
 /// The length of a whole run, whose results go into the docs.
 pub(super) const MINUTES: u32 = 60;
@@ -25,6 +28,12 @@ const CONFIG: &str = "[storage]\nerase_within_seconds = 480\n\
                       [backup]\nevery_seconds = 240\nkeep = 2\n\
                       [assets]\nsweep_seconds = 60\nunsent_seconds = 120\n";
 const SETTINGS: &str = "settings set message_retention=300 event_retention=300";
+/// Expired messages that are stored before the hour starts: about 90 MiB, against a cache of 64.
+const PRELOAD_MESSAGES: f64 = 400_000.0;
+const PRELOAD_SETTINGS: &str = "settings set message_retention=10 event_retention=10";
+const PRELOAD_ROUND_SECONDS: u32 = 20;
+/// The time that the last of them are given to expire.
+const PRELOAD_EXPIRY: Duration = Duration::from_secs(30);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A fault starts every three minutes, and lasts for two samples.
 const SAMPLES_PER_FAULT: u32 = 18;
@@ -45,7 +54,11 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     let plain = |node: u16| SocketAddr::from(([127, 0, 0, 1], options.port_base + 10 * node + 3));
     let config = |node| format!("plain = \"{}\"\n{CONFIG}", plain(node));
     let mut cluster = Cluster::start_with(binary, options, config)?;
+    preload(&cluster)?;
     cluster.run(SETTINGS)?;
+    // Otherwise a leak could fill the memory that the preload has left free in the first node.
+    cluster.restart_one_node()?;
+    let preload_pushes = cluster.pushes_received();
     let users = Users::start(&cluster, (0..NODES).map(plain).collect())?;
     let (started, mut samples, mut faults) = (Instant::now(), Vec::new(), 0);
     let sample_count = options.minutes * 60 / SAMPLE_INTERVAL.as_secs() as u32;
@@ -76,13 +89,24 @@ pub(super) fn run(binary: &Path, options: &PerfOptions) -> Result<()> {
     if !does_level_off {
         return Err("a resource keeps growing".into());
     }
-    if !were_users_served || cluster.pushes_received() == 0 {
+    if !were_users_served || cluster.pushes_received() == preload_pushes {
         return Err("users were not served".into());
     }
     if minutes >= MINUTES {
         update_page("soak", &text)?;
         fs::write(workspace_root().join("docs/soak.svg"), svg)?;
     }
+    Ok(())
+}
+
+/// Sends at least [`PRELOAD_MESSAGES`], and lets them expire.
+fn preload(cluster: &Cluster) -> Result<()> {
+    cluster.run(PRELOAD_SETTINGS)?;
+    let mut stored = 0.0;
+    while stored < PRELOAD_MESSAGES {
+        stored += cluster.bench(FILL_ROUND, PRELOAD_ROUND_SECONDS)?.acked();
+    }
+    std::thread::sleep(PRELOAD_EXPIRY);
     Ok(())
 }
 
