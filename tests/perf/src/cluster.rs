@@ -132,6 +132,14 @@ impl Cluster {
         }
     }
 
+    /// Waits until no node has had a message to expire for three seconds.
+    pub(super) fn wait_until_retention_is_idle(&self) -> Result<(), String> {
+        POLLING.until("retention is idle", || {
+            let metrics = self.metrics()?.concat();
+            Ok(counters::metric(&metrics, "synod_retention_lag_seconds") == Some(0.0))
+        })
+    }
+
     fn wait_until_ready(&self, node: usize) -> Result<(), String> {
         let operations = self.cluster.nodes[node].operations;
         POLLING

@@ -32,8 +32,6 @@ const SETTINGS: &str = "settings set message_retention=300 event_retention=300";
 const PRELOAD_MESSAGES: f64 = 400_000.0;
 const PRELOAD_SETTINGS: &str = "settings set message_retention=10 event_retention=10";
 const PRELOAD_ROUND_SECONDS: u32 = 20;
-/// The time that the last of them are given to expire.
-const PRELOAD_EXPIRY: Duration = Duration::from_secs(30);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 /// A fault starts every three minutes, and lasts for two samples.
 const SAMPLES_PER_FAULT: u32 = 18;
@@ -106,8 +104,7 @@ fn preload(cluster: &Cluster) -> Result<()> {
     while stored < PRELOAD_MESSAGES {
         stored += cluster.bench(FILL_ROUND, PRELOAD_ROUND_SECONDS)?.acked();
     }
-    std::thread::sleep(PRELOAD_EXPIRY);
-    Ok(())
+    Ok(cluster.wait_until_retention_is_idle()?)
 }
 
 fn inject(cluster: &mut Cluster, fault: Fault, node: usize) -> Result<()> {
