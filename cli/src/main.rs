@@ -5,6 +5,62 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// Pages of one size class above which a thread takes no page back from the shared pool.
+///
+/// mimalloc's default is no limit, so a thread that scans the tables comes to own most of the block
+/// cache's pages. Other threads cannot reuse what they evict from those pages
+/// (`docs/decisions/0086-allocator-pages.md`).
+const RECLAIMED_PAGES_MAX: std::ffi::c_long = 4;
+
 fn main() -> std::process::ExitCode {
+    configure_allocator();
     synod::run()
+}
+
+fn configure_allocator() {
+    mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, RECLAIMED_PAGES_MAX);
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+    use std::sync::Barrier;
+
+    use parking_lot::Mutex;
+
+    fn resident_bytes() -> usize {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<usize>().unwrap() * 1024
+    }
+
+    /// Measures the whole process, so it must stay the only test of this binary.
+    #[test]
+    fn idle_threads_do_not_keep_the_blocks_that_others_evicted_from_a_cache() {
+        const THREADS: usize = 16;
+        const BLOCKS: usize = 14_000;
+        const BLOCK_BYTES: [usize; 2] = [5_120, 2_560];
+        super::configure_allocator();
+        let (cache, all_done) = (Mutex::new(vec![Vec::new(); BLOCKS]), Barrier::new(THREADS));
+        let before = resident_bytes();
+        let scan_then_idle = |thread: usize| {
+            let mut cache = cache.lock();
+            for read in 0..2 * BLOCKS {
+                let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one((thread, read));
+                let evicted = usize::try_from(hash % BLOCKS as u64).unwrap();
+                cache[evicted] = vec![1_u8; BLOCK_BYTES[read / BLOCKS]];
+            }
+            let resident = resident_bytes();
+            drop(cache);
+            all_done.wait();
+            resident
+        };
+        let peak = std::thread::scope(|scope| {
+            let threads: [_; THREADS] =
+                std::array::from_fn(|thread| scope.spawn(move || scan_then_idle(thread)));
+            threads.into_iter().map(|thread| thread.join().unwrap()).max().unwrap()
+        });
+        let percent = (peak - before) * 100 / (BLOCKS * BLOCK_BYTES[0]);
+        assert!(percent < 300, "memory grew by {percent} % of the cache's size");
+    }
 }
