@@ -21,7 +21,7 @@ fn configure_allocator() {
     mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, RECLAIMED_PAGES_MAX);
 }
 
-#[cfg(all(test, target_os = "linux"))]
+#[cfg(test)]
 mod tests {
     use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
     use std::sync::Barrier;
