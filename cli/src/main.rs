@@ -39,6 +39,7 @@ mod tests {
     fn idle_threads_do_not_keep_the_blocks_that_others_evicted_from_a_cache() {
         const THREADS: usize = 16;
         const BLOCKS: usize = 14_000;
+        /// Each scan reads large blocks and then small ones, which cannot reuse the former's space.
         const BLOCK_BYTES: [usize; 2] = [5_120, 2_560];
         super::configure_allocator();
         let (cache, all_done) = (Mutex::new(vec![Vec::new(); BLOCKS]), Barrier::new(THREADS));

@@ -2,10 +2,10 @@
 //! descriptors and disk level off.
 //!
 //! Retention, erasure and backups run with periods of minutes instead of days, so that the hour has
-//! many of each. The first node is only ever paused, because a restart would hide a leak.
+//! many of each. In that hour the first node is only paused, because a restart would hide a leak.
 //!
-//! The hour starts with more data than the block cache holds, so that a cache that is still filling
-//! cannot explain growth.
+//! The hour starts with more data than the block cache holds, so that the first backup fills that
+//! cache, and its filling cannot explain later growth.
 
 mod usage;
 mod users;

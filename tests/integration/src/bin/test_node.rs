@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    // As in `cli/src/main.rs`.
+    mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, 4);
     let Some(path) = std::env::args().nth(1) else { return ExitCode::FAILURE };
     let cheap_passwords = std::env::args().any(|argument| argument == "--cheap-passwords");
     let config = match Config::load(Path::new(&path)) {
