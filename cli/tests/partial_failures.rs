@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::api::{as_user, create_api_key, start_cluster_with, start_default_cluster};
 use crate::node_clients::{TestCluster, post_signed};
 use crate::remote_shards::{User, name_in};
-use crate::synod::{TestHome, eventually, http_request, stdout};
+use crate::synod::{TestHome, eventually, http_request, stderr, stdout};
 
 fn cut(cluster: &TestCluster<'_>, node: usize, from: &[u64]) {
     let body = json!({ "cut": from }).to_string();
@@ -115,5 +115,33 @@ fn node_leaves_only_after_another_has_a_backup_and_a_dead_one_is_explained() {
     eventually("the list says what to do", || {
         let list = stdout(&home.run(&["node", "ls", "--ctx", "synod"]));
         list.contains("has not been heard for") && list.contains(&format!("node replace {dead}"))
+    });
+}
+
+#[test]
+fn commands_name_every_dead_node_and_stop_waiting_for_its_backup() {
+    let home = TestHome::new();
+    // At this rate the backup is still running when its node dies.
+    let (mut cluster, _) = start_cluster_with::<2>(&home, "[backup]\nbytes_per_second = 1\n");
+    let addresses = cluster.addresses();
+    let [backup, status] =
+        [["backup", "now"], ["upgrade", "status"]].map(|it| cluster.operator_args(&it, &addresses));
+    let error_of = |args: &[String]| {
+        let output = home.run(&args.iter().map(String::as_str).collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(6), "{args:?}: {}", stderr(&output));
+        stderr(&output)
+    };
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| error_of(&backup));
+        eventually("the backup is running", || {
+            (1..=2).any(|node| cluster.get_from(node, &["backups"])["running"].is_object())
+        });
+        (1..=2).for_each(|node| cluster.kill(node));
+        for command in [&backup, &status].map(|args| scope.spawn(|| error_of(args))) {
+            let error = command.join().expect("the command fails");
+            assert!(addresses.iter().all(|node| error.contains(&node.to_string())), "{error}");
+        }
+        let error = waiting.join().expect("the command fails");
+        assert!(error.contains("has stopped reporting"), "{error}");
     });
 }

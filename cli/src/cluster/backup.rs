@@ -14,6 +14,7 @@ use common::{outln, row};
 use futures::future::join_all;
 use node::backup;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use crate::admin::{OperationsArgs, admin_client, operator_token};
 use crate::cluster::args::{BackupLsArgs, BackupNowArgs};
@@ -23,8 +24,8 @@ use crate::server::restore::{backup_failure, require_directory};
 
 /// Interval between status requests while a backup is running.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Consecutive failed status requests that are tolerated before giving up.
-const POLL_FAILURES_MAX: u32 = 20;
+/// How long status requests may fail before `backup now` gives up.
+const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for discovering the reachable nodes in `backup ls`.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -105,31 +106,37 @@ pub(crate) async fn now(args: BackupNowArgs) -> CommandResult {
 async fn start_on_any_node(
     nodes: Vec<BackupClient>,
 ) -> Result<(BackupClient, BackupStarted), Failure> {
-    let mut last_failure = Failure::usage("no node addresses are known for this cluster");
+    if nodes.is_empty() {
+        return Err(Failure::usage("no node addresses are known for this cluster"));
+    }
+    let mut reasons = Vec::new();
     for node in nodes {
         match node.start_backup().await {
             Ok(started) => return Ok((node, started)),
             // Try the next node only if this one is down, busy or still starting.
-            Err(failure) if failure.exit == Exit::Unavailable => last_failure = failure,
+            Err(failure) if failure.exit == Exit::Unavailable => reasons.push(failure.message),
             Err(failure) => return Err(failure),
         }
     }
-    Err(last_failure)
+    Err(Failure::unavailable(format!("no node accepted the backup:\n  {}", reasons.join("\n  "))))
 }
 
 async fn wait_for_backup(node: &BackupClient, id: &str) -> Result<BackupEntry, Failure> {
-    let mut failures = 0;
+    let mut last_response = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let status = match node.backup_status().await {
             Ok(status) => status,
-            Err(failure) if failures >= POLL_FAILURES_MAX => return Err(failure),
-            Err(_) => {
-                failures += 1;
-                continue;
+            Err(_) if last_response.elapsed() < POLL_TIMEOUT => continue,
+            Err(failure) if failure.exit == Exit::Unavailable => {
+                return Err(Failure::unavailable(format!(
+                    "the node that takes backup {id} has stopped reporting on it; run \
+                     `synod health` to find the cause, and `synod backup ls` to see if it finished"
+                )));
             }
+            Err(failure) => return Err(failure),
         };
-        failures = 0;
+        last_response = Instant::now();
         if status.running.is_some_and(|running| running.id == id) {
             continue;
         }

@@ -365,38 +365,42 @@ impl RestClient {
         let mut backoff = BACKOFF_INITIAL;
         let mut unknown = None;
         loop {
-            let (mut reason, mut pause) = (String::new(), backoff);
+            let (mut reasons, mut pause) = (Vec::new(), backoff);
             for (tried, node) in self.current_nodes().into_iter().enumerate() {
                 // Each round tries at least as many nodes as were configured, even past the
                 // deadline.
                 if tried >= self.nodes.len() && Instant::now() >= deadline {
                     break;
                 }
-                match self.attempt(request, node).await {
+                let reason = match self.attempt(request, node).await {
                     AttemptOutcome::Final(response) => {
                         if tried > 0 {
                             self.prefer(node);
                         }
                         return (response::success_body(response), unknown);
                     }
-                    AttemptOutcome::NotExecuted(detail) => reason = detail,
+                    AttemptOutcome::NotExecuted(detail) => detail,
                     AttemptOutcome::Overloaded(detail, retry_after) => {
-                        reason = detail;
                         // The other nodes should not wait long for this one.
                         pause = pause.max(retry_after.min(BACKOFF_MAX));
+                        detail
                     }
                     AttemptOutcome::Unknown(detail) if request.idempotent => {
                         unknown = Some(detail.clone());
-                        reason = detail;
+                        detail
                     }
                     AttemptOutcome::Unknown(detail) => {
                         return (Err(RestError::Unknown(detail)), None);
                     }
+                };
+                if !reasons.contains(&reason) {
+                    reasons.push(reason);
                 }
             }
             if Instant::now() + pause >= deadline {
-                let error = unknown.map_or(RestError::Unavailable(reason), RestError::Unknown);
-                return (Err(error), None);
+                // A node that is down must not hide why the others refused.
+                let unavailable = RestError::Unavailable(reasons.join("; "));
+                return (Err(unknown.map_or(unavailable, RestError::Unknown)), None);
             }
             sleep(pause).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
