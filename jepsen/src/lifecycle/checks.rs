@@ -62,12 +62,29 @@ pub(super) fn wait_until_caught_up(cluster: &LocalCluster, node: u64) -> Result<
     })
 }
 
-/// Checks that a restarted node caught up from the log, without a snapshot.
-pub(super) fn check_no_snapshot_received(cluster: &LocalCluster, node: u64) -> Result<(), String> {
-    match cluster.counter_value(node, SNAPSHOTS_RECEIVED)? as u64 {
-        0 => Ok(()),
-        count => Err(format!("node {node} received {count} snapshots after its restart")),
+/// Returns the groups of which `node` has a copy.
+pub(super) fn stored_groups(cluster: &LocalCluster, node: u64) -> Result<Vec<u64>, String> {
+    let applied = cluster.applied_indexes(node)?.into_iter();
+    Ok(applied.filter(|(_, index)| *index > 0).map(|(group, _)| group).collect())
+}
+
+/// Checks that a node that has restarted and caught up needed no snapshot for the groups that it had
+/// `stored` before. Any other group accounts for one snapshot: growing shards are rebalanced at any
+/// time.
+pub(super) fn check_caught_up_from_log(
+    cluster: &LocalCluster,
+    node: u64,
+    stored: &[u64],
+) -> Result<(), String> {
+    let snapshots = cluster.counter_value(node, SNAPSHOTS_RECEIVED)? as usize;
+    let groups = cluster.applied_indexes(node)?.into_keys();
+    let added = groups.filter(|group| !stored.contains(group)).count();
+    if snapshots > added {
+        return Err(format!(
+            "node {node} received {snapshots} snapshots for {added} new groups after its restart"
+        ));
     }
+    Ok(())
 }
 
 /// Measures the nodes' CPU use for a while and returns the highest, as a fraction of a core.

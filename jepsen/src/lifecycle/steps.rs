@@ -213,7 +213,7 @@ fn kill_each_node<T: FnMut(StepResult)>(
     runner: &mut StepRunner<'_, T>,
 ) -> Result<(), String> {
     for node in cluster.node_ids().into_iter().cycle().take(args.kills as usize) {
-        checks::check_no_snapshot_received(cluster, node)?;
+        let stored = checks::stored_groups(cluster, node)?;
         let name = format!("kill node {node}");
         runner.measure(cluster, (&name, &[node]), StepKind::Kill, |cluster| {
             cluster.kill(node);
@@ -222,12 +222,10 @@ fn kill_each_node<T: FnMut(StepResult)>(
         cluster.start_again(node)?;
         wait_until_reachable(cluster, node)?;
         checks::wait_until_caught_up(cluster, node)?;
+        checks::check_caught_up_from_log(cluster, node, &stored)?;
         cluster.wait_for_rebalance()?;
     }
-    cluster
-        .node_ids()
-        .into_iter()
-        .try_for_each(|node| checks::check_no_snapshot_received(cluster, node))
+    Ok(())
 }
 
 fn decommission<T: FnMut(StepResult)>(
@@ -296,6 +294,7 @@ fn rolling_restart<T: FnMut(StepResult)>(
         for node in all.iter().copied() {
             cluster.admin(&["node", "drain", &node.to_string()])?;
             wait_until_leads_nothing(cluster, node)?;
+            let stored = checks::stored_groups(cluster, node)?;
             cluster.stop(node)?;
             cluster.start_again(node)?;
             wait_until_reachable(cluster, node)?;
@@ -303,6 +302,7 @@ fn rolling_restart<T: FnMut(StepResult)>(
             cluster.wait_for_rebalance()?;
             // The next node's clients will fail over to the others, so these must be up to date.
             all.iter().try_for_each(|node| checks::wait_until_caught_up(cluster, *node))?;
+            checks::check_caught_up_from_log(cluster, node, &stored)?;
         }
         Ok(())
     })
