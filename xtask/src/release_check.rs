@@ -31,8 +31,8 @@ const STEPS: [(&str, &str); 20] = [
     ("scale", "xtask jepsen run scale --seed 1"),
     ("six-node-demo", "synod demo --json --for 30s --seed 1 --port-base 7600 --nodes 6"),
     ("upgrade", "xtask upgrade"),
-    // One run cannot judge a ratio of two p99s; see `docs/decisions/0085-latency-in-the-release-check.md`.
-    ("lifecycle", "xtask jepsen lifecycle --stalls-only"),
+    // For both options, see `docs/decisions/0085-latency-in-the-release-check.md`.
+    ("lifecycle", "xtask jepsen lifecycle --stalls-only --rate 500"),
     // The integration tests again, with each node in its own process instead of a task.
     ("processes", "test --workspace --test integration"),
     // And again with more nodes than replicas.
