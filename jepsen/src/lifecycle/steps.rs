@@ -164,9 +164,9 @@ pub(super) fn run(
         decommission(cluster, &mut runner)?;
     }
     runner.measure_change(cluster, ("split shard 1", &[]), |cluster| {
-        cluster.admin(&["shard", "split", "1"])?;
+        let new_shard = cluster.admin(&["shard", "split", "1"])?["to"].to_string();
         cluster.wait_until("the new shard has a leader", |cluster| {
-            let shard = cluster.admin(&["shard", "show", "5"])?;
+            let shard = cluster.admin(&["shard", "show", &new_shard])?;
             Ok(shard["leader"].is_u64())
         })?;
         cluster.wait_for_rebalance()
