@@ -492,6 +492,32 @@ mod file {
         assert_eq!(std::fs::read(&text).expect("readable").len(), 2200);
     }
 
+    /// The frozen stores lack this row, which exists only until an acknowledgement arrives. Never
+    /// change its bytes: if this fails, the code needs a migration.
+    #[test]
+    fn early_change_of_version_0_1_is_applied() {
+        let dir = tempfile::tempdir().expect("temporary directory is created");
+        let mut store =
+            SqliteStore::open(&dir.path().join("a.db")).expect("a new store is created");
+        store.load(&anna()).expect("a new store has no owner");
+        let conversation = direct_with("ben");
+        let queued = Record::Queued { ticket: 1, conversation, request: request("a") };
+        commit_durably(&mut store, &[queued]);
+        // Change 1: ben deleted seq 1 at 2,000 ms.
+        let id = &conversation.as_bytes()[..];
+        let frame = [
+            b"\xaa\x01\x22\x0a\x20\x0a\x10",
+            id,
+            b"\x10\x01\x1a\x03ben\x20\xd0\x0f\x32\x02\x10\x01",
+        ];
+        let sql =
+            "INSERT INTO early_change (conversation, number, seq, change) VALUES (?1, 1, 1, ?2)";
+        store.connection().execute(sql, (id, frame.concat())).expect("write succeeds");
+        let sent = Record::Sent { ticket: 1, receipt: receipt(1, "a", 1), epoch: None };
+        commit_durably(&mut store, &[sent]);
+        assert!(history(&mut store).messages[0].state.as_ref().is_some_and(|state| state.deleted));
+    }
+
     #[test]
     fn older_schema_is_refused() {
         let dir = tempfile::tempdir().expect("temporary directory is created");

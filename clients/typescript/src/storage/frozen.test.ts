@@ -164,6 +164,15 @@ describe.each(FILES)('%s', (name) => {
       expect(await store.backup.nextUndecrypted('~')).toEqual({ conversation: idOf(BEN), first: 2, last: 2 })
     })
 
+    // The fixture of 0.1.0 lacks this row, so it is frozen here.
+    test('a change that overtook an acknowledgement is applied', async () => {
+      const conversation = idOf(TEAM)
+      const row = [{ conversation, number: 9, after: 4, by: 'carl', at: 2, what: { kind: 'deleted', seq: 4 } }]
+      await storage.transaction('write', (tx) => tx.put('meta', 'earlyChanges', row))
+      await store.record([{ type: 'stored', id: 'sending', seq: 4, at: 1, order: 1 }], 'anna', '')
+      expect(await store.latestMessages(conversation, 1)).toMatchObject([{ messageId: 'sending', deleted: true, text: '' }])
+    })
+
     test('deleting an encrypted edit and a reaction reverts their target', async () => {
       const conversation = idOf(BEN)
       const relations = (await store.latestMessages(conversation, 10)).filter(({ relation }) => relation)
