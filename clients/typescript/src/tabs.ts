@@ -1,9 +1,9 @@
 // Elects the one client that owns the connection, among the tabs that share a storage.
 //
 // The tab that holds a Web Lock is the leader; when it closes, another tab takes over. Durable data
-// goes through the store, and only transient messages pass between tabs. A frozen tab keeps its
-// lock, so a visible tab that gets no reply from the leader steals it. A client whose storage is not
-// shared is always the leader.
+// goes through the store, and only transient messages pass between tabs. A tab withdraws while the
+// browser freezes it. One that stops without notice keeps its lock, so a visible tab that gets no
+// reply from the leader steals it. A client whose storage is not shared is always the leader.
 
 import type { CoreEvent, LiveEvent } from './core.js'
 import type { Engine } from './engine.js'
@@ -41,7 +41,7 @@ export class Tabs {
   readonly #listening = new AbortController()
   #createEngine: (() => Engine) | undefined
   #engine: Engine | undefined
-  #release: (() => void) | undefined
+  #release: ((options?: { isFreezing?: boolean }) => void) | undefined
   #stopping: Promise<void> | undefined
   #leaderProbe: ReturnType<typeof setTimeout> | undefined
   #lastExclusive: Promise<unknown> = Promise.resolve()
@@ -61,6 +61,9 @@ export class Tabs {
     const { signal } = this.#listening
     addEventListener('online', () => this.retryNow(), { signal })
     document.addEventListener('visibilitychange', () => { if (!isHidden()) this.retryNow() }, { signal })
+    if (this.#name === undefined) return
+    document.addEventListener('freeze', () => this.#release?.({ isFreezing: true }), { signal })
+    document.addEventListener('resume', () => this.elect(this.#createEngine), { signal })
   }
 
   /** Competes for leadership of a session. Without `createEngine`, withdraws. */
@@ -127,17 +130,19 @@ export class Tabs {
     const createEngine = this.#createEngine
     if (!createEngine) return
     const abort = new AbortController()
-    let resign = () => {}
+    let resign = (_isFreezing: boolean) => {}
     this.#release?.()
-    this.#release = () => { abort.abort(); resign() }
+    this.#release = ({ isFreezing = false } = {}) => { abort.abort(); resign(isFreezing) }
     const lead = () => new Promise<void>((resolve) => {
       if (abort.signal.aborted) return resolve()
       const engine = (this.#engine = createEngine())
       const stopObserving = this.#foreground.observe((background) => engine.dispatch({ kind: 'background', background }))
-      resign = () => {
+      resign = (isFreezing) => {
         stopObserving()
         if (this.#engine === engine) this.#engine = undefined
-        resolve((this.#stopping = engine.stop()))
+        this.#stopping = engine.stop()
+        // The next leader waits for the batch in progress, unless a freeze has aborted its transaction.
+        resolve(isFreezing ? undefined : this.#stopping)
       }
     })
     if (this.#name === undefined) return void lead()

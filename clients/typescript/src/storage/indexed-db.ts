@@ -1,6 +1,7 @@
 // Storage in a browser's IndexedDB, with one object store for each table.
 
 import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
+import { INTERRUPTED, SynodError } from '../errors.js'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
 /** Raise it to add a table or to migrate rows. The data of every release must survive the upgrade (see frozen.test.ts). */
@@ -8,8 +9,18 @@ const SCHEMA_VERSION = 5
 /** The version of release 0.1. Older data is discarded. */
 const FIRST_RELEASED_VERSION = 5
 
-/** Returns the storage in the IndexedDB database `name`, which all tabs of an origin share. */
+/** Pending while the page is frozen. Broadcasts from other tabs still run its code, and would start transactions. */
+let resumed: Promise<unknown> | undefined
+function waitForResume(): void { resumed = new Promise((resolve) => document.addEventListener('resume', resolve, { once: true })) }
+
+/**
+ * Returns the storage in the IndexedDB database `name`, which all tabs of an origin share.
+ *
+ * A transaction of a frozen page would block the other tabs, so freezing aborts it and new ones wait.
+ * When the page resumes, an aborted read runs again and an aborted write rejects with `interrupted`.
+ */
 export function indexedDbStorage(name: string): ClientStorage {
+  globalThis.document?.addEventListener('freeze', waitForResume)
   let opening: Promise<IDBPDatabase> | undefined
   const close = () => {
     opening?.then((db) => db.close(), () => {})
@@ -23,20 +34,28 @@ export function indexedDbStorage(name: string): ClientStorage {
     blocking: close, // A newer page needs to upgrade the schema.
     terminated: close,
   })
-  return {
-    persistent: true, sharedName: name, close,
-    async transaction(mode, body) {
-      const db = await (opening ??= open())
-      const tx = db.transaction([...TABLES], mode === 'read' ? 'readonly' : 'readwrite', { durability: mode === 'durable' ? 'strict' : 'default' })
-      try {
-        const [result] = await Promise.all([body(wrap(tx as WriteTransaction)), tx.done])
-        return result
-      } catch (error) {
-        try { tx.abort() } catch { /* The failed request has aborted it. */ }
-        throw error
-      }
-    },
+  const transaction: ClientStorage['transaction'] = async (mode, body) => {
+    await resumed
+    const db = await (opening ??= open())
+    const tx = db.transaction([...TABLES], mode === 'read' ? 'readonly' : 'readwrite', { durability: mode === 'durable' ? 'strict' : 'default' })
+    const abort = () => { try { tx.abort() } catch { /* It has ended, or is committing. */ } }
+    let wasFrozen = false
+    const onFreeze = () => { wasFrozen = true; abort() }
+    globalThis.document?.addEventListener('freeze', onFreeze)
+    try {
+      const [result] = await Promise.all([body(wrap(tx as WriteTransaction)), tx.done])
+      return result
+    } catch (error) {
+      abort()
+      if (!wasFrozen) throw error
+      // A write is not repeated: another tab may since have changed what it was based on.
+      if (mode !== 'read') throw new SynodError(INTERRUPTED, { cause: error })
+      return transaction(mode, body)
+    } finally {
+      globalThis.document?.removeEventListener('freeze', onFreeze)
+    }
   }
+  return { persistent: true, sharedName: name, close, transaction }
 }
 
 type WriteTransaction = IDBPTransaction<unknown, string[], 'readwrite'>

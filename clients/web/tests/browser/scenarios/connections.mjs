@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict'
 import { DOT } from '../support/files.mjs'
 import { cluster, join, peer, proxy, scenario, until } from '../support/harness.mjs'
+import { blockStore, freeze, halt, waitForTransaction, watchTransactions } from '../support/suspension.mjs'
 
 scenario('WebTransport is used when available and interoperates with WebSocket', async () => {
   const [udo, wes] = await Promise.all([join('udo', { udp: true }), join('wes')])
@@ -47,20 +48,49 @@ scenario('three tabs share one connection, and another takes over when the leade
   eve.page = second
 })
 
-scenario('a frozen tab loses the connection to another tab', async () => {
+scenario('a tab that is frozen in a transaction blocks no other tab, and catches up when it resumes', async () => {
+  const [ivo, joy] = await Promise.all([join('ivo-frozen'), peer('joy-frozen')])
+  await watchTransactions(ivo.page)
+  await ivo.openDirect('joy-frozen')
+  await ivo.send('one')
+  await ivo.seesState('one', 'delivered')
+  // The second tab is next in line for the connection, but is frozen too.
+  const [second, third] = [await ivo.tab(), await ivo.tab()]
+  for (const page of [second, third]) {
+    await ivo.openDirect('joy-frozen', page)
+    await ivo.sees('one', page)
+  }
+  const unblock = await blockStore(third)
+  await joy.send('ivo-frozen', 'two')
+  await waitForTransaction(ivo.page)
+  const resumes = [await freeze(second), await freeze(ivo.page)]
+  await unblock()
+  await ivo.sees('two', third)
+  await ivo.send('three', third)
+  await ivo.seesState('three', 'delivered', third)
+  for (const resume of resumes) await resume()
+  await third.close()
+  await joy.send('ivo-frozen', 'four')
+  for (const page of [ivo.page, second]) {
+    await ivo.sees('four', page)
+    assert.deepEqual(await ivo.texts(page), ['one', 'two', 'three', 'four'])
+    assert.deepEqual(await page.getByRole('alert').allTextContents(), [])
+  }
+  await until('there is one connection again', () => proxy.connections === 1)
+})
+
+scenario('a tab that stops without notice loses the connection to another tab', async () => {
   const [yan, zoe] = await Promise.all([join('yan'), peer('zoe')])
+  await watchTransactions(yan.page)
   await yan.openDirect('zoe')
   await yan.send('one')
   await yan.seesState('one', 'delivered')
-  const devtools = await yan.context.newCDPSession(yan.page)
   const second = await yan.tab()
-  // A tab paused in the debugger acts like a frozen one and keeps its lock.
-  await devtools.send('Debugger.enable')
-  await devtools.send('Debugger.pause')
+  const resume = await halt(yan.page)
   await yan.openDirect('zoe', second)
   await yan.send('two', second)
   await yan.seesState('two', 'delivered', second)
-  await devtools.send('Debugger.disable')
+  await resume()
   await zoe.send('yan', 'three')
   for (const page of [yan.page, second]) await yan.sees('three', page)
   await until('there is one connection again', () => proxy.connections === 1)

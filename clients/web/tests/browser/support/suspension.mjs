@@ -1,0 +1,72 @@
+// Stops pages in Chromium, and controls whether they are in an IndexedDB transaction at that moment.
+
+import { until } from './until.mjs'
+
+/** Reloads a page, which from then on has its unfinished transactions in `openTransactions`. */
+export async function watchTransactions(page) {
+  await page.addInitScript(() => {
+    const open = (globalThis.openTransactions = new Set())
+    const { transaction } = IDBDatabase.prototype
+    IDBDatabase.prototype.transaction = function (...args) {
+      const tx = transaction.apply(this, args)
+      open.add(tx)
+      for (const end of ['complete', 'abort']) tx.addEventListener(end, () => open.delete(tx))
+      return tx
+    }
+  })
+  await page.reload()
+}
+
+/** Waits until a watched page has an unfinished transaction. */
+export function waitForTransaction(page) {
+  return until('the page uses its store', () => page.evaluate(() => globalThis.openTransactions.size > 0))
+}
+
+/** Makes the transactions of all tabs wait, until the returned function is called. */
+export async function blockStore(page) {
+  await page.evaluate(() => new Promise((resolve) => {
+    indexedDB.open('synod').onsuccess = ({ target: { result: db } }) => {
+      const meta = db.transaction('meta', 'readwrite').objectStore('meta')
+      const keepAlive = () => {
+        meta.count().onsuccess = () => {
+          resolve()
+          if (globalThis.isStoreBlocked) keepAlive()
+        }
+      }
+      globalThis.isStoreBlocked = true
+      keepAlive()
+    }
+  }))
+  return () => page.evaluate(() => { globalThis.isStoreBlocked = false })
+}
+
+/** Freezes a page as the browser does to save power. Returns a function that resumes it. */
+export async function freeze(page) {
+  // Only a hidden page freezes. Playwright keeps pages visible, and only its own session can undo that.
+  const session = page._connection.toImpl(page).delegate._mainFrameSession._client
+  await session.send('Emulation.setFocusEmulationEnabled', { enabled: false })
+  await session.send('Page.setWebLifecycleState', { state: 'frozen' })
+  return async () => {
+    await session.send('Page.setWebLifecycleState', { state: 'active' })
+    await session.send('Emulation.setFocusEmulationEnabled', { enabled: true })
+  }
+}
+
+/**
+ * Stops a watched page without an event, between two transactions. Inside one, it would block the
+ * other tabs until the browser aborts it (decision 0030). Returns a function that resumes the page.
+ */
+export async function halt(page) {
+  const session = await page.context().newCDPSession(page)
+  await session.send('Debugger.enable')
+  const paused = new Promise((resolve) => session.once('Debugger.paused', resolve))
+  await page.evaluate(() => {
+    const timer = setInterval(() => {
+      if (globalThis.openTransactions.size > 0) return
+      clearInterval(timer)
+      debugger
+    })
+  })
+  await paused
+  return () => session.send('Debugger.disable')
+}
