@@ -7,7 +7,7 @@ import { keyBackup } from './backup/key-backup.js'
 import { Consumer } from './consumer.js'
 import type { LiveEvent } from './core.js'
 import { Engine } from './engine.js'
-import { CLOSED, INTERRUPTED, invalid, localProblem, notInChannel, SIGNED_OUT, SynodError, type Problem } from './errors.js'
+import { CLOSED, invalid, localProblem, notInChannel, SIGNED_OUT, SynodError, type Problem } from './errors.js'
 import { Files, type DownloadOptions } from './files/files.js'
 import { toOutgoingFile } from './files/uploader.js'
 import { forwardedContent, type ForwardOptions } from './forward.js'
@@ -828,8 +828,7 @@ export class Client {
   }
 
   #report(error: unknown): void {
-    // Background work that a freeze interrupted is repeated.
-    if (this.#closing || (error instanceof SynodError && error.code === INTERRUPTED.code)) return
+    if (this.#closing) return
     if (this.#listeners.get('error')?.size) this.#emit('error', error instanceof Error ? error : new Error(String(error)))
     else console.error('synod:', error)
   }

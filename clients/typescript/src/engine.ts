@@ -133,6 +133,7 @@ export class Engine {
         await this.#processBatch()
       } catch (error) {
         // Nothing unrecorded was confirmed, so a new connection delivers it again.
+        if (this.#stopped) break
         this.listener.onError(error)
         this.#keys = undefined
         this.#outboxDirty = true

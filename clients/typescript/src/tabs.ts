@@ -141,7 +141,7 @@ export class Tabs {
         stopObserving()
         if (this.#engine === engine) this.#engine = undefined
         this.#stopping = engine.stop()
-        // The next leader waits for the batch in progress, unless a freeze has aborted its transaction.
+        // The next leader waits for the batch in progress. A freeze would prevent its end, and aborts its transaction.
         resolve(isFreezing ? undefined : this.#stopping)
       }
     })

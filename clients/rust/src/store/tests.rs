@@ -492,8 +492,8 @@ mod file {
         assert_eq!(std::fs::read(&text).expect("readable").len(), 2200);
     }
 
-    /// The frozen stores lack this row, which exists only until an acknowledgement arrives. Never
-    /// change its bytes: if this fails, the code needs a migration.
+    /// The stores in `cli/tests/frozen_formats` have no row of `early_change`, so it is frozen here.
+    /// Never change its bytes: if this fails, the code needs a migration.
     #[test]
     fn early_change_of_version_0_1_is_applied() {
         let dir = tempfile::tempdir().expect("temporary directory is created");
@@ -503,7 +503,7 @@ mod file {
         let conversation = direct_with("ben");
         let queued = Record::Queued { ticket: 1, conversation, request: request("a") };
         commit_durably(&mut store, &[queued]);
-        // Change 1: ben deleted seq 1 at 2,000 ms.
+        // A `Changes` frame with change 1: ben deleted seq 1 at 2,000 ms.
         let id = &conversation.as_bytes()[..];
         let frame = [
             b"\xaa\x01\x22\x0a\x20\x0a\x10",

@@ -9,7 +9,7 @@ const SCHEMA_VERSION = 5
 /** The version of release 0.1. Older data is discarded. */
 const FIRST_RELEASED_VERSION = 5
 
-/** Pending while the page is frozen. Broadcasts from other tabs still run its code, and would start transactions. */
+/** Pending while the page is frozen. Chromium then delays timers and IndexedDB events, but still delivers broadcasts. */
 let resumed: Promise<unknown> | undefined
 function waitForResume(): void { resumed = new Promise((resolve) => document.addEventListener('resume', resolve, { once: true })) }
 

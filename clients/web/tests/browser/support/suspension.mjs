@@ -2,9 +2,9 @@
 
 import { until } from './until.mjs'
 
-/** Reloads a page, which from then on has its unfinished transactions in `openTransactions`. */
-export async function watchTransactions(page) {
-  await page.addInitScript(() => {
+/** Makes each of a person's tabs list its unfinished transactions in `openTransactions`. Reloads the first. */
+export async function watchTransactions({ context, page }) {
+  await context.addInitScript(() => {
     const open = (globalThis.openTransactions = new Set())
     const { transaction } = IDBDatabase.prototype
     IDBDatabase.prototype.transaction = function (...args) {
@@ -20,6 +20,15 @@ export async function watchTransactions(page) {
 /** Waits until a watched page has an unfinished transaction. */
 export function waitForTransaction(page) {
   return until('the page uses its store', () => page.evaluate(() => globalThis.openTransactions.size > 0))
+}
+
+/** Returns whether the page holds the leader's lock. */
+export function isLeader(page) {
+  return page.evaluate(() => navigator.locks.request('test', async () => {
+    const { held } = await navigator.locks.query()
+    const holder = (name) => held.find((lock) => lock.name === name)?.clientId
+    return holder('synod-link') === holder('test')
+  }))
 }
 
 /** Makes the transactions of all tabs wait, until the returned function is called. */
@@ -42,10 +51,15 @@ export async function blockStore(page) {
 
 /** Freezes a page as the browser does to save power. Returns a function that resumes it. */
 export async function freeze(page) {
-  // Only a hidden page freezes. Playwright keeps pages visible, and only its own session can undo that.
+  // Only a hidden page freezes. Playwright keeps pages visible, and only its private session can undo that.
   const session = page._connection.toImpl(page).delegate._mainFrameSession._client
+  await page.evaluate(() => {
+    globalThis.isFrozen = false
+    document.onfreeze = () => { globalThis.isFrozen = true }
+  })
   await session.send('Emulation.setFocusEmulationEnabled', { enabled: false })
   await session.send('Page.setWebLifecycleState', { state: 'frozen' })
+  await until('the page is frozen', () => page.evaluate(() => globalThis.isFrozen))
   return async () => {
     await session.send('Page.setWebLifecycleState', { state: 'active' })
     await session.send('Emulation.setFocusEmulationEnabled', { enabled: true })
@@ -59,14 +73,16 @@ export async function freeze(page) {
 export async function halt(page) {
   const session = await page.context().newCDPSession(page)
   await session.send('Debugger.enable')
-  const paused = new Promise((resolve) => session.once('Debugger.paused', resolve))
-  await page.evaluate(() => {
+  let isPaused = false
+  session.once('Debugger.paused', () => { isPaused = true })
+  const pauseWhenIdle = () => {
     const timer = setInterval(() => {
       if (globalThis.openTransactions.size > 0) return
       clearInterval(timer)
       debugger
     })
-  })
-  await paused
+  }
+  await session.send('Runtime.evaluate', { expression: `(${pauseWhenIdle})()` })
+  await until('the page has stopped', () => isPaused)
   return () => session.send('Debugger.disable')
 }
