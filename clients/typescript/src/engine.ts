@@ -133,7 +133,6 @@ export class Engine {
         await this.#processBatch()
       } catch (error) {
         // Nothing unrecorded was confirmed, so a new connection delivers it again.
-        if (this.#stopped) break
         this.listener.onError(error)
         this.#keys = undefined
         this.#outboxDirty = true
@@ -190,7 +189,7 @@ export class Engine {
     const rows = keys.takeChanges()
     if (rows.length > 0) entries.push({ type: 'keys', rows }, ...keys.stalledConversations().map((conversation) => ({ type: 'encryptionStalled' as const, conversation })))
     if (this.#stopped) return
-    const result = entries.length > 0 ? await this.store.record(entries, this.me, this.session.device) : undefined
+    const result = entries.length > 0 ? await this.store.record(entries, this.me, this.session.device, () => this.#stopped) : undefined
     if (result && entries.some((entry) => entry.type !== 'resume')) this.listener.onStoreChanged(result.updates)
     if (result) this.#backup.wake()
     await this.#addUnreadableRanges(actions)
@@ -413,7 +412,7 @@ export class Engine {
     try {
       const { all, complete, unavailable } = await this.rest.conversations(this.me)
       if (this.#stopped) return
-      const updates = await this.store.mergeList(all, complete, Date.now())
+      const updates = await this.store.mergeList(all, complete, Date.now(), () => this.#stopped)
       this.#encrypted = all.filter((row) => row.encrypted)
       this.dispatch({ kind: 'tick' })
       this.listener.onStoreChanged(updates)

@@ -60,7 +60,6 @@ export function notInChannel(feature: string): SynodError {
 
 export const SIGNED_OUT = localProblem('unauthenticated', 'You are signed out.')
 export const CLOSED = localProblem('closed', 'The client is closed.', { unknown: true })
-export const INTERRUPTED = localProblem('interrupted', 'The browser froze the page before the change was stored. Try again.', { retryable: true })
 
 /** Whether the request might succeed with a new access token. */
 export function isAuthProblem({ code }: Problem): boolean { return ['unauthenticated', 'session_ended', 'user_deleted'].includes(code) }

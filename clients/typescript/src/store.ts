@@ -95,7 +95,7 @@ export class Store {
   /** Removes an ended session, but keeps the data for the same user's next sign-in. */
   clearSession(): Promise<void> { return this.#run('write', (tx) => tx.meta.delete('session')) }
 
-  clear(): Promise<void> { return this.#run('write', (tx) => tx.clear()) }
+  clear(): Promise<void> { return this.#run('durable', (tx) => tx.clear()) }
 
   conversations(): Promise<Conversation[]> { return this.#run('read', (tx) => tx.conversations.getAll()) }
   conversation(id: ConversationId): Promise<Conversation | undefined> { return this.#run('read', (tx) => tx.conversations.get(id)) }
@@ -317,13 +317,13 @@ export class Store {
 
   /**
    * Merges the cluster's conversation list. A group missing from a complete list is marked as left,
-   * unless it is too recent to be listed.
+   * unless it is too recent to be listed. For `isStale`, see `record`.
    */
-  mergeList(all: Conversation[], complete: boolean, now: number): Promise<StoreUpdate[]> {
+  mergeList(all: Conversation[], complete: boolean, now: number, isStale = () => false): Promise<StoreUpdate[]> {
     return this.#run('write', async (tx) => {
       const local = new Map((await tx.conversations.getAll()).map((row) => [row.id, row]))
       const me = await tx.meta.get('owner')
-      if (!me) return []
+      if (!me || isStale()) return []
       for (const row of all.map((listed) => this.#recent.applyToListed(listed))) {
         const old = local.get(row.id)
         const listed = row.lastMessage && !row.lastMessage.encryption
@@ -346,11 +346,15 @@ export class Store {
     })
   }
 
-  /** Applies a batch of records atomically. Reports the updates, and whether a history was rewritten. */
-  record(entries: StoreRecord[], me: string, device: string): Promise<{ updates: StoreUpdate[]; rewritten: boolean }> {
+  /**
+   * Applies a batch of records atomically. Reports the updates, and whether a history was rewritten.
+   * Does nothing if `isStale` is true when the transaction runs, which in a frozen tab can be long after
+   * the call. Another tab may have advanced the keys by then.
+   */
+  record(entries: StoreRecord[], me: string, device: string, isStale = () => false): Promise<{ updates: StoreUpdate[]; rewritten: boolean }> {
     // A refused message must stay refused after a power loss, or it would be sent after later ones.
     return this.#run(entries.some((entry) => entry.type === 'failed') ? 'durable' : 'write', async (tx) => {
-      if ((await tx.meta.get('owner')) !== me) return { updates: [], rewritten: false }
+      if ((await tx.meta.get('owner')) !== me || isStale()) return { updates: [], rewritten: false }
       const rewritten = new Set<ConversationId>()
       for (const entry of entries) await applyRecord(tx, entry, me, device, rewritten, this.#recent)
       if (entries.some(({ type }) => type === 'stored' || type === 'failed')) await pruneEarlyChanges(tx)

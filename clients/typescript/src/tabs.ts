@@ -141,7 +141,7 @@ export class Tabs {
         stopObserving()
         if (this.#engine === engine) this.#engine = undefined
         this.#stopping = engine.stop()
-        // The next leader waits for the batch in progress. A freeze would prevent its end, and aborts its transaction.
+        // The next leader waits for the batch in progress. In a frozen tab that cannot end, and is dropped or keeps the store locked.
         resolve(isFreezing ? undefined : this.#stopping)
       }
     })

@@ -3,6 +3,7 @@
 import 'fake-indexeddb/auto'
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import { generateId } from '../ids.js'
+import { Store } from '../store.js'
 import { indexedDbStorage } from './indexed-db.js'
 import type { ClientStorage } from './storage.js'
 
@@ -17,24 +18,32 @@ beforeEach(async () => {
 })
 afterEach(() => { vi.unstubAllGlobals() })
 
-test('a freeze undoes a write, which rejects and is not repeated', async () => {
-  const write = storage.transaction('durable', async (tx) => {
-    await tx.put('meta', 'key', 'new')
+test.each([['read', 2], ['write', 2], ['durable', 1]] as const)('a %s transaction takes effect once despite a freeze, in %i attempts', async (mode, expected) => {
+  let attempts = 0
+  await storage.transaction(mode, async (tx) => {
+    if (mode !== 'read') await tx.put('meta', 'key', `${await tx.get('meta', 'key')}, new`)
     await tx.get('meta', 'key')
-    emit('freeze', 'resume')
+    if ((attempts += 1) === 1) emit('freeze', 'resume')
   })
-  await expect(write).rejects.toMatchObject({ code: 'interrupted', retryable: true })
-  expect(await stored()).toBe('old')
+  expect([attempts, await stored()]).toEqual([expected, mode === 'read' ? 'old' : 'old, new'])
 })
 
-test('a read runs again after a freeze', async () => {
-  let attempts = 0
-  const value = await storage.transaction('read', (tx) => {
-    const reading = tx.get('meta', 'key')
-    if ((attempts += 1) === 1) emit('freeze', 'resume')
-    return reading
-  })
-  expect({ value, attempts }).toEqual({ value: 'old', attempts: 2 })
+test('the writes of a leader that resigned at the freeze are dropped', async () => {
+  const store = new Store(storage)
+  await store.signIn({ user: 'alice', device: '1', access: 'a', refresh: 'r', renewAt: 0 })
+  for (const write of [
+    (isStale: () => boolean) => store.record([{ type: 'resume', token: 'stale' }], 'alice', '1', isStale),
+    (isStale: () => boolean) => store.mergeList([], true, 0, isStale),
+  ]) {
+    let hasResigned = false
+    await write(() => {
+      if (hasResigned) return true
+      hasResigned = true
+      emit('freeze', 'resume')
+      return false
+    })
+  }
+  expect([await store.resumeToken(), await store.isListSynced()]).toEqual(['', false])
 })
 
 test('a frozen page starts no transaction until it resumes', async () => {

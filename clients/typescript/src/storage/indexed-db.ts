@@ -1,7 +1,6 @@
 // Storage in a browser's IndexedDB, with one object store for each table.
 
 import { openDB, unwrap, type IDBPDatabase, type IDBPTransaction } from 'idb'
-import { INTERRUPTED, SynodError } from '../errors.js'
 import { TABLES, type ClientStorage, type KeyRange, type Transaction } from './storage.js'
 
 /** Raise it to add a table or to migrate rows. The data of every release must survive the upgrade (see frozen.test.ts). */
@@ -16,8 +15,9 @@ function waitForResume(): void { resumed = new Promise((resolve) => document.add
 /**
  * Returns the storage in the IndexedDB database `name`, which all tabs of an origin share.
  *
- * A transaction of a frozen page would block the other tabs, so freezing aborts it and new ones wait.
- * When the page resumes, an aborted read runs again and an aborted write rejects with `interrupted`.
+ * A transaction of a frozen page would block the other tabs, so freezing aborts it, and it runs again
+ * when the page resumes. A `durable` one, such as queueing a message, keeps its turn instead: by then
+ * another user may have signed in.
  */
 export function indexedDbStorage(name: string): ClientStorage {
   globalThis.document?.addEventListener('freeze', waitForResume)
@@ -41,15 +41,13 @@ export function indexedDbStorage(name: string): ClientStorage {
     const abort = () => { try { tx.abort() } catch { /* It has ended, or is committing. */ } }
     let wasFrozen = false
     const onFreeze = () => { wasFrozen = true; abort() }
-    globalThis.document?.addEventListener('freeze', onFreeze)
+    if (mode !== 'durable') globalThis.document?.addEventListener('freeze', onFreeze)
     try {
       const [result] = await Promise.all([body(wrap(tx as WriteTransaction)), tx.done])
       return result
     } catch (error) {
       abort()
       if (!wasFrozen) throw error
-      // A write is not repeated: another tab may since have changed what it was based on.
-      if (mode !== 'read') throw new SynodError(INTERRUPTED, { cause: error })
       return transaction(mode, body)
     } finally {
       globalThis.document?.removeEventListener('freeze', onFreeze)

@@ -32,7 +32,7 @@ export interface ClientStorage {
   readonly sharedName?: string
   /**
    * Runs `body` in isolation from other transactions, and undoes its writes if it throws. `body`
-   * awaits nothing but calls on its argument. That of a `read` may be run again.
+   * awaits nothing but calls on its argument. After an attempt was undone, it may be run again.
    */
   transaction<T>(mode: TransactionMode, body: (transaction: Transaction) => Promise<T>): Promise<T>
   /** Releases resources. A later transaction opens the storage again. */

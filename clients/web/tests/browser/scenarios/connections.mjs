@@ -82,6 +82,20 @@ scenario('a tab that is frozen in a transaction blocks no other tab, and catches
   await until('there is one connection again', () => proxy.connections === 1)
 })
 
+scenario('a message that is being queued when its tab is frozen is sent once', async () => {
+  const [kim, lou] = await Promise.all([join('kim-frozen'), peer('lou-frozen')])
+  await kim.openDirect('lou-frozen')
+  await kim.sendAndWait('one')
+  const unblock = await blockStore(await kim.tab())
+  await kim.send('two')
+  const resume = await freeze(kim.page)
+  await unblock()
+  await resume()
+  await lou.sees('kim-frozen', 'two')
+  await kim.seesState('two', 'delivered')
+  assert.deepEqual(await kim.texts(), ['one', 'two'])
+})
+
 scenario('a tab that stops without notice loses the connection to another tab', async () => {
   const [yan, zoe] = await Promise.all([join('yan'), peer('zoe')])
   await watchTransactions(yan)
