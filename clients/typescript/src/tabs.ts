@@ -141,7 +141,8 @@ export class Tabs {
         stopObserving()
         if (this.#engine === engine) this.#engine = undefined
         this.#stopping = engine.stop()
-        // The next leader waits for the batch in progress. In a frozen tab that cannot end, and is dropped or keeps the store locked.
+        // The lock is normally held until the batch in progress ends. A frozen tab cannot end it, so it
+        // releases the lock at once: either the batch is dropped, or its transaction precedes the next leader's.
         resolve(isFreezing ? undefined : this.#stopping)
       }
     })
